@@ -151,6 +151,46 @@ fn no_crate_reaches_up() {
     }
 }
 
+/// entry → route → service → wire.
+#[test]
+fn no_layer_of_the_gateway_reaches_up() {
+    let source = root().join("crates/gateway/src");
+    let above_service = ["entry::", "route::", "Forwarder", "Cells", "WeakCells", "ReplicaInfo"];
+    let above_wire = [&above_service[..], &["service::", "Gateway", "metrics::", "config::"]].concat();
+    for (layer, above) in [("route", &["entry::"][..]), ("service", &above_service), ("wire", &above_wire)] {
+        let mut files = vec![source.join(layer).with_extension("rs")];
+        rust_files(&source.join(layer), &mut files);
+        // The released `Gateway::forward_with` and `Cells::beside` make a gateway hold both.
+        files.retain(|file| !file.ends_with("tests.rs") && !file.ends_with("service/gateway.rs"));
+        for file in files {
+            let text = code(&file);
+            let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+            let paths = product.split("crate::").skip(1).filter_map(|rest| rest.split([';', '(']).next());
+            for name in paths.flat_map(|path| path.split(['{', ','])).map(str::trim) {
+                assert!(!above.iter().any(|above| name.starts_with(above)), "{} uses {name}", file.display());
+            }
+            let depth = file.strip_prefix(&source).expect("it was found there").components().count();
+            assert!(!product.contains(&"super::".repeat(depth)), "{} reaches the crate's root", file.display());
+        }
+    }
+}
+
+/// The compiler then demands each property of a new method.
+#[test]
+fn methods_are_named_by_their_paths_once_and_have_no_default_property() {
+    let source = root().join("crates/gateway/src");
+    assert!(!code(&source.join("wire/methods/properties.rs")).contains("_ =>"));
+    let mut files = Vec::new();
+    rust_files(&source, &mut files);
+    for file in files.iter().filter(|file| !file.ends_with("tests.rs") && !file.ends_with("wire/methods.rs")) {
+        let text = code(file);
+        let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+        for start in ["\"/etcdserverpb.", "\"/v3electionpb.", "\"/v3lockpb.", "\"/grpc.health."] {
+            assert!(!product.contains(start), "{} names a method by its path; use `Method`", file.display());
+        }
+    }
+}
+
 #[test]
 fn every_crate_has_its_place_in_the_layers() {
     for entry in fs::read_dir(root().join("crates")).expect("crates/") {
@@ -191,7 +231,7 @@ fn list_and_watch_paths_build_no_event_messages() {
     // The write plane answers with messages (prev_kv of a put); the read plane never does: it sends stored bytes.
     let mut files = Vec::new();
     rust_files(&root().join("crates/fanout/src"), &mut files);
-    let gateway = root().join("crates/gateway/src");
+    let gateway = root().join("crates/gateway/src/service");
     rust_files(&gateway.join("range"), &mut files);
     files.extend(["range.rs", "watch.rs"].map(|name| gateway.join(name)));
     files.retain(|file| !file.ends_with("tests.rs"));
@@ -211,7 +251,7 @@ fn each_of_etcds_error_messages_is_written_once() {
         let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
         let messages = product.split("\"etcdserver: ").skip(1).filter_map(|rest| rest.split('"').next());
         for message in messages.filter(|message| !message.is_empty()) {
-            let is_table = file.ends_with("gateway/src/status.rs") || file.ends_with("api/src/errors.rs");
+            let is_table = file.ends_with("gateway/src/wire/status.rs") || file.ends_with("api/src/errors.rs");
             assert!(is_table && seen.insert(message.to_owned()), "{} repeats {message:?}", file.display());
         }
     }
@@ -279,7 +319,7 @@ fn assert_rows(document: &str, known: &BTreeSet<String>, told: &BTreeSet<String>
 
 #[test]
 fn the_compatibility_table_lists_exactly_our_methods() {
-    let text = code(&root().join("crates/gateway/src/methods.rs"));
+    let text = code(&root().join("crates/gateway/src/wire/methods.rs"));
     let product = text.split("#[cfg(test)]").next().unwrap_or_default();
     // "/package.Service/Method"
     let method = |literal: &str| {

@@ -1,4 +1,4 @@
-//! Error messages that the gateway shares with fanouts or clients. Clients match them word for word.
+//! Error messages that the gateway shares with fanouts or clients. Clients and released nodes match them word for word.
 //!
 //! The gateway's `status` module has all of etcd's other messages, and maps each error to its gRPC code.
 
@@ -40,7 +40,9 @@ pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, re
 pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";
 /// How each refusal of a detached cell begins. Only an operator can end that state.
 pub const DETACHED: &str = "tailwater: a cell is detached";
-/// How each of Tailwater's own messages begins.
+/// How each of our own messages begins. An UNAVAILABLE with this prefix concerns one node, so a read may go to another.
 pub const OWN_PREFIX: &str = "tailwater: ";
-/// How each of etcd's messages begins.
+/// How etcd's messages begin. An UNAVAILABLE with neither prefix comes from a proxy.
 pub const ETCD_PREFIX: &str = "etcdserver: ";
+/// A replica has restarted, and the forwarding node doesn't know its new secret yet. The call had no effect.
+pub const BAD_SIGNATURE: &str = "tailwater: the forwarded user name has no valid signature; try again";

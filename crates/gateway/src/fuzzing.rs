@@ -8,12 +8,14 @@ use tailwater_api::write::command::Command;
 use tailwater_consensus::check_limits;
 use tailwater_model::KeyRange;
 
-use crate::status::Fault;
-use crate::{checks, maintenance, rpc};
+use crate::service::maintenance;
+use crate::wire::status::Fault;
+use crate::wire::{call, checks};
 
-pub use crate::auth::fuzzing::{claims, token};
-pub use crate::json::fuzzing::{json_answer, json_request, json_values, methods};
-pub use crate::route::fuzzing::{place, reads, watch_head};
+pub use crate::route::fuzzing::{edited_frames, place, reads, watch_head};
+pub use crate::service::auth::fuzzing::{claims, token};
+pub use crate::wire::batch::fuzzing::batches;
+pub use crate::wire::json::fuzzing::{json_answer, json_request, json_values, methods};
 
 /// The default of `--max-txn-ops`.
 const OPS_MAX: usize = 128;
@@ -24,12 +26,12 @@ pub fn header(data: &[u8]) -> bool {
     let mut known = false;
     if let Ok(value) = HeaderValue::from_bytes(data) {
         known |= place(&value);
-        known |= rpc::timeout(&HeaderMap::from_iter([(http::HeaderName::from_static("grpc-timeout"), value)])).is_ok();
+        known |= call::timeout(&HeaderMap::from_iter([(http::HeaderName::from_static("grpc-timeout"), value)])).is_ok();
     }
     if let Ok(text) = std::str::from_utf8(data) {
         known |= maintenance::major_minor(text).is_some();
-        known |= crate::http::Query::parse(text) != crate::http::Query::default();
-        known |= crate::methods::find(text).is_ok();
+        known |= crate::service::http::Query::parse(text) != crate::service::http::Query::default();
+        known |= crate::wire::methods::Method::find(text).is_ok();
     }
     known
 }

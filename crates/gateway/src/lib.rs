@@ -12,62 +12,48 @@
 //!
 //! The node that serves a call also counts, logs and audits it, as a [`CallRecord`].
 //!
+//! The code has four layers, and each uses only those below it:
+//!
+//! | layer | what it does |
+//! |---|---|
+//! | `entry` | parses a call once, and chooses who serves it |
+//! | `route` | sends it to a replica, or to several cells |
+//! | `service` | serves it on this node |
+//! | `wire` | methods, errors, headers and formats |
+//!
 //! Invariants:
 //!
 //! * The gateway never goes back below the highest position that its clients have seen. This holds for reads, for the
 //!   header of a watch's create response, and for watches that have no start revision.
+//! * A write is sent to a replica again only on proof that it had no effect.
+//! * The term in one endpoint's headers never falls.
 //! * No request is read from a stream until there is room for its response.
 
-mod access;
-mod admin;
-mod auth;
-mod batch;
-mod body;
-mod caller;
-mod cell;
-mod checks;
-mod clean_path;
-mod compactor;
 mod config;
 mod deprecated;
-mod election;
+mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
-mod gateway;
-mod headers;
-mod http;
-mod inflate;
-mod json;
-mod kv;
-mod lease;
-mod lock;
-mod maintenance;
-mod members;
-mod methods;
 mod metrics;
-mod range;
 mod route;
-mod rpc;
-mod snapshot;
-mod status;
-mod tenants;
-mod txn;
-mod watch;
-mod write_lists;
+mod service;
+mod wire;
 
-pub use access::{AccessControl, OverTls};
-pub use auth::{
-    AuthConfig, AuthConfigError, AuthTeller, JwtConfig, PeerIdentity, TokenConfig, VouchForwarder, Voucher,
-};
-pub use batch::{PATH as BATCH_PATH, serve_batch};
-pub use compactor::auto_compact;
 pub use config::{AutoCompaction, GatewayConfig};
 #[expect(deprecated, reason = "it was released")]
 pub use deprecated::run_auto_compaction;
-pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
 pub use route::{Cells, Forwarder, ReplicaInfo};
-pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore};
-pub use status::{Code, Fault};
-pub use tenants::{AuditLevel, Auditor, CallRecord, Traced};
+pub use service::auth::{AuthConfig, AuthConfigError, AuthTeller, JwtConfig, TokenConfig, VouchForwarder, Voucher};
+pub use service::compactor::auto_compact;
+pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
+pub use service::snapshot::{
+    Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore,
+};
+pub use service::tenants::{AuditLevel, Auditor, CallRecord, Traced};
+pub use wire::batch::{PATH as BATCH_PATH, serve_batch};
+pub use wire::cors::{AccessControl, OverTls};
+pub use wire::identity::PeerIdentity;
+pub use wire::marks::{LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
+pub use wire::status::{Code, Fault};

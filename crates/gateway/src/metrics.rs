@@ -9,8 +9,8 @@ use tailwater_api::grpc;
 use tailwater_model::{Alarm, AlarmKind};
 
 use crate::Gateway;
-use crate::methods::{METHODS, Method};
-use crate::status::code_name;
+use crate::wire::methods::Method;
+use crate::wire::status::code_name;
 
 /// Calls started. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const STARTED: &str = "grpc_server_started_total";
@@ -98,19 +98,18 @@ struct MethodCounters {
 impl Calls {
     /// Registers the metrics. `is_extensive` enables call durations, and `has_store` enables the store's metrics.
     pub(crate) fn new(is_extensive: bool, has_store: bool) -> Self {
-        let methods = METHODS.iter().enumerate().map(|(index, &(path, kind))| {
-            let method = Method { index, path, kind };
+        let methods = Method::ALL.iter().map(|&method| {
             // Export every code from zero, as etcd does. If a counter only appeared with its first failure, its rate
             // would miss that failure.
             for code in CODES {
-                handled(&method, code).increment(0);
+                handled(method, code).increment(0);
             }
             MethodCounters {
-                started: per_method(STARTED, &method),
-                succeeded: handled(&method, 0),
-                messages_received: per_method(MESSAGES_RECEIVED, &method),
-                messages_sent: per_method(MESSAGES_SENT, &method),
-                seconds: is_extensive.then(|| handling_seconds(&method)),
+                started: per_method(STARTED, method),
+                succeeded: handled(method, 0),
+                messages_received: per_method(MESSAGES_RECEIVED, method),
+                messages_sent: per_method(MESSAGES_SENT, method),
+                seconds: is_extensive.then(|| handling_seconds(method)),
             }
         });
         for name in [HEALTH_SUCCESS, HEALTH_FAILURES] {
@@ -138,17 +137,17 @@ impl Calls {
         }
     }
 
-    pub(crate) fn started(&self, method: &Method) {
-        self.methods[method.index].started.increment(1);
+    pub(crate) fn started(&self, method: Method) {
+        self.methods[method as usize].started.increment(1);
     }
 
-    pub(crate) fn sent(&self, method: &Method, messages: u64, bytes: u64) {
+    pub(crate) fn sent(&self, method: Method, messages: u64, bytes: u64) {
         self.sent_bytes.increment(bytes);
-        self.methods[method.index].messages_sent.increment(messages);
+        self.methods[method as usize].messages_sent.increment(messages);
     }
 
-    pub(crate) fn ended(&self, method: &Method, code: i32, duration: Duration) {
-        let counters = &self.methods[method.index];
+    pub(crate) fn ended(&self, method: Method, code: i32, duration: Duration) {
+        let counters = &self.methods[method as usize];
         if code == 0 {
             counters.succeeded.increment(1)
         } else {
@@ -158,8 +157,8 @@ impl Calls {
     }
 
     /// Counts a message of `bytes` from a client.
-    pub(crate) fn received(&self, method: &Method, bytes: usize) {
-        self.methods[method.index].messages_received.increment(1);
+    pub(crate) fn received(&self, method: Method, bytes: usize) {
+        self.methods[method as usize].messages_received.increment(1);
         self.received_bytes.increment(bytes as u64);
     }
 
@@ -200,18 +199,18 @@ impl Calls {
     }
 }
 
-fn per_method(metric: &'static str, method: &Method) -> Counter {
-    let (kind, service, name) = (method.kind.label(), method.service(), method.name());
+fn per_method(metric: &'static str, method: Method) -> Counter {
+    let (kind, service, name) = (method.kind().label(), method.service(), method.name());
     counter!(metric, "grpc_type" => kind, "grpc_service" => service, "grpc_method" => name)
 }
 
-fn handling_seconds(method: &Method) -> Histogram {
-    let (kind, service, name) = (method.kind.label(), method.service(), method.name());
+fn handling_seconds(method: Method) -> Histogram {
+    let (kind, service, name) = (method.kind().label(), method.service(), method.name());
     histogram!(HANDLING_SECONDS, "grpc_type" => kind, "grpc_service" => service, "grpc_method" => name)
 }
 
-fn handled(method: &Method, code: i32) -> Counter {
-    let (kind, service, name) = (method.kind.label(), method.service(), method.name());
+fn handled(method: Method, code: i32) -> Counter {
+    let (kind, service, name) = (method.kind().label(), method.service(), method.name());
     counter!(HANDLED, "grpc_type" => kind, "grpc_service" => service, "grpc_method" => name,
         "grpc_code" => code_name(code))
 }
@@ -280,7 +279,7 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     gauge!("etcd_server_version", "server_version" => config.reported_version.clone()).set(1.0);
     gauge!("etcd_server_id", "server_id" => format!("{:x}", config.member_id)).set(1.0);
     gauge!("etcd_debugging_auth_revision").set(snapshot.auth.revision as f64);
-    if let Ok(keys) = gateway.fanout().range_here(crate::http::one_key(true)) {
+    if let Ok(keys) = gateway.fanout().range_here(crate::service::http::one_key(true)) {
         gauge!("etcd_debugging_mvcc_keys_total").set(keys.count as f64);
     }
     for member in &snapshot.members {

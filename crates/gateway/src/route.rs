@@ -1,7 +1,7 @@
 //! A gateway without a store. It routes each call to a replica that holds the requested keys.
 //!
 //! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Small ones are
-//! [batched](crate::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
+//! [batched](crate::wire::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
 //!
 //! A read goes to one replica that holds all of its ranges. Results
 //! from several replicas of a cell are never merged ([`Cells`] joins those of several cells). A watch stream is split up
@@ -21,42 +21,45 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use metrics::{Counter, counter, gauge};
 use parking_lot::RwLock;
 use prost::Message as _;
 use tailwater_api::grpc;
 use tailwater_api::tenants::{Activity, NodeActivity};
-use tailwater_fanout::{SocketShare, TextMemory};
+use tailwater_fanout::SocketShare;
 use tailwater_model::{ForwardingSecret, KeyRange};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
-use crate::auth::Credentials;
-use crate::auth::forwarded::name_client;
-use crate::caller::{Answering, Answers};
-use crate::cell::ticket::TICKET;
-use crate::methods::{self, Kind, Method};
+use crate::Gateway;
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::rpc::{Decoded, not_post, refusal};
-use crate::status::{Code, Fault};
-use crate::tenants::REPORT;
-use crate::tenants::origin::{name_peer, peer_of};
-use crate::{AccessControl, Gateway, inflate, json};
+use crate::service::auth::Credentials;
+use crate::wire::answers::Answers;
+use crate::wire::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
+use crate::wire::forwarded::name_client;
+use crate::wire::methods::{Kind, Method};
+use crate::wire::origin::name_peer;
+use crate::wire::position::Answered;
+use crate::wire::status::{Code, Fault};
+use crate::wire::term::HighestTerm;
+use crate::wire::ticket::TICKET;
 
+mod batcher;
 mod body;
 mod cells;
 mod channel;
+mod connections;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
-pub(crate) mod position;
 mod probe;
 mod replica;
 mod requests;
 mod response;
 mod socket;
+mod unanswered;
 mod unary;
 mod wanted;
 mod watch;
@@ -65,12 +68,11 @@ use body::ForwardedBody;
 pub use cells::Cells;
 pub(crate) use cells::WeakCells;
 use channel::Memory;
-use position::Answered;
+use connections::Purpose;
 pub use replica::ReplicaInfo;
-use replica::{Call, Replica, Unanswered};
-pub(crate) use watch::FIRST_SWAPPED;
+use replica::{Call, Replica};
+use unanswered::Unanswered;
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
 /// How long an update waits for its probes, if another replica can serve meanwhile.
@@ -82,6 +84,8 @@ const CONNECTION_HEADERS: [&str; 7] =
     ["host", "content-length", "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
 /// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
+const NONE_READY: &str = "tailwater: no replica is ready; try again, and see `tailwater status` if this lasts";
+
 /// Forwards gRPC calls. Clones share the list of replicas.
 ///
 /// *Invariant*: the highest position served never decreases within a history, and a replica must reach that position
@@ -108,6 +112,7 @@ struct Shared {
     /// Whether the replicas have been looked for at least once.
     is_updated: AtomicBool,
     answered: Answered,
+    highest_term: HighestTerm,
     /// The ID of the last known leader.
     leader: AtomicU64,
     /// Ends the wait for a silent leader once it has a successor.
@@ -141,6 +146,7 @@ impl Forwarder {
             replicas: RwLock::default(),
             here: OnceLock::new(),
             answered: Answered::default(),
+            highest_term: HighestTerm::default(),
             leader: AtomicU64::new(0),
             deposed: Notify::new(),
             serving: signal::channel(true).0,
@@ -174,7 +180,7 @@ impl Forwarder {
     }
 
     /// Like [`Forwarder::update`], with the secret that lets each replica believe a client's name. A replica is only
-    /// ready once a connection to it has worked. While none is ready, this waits a few seconds to find that out.
+    /// ready once a call to it has worked. While none is ready, this waits a few seconds to find that out.
     /// `runtime` drives the connections.
     pub async fn probe_and_update(&self, found: Vec<(ReplicaInfo, ForwardingSecret)>, runtime: &Handle) {
         let replicas = {
@@ -186,11 +192,9 @@ impl Forwarder {
             let Some(replica) = replica else { continue };
             replica.sign_names_with(secret);
             replica.refresh(info);
-            if replica.has_refused() {
-                runtime.spawn(Arc::clone(replica).check_health());
+            if info.is_ready && replica.probe().is_some_and(|probe| probe.is_due()) {
+                probes.push(runtime.spawn(Arc::clone(replica).run_probe()));
             }
-            let probe = replica.probe().filter(|_| info.is_ready);
-            probes.extend(probe.map(|probe| tokio::spawn(Arc::clone(probe).run_if_due())));
         }
         // A probe that takes longer goes on by itself, so that a silent replica doesn't delay the news about the others.
         let mut probes = join_all(probes);
@@ -206,10 +210,7 @@ impl Forwarder {
         for replica in self.shared.replicas.read().iter() {
             let Some(probe) = replica.probe() else { continue };
             probe.make_due();
-            runtime.spawn(Arc::clone(probe).run_if_due());
-            if replica.has_refused() {
-                runtime.spawn(Arc::clone(replica).check_health());
-            }
+            runtime.spawn(Arc::clone(replica).run_probe());
         }
     }
 
@@ -240,10 +241,28 @@ impl Forwarder {
         gauge!(REPLICAS, "state" => "known").set(u32::try_from(replicas.len()).unwrap_or(u32::MAX));
     }
 
-    /// Adds a replica that `serve` reaches without a socket. The simulator uses this.
+    /// Adds a replica that `serve` reaches without a socket. It gets no batches, and shares no watches.
     #[doc(hidden)]
     pub fn add_served(&self, id: u64, serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static) {
-        self.shared.replicas.write().push(Arc::new(Replica::served(id, Box::new(serve))));
+        self.add(Replica::served(id, Box::new(serve), None));
+    }
+
+    /// Like [`Forwarder::add_served`], for the simulator. `spawn` runs the tasks of batches and shared watches.
+    #[doc(hidden)]
+    pub fn add_simulated(
+        &self,
+        id: u64,
+        secret: &ForwardingSecret,
+        serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static,
+        spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static,
+    ) {
+        let replica = Replica::served(id, Box::new(serve), Some(Box::new(spawn)));
+        replica.sign_names_with(secret);
+        self.add(replica);
+    }
+
+    fn add(&self, replica: Replica) {
+        self.shared.replicas.write().push(Arc::new(replica));
         self.shared.is_updated.store(true, Ordering::Relaxed);
     }
 
@@ -254,7 +273,7 @@ impl Forwarder {
         *self.shared.serving.borrow() && (self.has_replica() || is_any_cell_ready())
     }
 
-    /// If no replica is ready and connections to one of them fail, says why.
+    /// If no replica is ready and calls to one of them fail, says why.
     #[must_use]
     pub fn connection_problem(&self) -> Option<String> {
         // This process also finds itself, and refuses its own probe while it starts.
@@ -262,6 +281,26 @@ impl Forwarder {
         let problem =
             self.shared.replicas.read().iter().filter(is_other).find_map(|replica| replica.probe()?.problem())?;
         (!self.has_replica()).then(|| format!("tailwater: {problem}"))
+    }
+
+    /// Makes the error of a call that found no replica say why, if the range isn't the reason.
+    fn explain(&self, fault: Fault) -> Fault {
+        if fault != no_replica() || self.has_replica() {
+            return fault;
+        }
+        match self.connection_problem() {
+            Some(problem) => Fault::Other(Code::Unavailable, problem),
+            None if self.shared.here.get().is_some() => fault,
+            None => Fault::Other(Code::Unavailable, NONE_READY.to_owned()),
+        }
+    }
+
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.shared.message_bytes_max
+    }
+
+    pub(crate) fn highest_term(&self) -> &HighestTerm {
+        &self.shared.highest_term
     }
 
     fn has_replica(&self) -> bool {
@@ -277,84 +316,36 @@ impl Forwarder {
         self.shared.serving.send_replace(false);
     }
 
-    /// Serves a request to the JSON API.
-    ///
-    /// # Errors
-    /// Returns the request itself if its path isn't part of the JSON API.
-    pub async fn call_json(
-        &self,
-        request: Request<Body>,
-        access: &AccessControl,
-    ) -> Result<Response<Body>, Request<Body>> {
-        if !json::is_json(request.uri().path()) {
-            return Err(request);
-        }
-        let forwarder = self.clone();
-        let call = |request| -> Answering { Box::pin(async move { forwarder.call(request).await }) };
-        let serve = |request| json::serve(request, self.shared.message_bytes_max, TextMemory::uncounted, call);
-        Ok(access.guard(request, serve).await)
-    }
-
-    /// Serves one gRPC call.
-    pub async fn call(&self, request: Request<Body>) -> Response<Body> {
-        self.call_from(peer_of(request.extensions()), request).await
-    }
-
     /// Tells the leader how many connections each address has here. See [`Gateway::report_activity`].
     pub async fn report_activity(&self, node_id: u64, clients: Vec<Activity>) {
-        let message = NodeActivity { node_id, clients, ..NodeActivity::default() }.encode_to_vec().into();
-        let (head, _) = crate::caller::call_of(REPORT, Body::empty()).into_parts();
-        let method = methods::find(REPORT).expect("it is a method");
+        let message: Bytes = NodeActivity { node_id, clients, ..NodeActivity::default() }.encode_to_vec().into();
+        let (head, _) = call_of(Method::Report.path(), Body::empty()).into_parts();
         let answer = match self.routes() {
-            Some(routes) => routes.route(&method, &head, framed(&message).into()).await,
-            None => self.forward_unary(&method, &head.headers, &message).await,
+            Some(routes) => routes.route(Method::Report, &head, with_prefix(&message).into()).await,
+            None => self.forward_unary(Method::Report, &head.headers, &message).await,
         };
         if let Err(fault) = async { Answers::of(answer?)?.end().await }.await {
             tracing::debug!(reason = fault.status().1, "no replica took the report of clients");
         }
     }
 
-    /// Like [`Forwarder::call`], for the client at `peer`.
-    pub async fn call_from(&self, peer: SocketAddr, mut request: Request<Body>) -> Response<Body> {
-        name_peer(request.headers_mut(), peer);
-        let names_encoding = inflate::names_encoding(request.headers());
-        let mut response = self.answer(request).await;
-        if names_encoding {
-            inflate::tell(response.headers_mut());
-        }
-        response
-    }
-
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        let request = match inflate::inflated(request, self.shared.message_bytes_max) {
-            Ok(request) => request,
-            Err(fault) => return refusal(&fault),
-        };
-        let (mut head, body) = request.into_parts();
-        if head.method != http::Method::POST {
-            return not_post(&head);
-        }
-        let method = match methods::find(head.uri.path()) {
-            Ok(method) => method,
-            Err(text) => return refusal(&Fault::Other(Code::Unimplemented, text)),
-        };
+    /// Sends a call of the client at `peer` to a replica, or to the cells that hold its keys.
+    pub(crate) async fn serve(&self, peer: SocketAddr, method: Method, mut head: Parts, body: Body) -> Response<Body> {
         let credentials = Credentials::of(&head);
-        crate::headers::take(&mut head.headers, &TICKET);
+        name_peer(&mut head.headers, peer);
+        crate::wire::headers::take(&mut head.headers, &TICKET);
         name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {
-            Some(routes) => Box::pin(routes.route(&method, &head, body)).await,
-            None if method.kind == Kind::BidiStream => Box::pin(self.forward(&method, &head.headers, body)).await,
-            None => self.forward_or_route(&method, &head, body).await,
+            Some(routes) => Box::pin(routes.route(method, &head, body)).await,
+            None if method.kind() == Kind::BidiStream => Box::pin(self.forward(method, &head.headers, body)).await,
+            None => self.forward_or_route(method, &head, body).await,
         };
         self.shared.outcomes[usize::from(answer.is_err())].increment(1);
-        answer.unwrap_or_else(|fault| match self.connection_problem().filter(|_| fault == no_replica()) {
-            Some(problem) => refusal(&Fault::Other(Code::Unavailable, problem)),
-            None => refusal(&fault),
-        })
+        answer.unwrap_or_else(|fault| refusal(&self.explain(fault)))
     }
 
     /// Forwards a call with a single request. If the cluster has just got a table of cells, routes it by that instead.
-    async fn forward_or_route(&self, method: &Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+    async fn forward_or_route(&self, method: Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
         headers::check_size(&head.headers)?;
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
         let answer = self.forward_unary(method, &head.headers, &message).await;
@@ -362,20 +353,20 @@ impl Forwarder {
             && let Some(cells) = self.shared.cells.get().and_then(WeakCells::upgrade)
             && let Some(routes) = Box::pin(cells.await_routes()).await
         {
-            return Box::pin(routes.route(method, head, framed(&message).into())).await;
+            return Box::pin(routes.route(method, head, with_prefix(&message).into())).await;
         }
         answer
     }
 
-    async fn forward(&self, method: &Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
+    async fn forward(&self, method: Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
         headers::check_size(headers)?;
-        if method.path == WATCH {
+        if method == Method::Watch {
             return Ok(watch::open(self, None, call_headers(headers), body));
         }
-        if method.kind == Kind::BidiStream {
+        if method.kind() == Kind::BidiStream {
             let replica = self.pick(&[], &[]).ok_or_else(no_replica)?;
-            let call = self.request(method.path, headers, body);
-            return Ok(self.deliver(replica.call(call).await.map_err(Unanswered::fault)?));
+            let call = replica.call(method, Purpose::Streams, self.request(method, headers, body));
+            return Ok(self.deliver(call.await.map_err(Unanswered::fault)?));
         }
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
         self.forward_unary(method, headers, &message).await
@@ -383,12 +374,12 @@ impl Forwarder {
 
     async fn forward_unary(
         &self,
-        method: &Method,
+        method: Method,
         headers: &HeaderMap,
         message: &Bytes,
     ) -> Result<Response<Body>, Fault> {
-        self.forward_message(method.path, (headers, None), message, &wanted::ranges(method, message, Decoded::Nothing)?)
-            .await
+        let wanted = wanted::ranges(method, message, Decoded::Nothing)?;
+        self.forward_message(method, (headers, None), message, &wanted).await
     }
 
     /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and range
@@ -409,8 +400,8 @@ impl Forwarder {
     }
 
     /// Builds the forwarded request: the client's headers and body, plus the minimum position for the response.
-    fn request(&self, path: &'static str, headers: &HeaderMap, body: Body) -> Request<Body> {
-        post(path, self.headers(headers), body)
+    fn request(&self, method: Method, headers: &HeaderMap, body: Body) -> Request<Body> {
+        post(method.path(), self.headers(headers), body)
     }
 
     fn headers(&self, of_client: &HeaderMap) -> HeaderMap {
@@ -424,35 +415,14 @@ impl Forwarder {
 
     /// Prepares a replica's response for the client.
     fn deliver(&self, call: Call) -> Response<Body> {
-        let Call { mut response, guard } = call;
+        let Call { mut response, guard, .. } = call;
         self.shared.answered.remember(response.headers_mut());
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))
     }
 }
 
-fn post(path: &'static str, headers: HeaderMap, body: Body) -> Request<Body> {
-    let mut request = Request::new(body);
-    *request.method_mut() = http::Method::POST;
-    *request.version_mut() = http::Version::HTTP_2;
-    *request.uri_mut() = http::Uri::from_static(path);
-    *request.headers_mut() = headers;
-    request
-}
-
 fn no_replica() -> Fault {
     Fault::Other(Code::Unavailable, NO_REPLICA.to_owned())
-}
-
-/// Whether calls to this method are routed by the keys that they request.
-pub(crate) fn is_routed(path: &str) -> bool {
-    matches!(path, WATCH | "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" | "/etcdserverpb.KV/Txn")
-}
-
-/// Whether the response is an error that calls for a retry on another replica.
-fn is_elsewhere(headers: &HeaderMap) -> bool {
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    headers.iter().any(|(name, code)| code == "14" && name == grpc::STATUS)
-        && (text("grpc-message").starts_with("tailwater: ") || text("grpc-message") == Fault::Stopped.status().1)
 }
 
 /// Returns the headers that concern the call rather than the connection.
@@ -463,14 +433,6 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     }
     kept.insert(header::TE, HeaderValue::from_static("trailers"));
     kept
-}
-
-/// Adds the gRPC prefix to a message.
-pub(crate) fn framed(message: &Bytes) -> Bytes {
-    let mut out = bytes::BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
-    grpc::put_prefix(&mut out, message.len());
-    out.extend_from_slice(message);
-    out.freeze()
 }
 
 #[cfg(test)]

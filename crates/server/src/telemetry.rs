@@ -287,7 +287,7 @@ impl Visit for Fields {
     }
 }
 
-/// Formats a source location like "gateway/src/http.rs:120", without the prefix that differs between build machines.
+/// Formats a source location like "gateway/src/entry.rs:120", without the prefix that differs between build machines.
 fn caller(file: Option<&str>, line: Option<u32>) -> String {
     let file = file.unwrap_or("unknown");
     let short = file.rsplit_once("crates/").map_or(file, |(_, short)| short);

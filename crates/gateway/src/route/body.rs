@@ -9,7 +9,7 @@ use http_body::Frame;
 use tailwater_api::grpc;
 
 use super::replica::ActiveCall;
-use crate::status::Code;
+use crate::wire::status::Code;
 
 /// Forwards frames on demand. A broken connection is reported as a gRPC status that clients understand.
 pub(super) struct ForwardedBody {

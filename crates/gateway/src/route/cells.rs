@@ -24,9 +24,9 @@ use tokio::time::Instant;
 
 use super::Forwarder;
 use crate::Gateway;
-use crate::cell::Seen;
-use crate::cell::ticket::Tickets;
 use crate::metrics::{CELL_REVISION, CELL_UP};
+use crate::service::cell::Seen;
+use crate::wire::ticket::Tickets;
 
 mod calls;
 mod client;
@@ -36,7 +36,7 @@ mod reply;
 mod txn;
 
 pub(super) use calls::is_misrouted;
-pub(super) use client::{CONSULT, Client};
+pub(super) use client::Client;
 
 /// How often a node asks each cell for its revision.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,11 +1,14 @@
-//! One HTTP/2 connection to a replica, which is opened on first use and again after it has ended.
+//! One HTTP/2 connection to a replica.
 //!
 //! It uses h2 directly, because tonic and hyper give all calls the same window, and end a connection whose ping is late
 //! even while data moves.
 
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -13,24 +16,23 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong, Reason, SendStream};
-use http::{HeaderMap, Request, Response, Uri, uri::PathAndQuery};
+use http::{Request, Response, Uri};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tailwater_fanout::SocketShare;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::batcher::{Batcher, Outcome};
 use self::incoming::Incoming;
+use super::batcher::Batcher;
 use super::probe::Probe;
-use super::replica::Unanswered;
 use super::socket::{Wire, batched, keep_alive};
-use crate::{batch, rpc};
+use super::unanswered::Unanswered;
+use crate::wire::call::{call_of, with_prefix};
+use crate::wire::methods::Method;
 
-mod batcher;
 mod incoming;
 mod window;
 
@@ -39,107 +41,78 @@ mod window;
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The stream window that h2 enforces. h2 refills it late, so it must be well above the largest real window.
 const ENFORCED_WINDOW_BYTES: u32 = 16 << 20;
-/// The number of calls that may begin before the replica has told its limit.
-const EARLY_CALLS_MAX: usize = 100;
+/// The number of streams that may begin before the replica has told its limit. h2 would silently queue those above it.
+const EARLY_STREAMS_MAX: usize = 2;
 /// How long calls wait for the first answer on a new connection.
 const GREETING_MAX: Duration = Duration::from_millis(500);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// When other calls are stalled, a check may take this long before a ping follows it, and as long again after the ping.
+const URGENT_CHECK_MAX: Duration = Duration::from_millis(500);
 
 /// The memory limit within which windows grow. They stay small until it is set.
 pub(super) type Memory = Arc<OnceLock<SocketShare>>;
 
-pub(super) struct Channel {
-    origin: Uri,
-    probe: Arc<Probe>,
-    memory: Memory,
-    runtime: Handle,
-    /// Locked during an attempt to connect, so that other calls wait for it.
-    connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
-}
-
 /// An open connection. It closes once all clones are dropped and its calls have ended.
 #[derive(Clone)]
-struct Connection {
-    sender: SendRequest<Bytes>,
+pub(super) struct Connection {
+    sender: Arc<SendRequest<Bytes>>,
     shared: Arc<Shared>,
 }
 
 /// What the calls of a connection share with the task that drives it.
 struct Shared {
+    origin: Uri,
     wire: Arc<Wire>,
     memory: Memory,
-    /// The shortest time that a ping has taken.
+    /// The shortest time that a ping or a check has taken.
     round_trip: parking_lot::Mutex<Option<Duration>>,
-    /// Each open call holds a clone.
-    calls: Arc<()>,
+    /// The number of [`OpenCall`]s.
+    calls: AtomicUsize,
     called: Notify,
+    /// Asks for a check without the usual wait.
+    urged: Notify,
     /// Notified when the first ping is answered, or the connection has ended.
     greeted: Notify,
-    batcher: Batcher,
+    batcher: Arc<Batcher>,
 }
 
-/// What a call holds until its response is dropped.
-struct OpenCall {
-    _counted: Arc<()>,
+/// A place for one stream. A call holds it until its response is dropped.
+pub(super) struct OpenCall {
+    connection: Connection,
     /// Sends the request, if it is a stream.
-    _sending: Option<JoinSet<()>>,
+    sending: Option<JoinSet<()>>,
 }
 
-impl Channel {
-    /// The current runtime will drive the connections.
-    pub(super) fn new(origin: Uri, probe: Arc<Probe>, memory: Memory) -> Self {
-        Self { origin, probe, memory, runtime: Handle::current(), connection: Arc::default() }
-    }
+/// Who decides how fast a response is read.
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    Client,
+    /// The reader never waits for a client.
+    Replica,
+}
 
-    /// Sends a call, and waits for the response headers until the call's deadline.
-    pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Response<Body>, Unanswered> {
-        *request.uri_mut() = self.uri(request.uri().path_and_query().cloned());
-        let connection = self.connect().await.map_err(|_| Unanswered::Unsent)?;
-        Ok(within(rpc::timeout(request.headers()), connection.call(request)).await??)
-    }
-
-    /// Like [`Channel::call`], together with other small calls.
-    pub(super) async fn call_batched(&self, kind: u8, headers: &HeaderMap, message: &[u8]) -> Outcome {
-        let connection = self.connect().await.map_err(|_| Unanswered::Unsent)?;
-        let uri = || self.uri(Some(PathAndQuery::from_static(batch::PATH)));
-        let Some(outcome) = connection.enqueue(uri, kind, headers, message) else { return Ok(None) };
-        within(rpc::timeout(headers), outcome).await?.unwrap_or(Err(Unanswered::Unreached))
-    }
-
-    fn uri(&self, path: Option<PathAndQuery>) -> Uri {
-        let mut uri = self.origin.clone().into_parts();
-        uri.path_and_query = path;
-        Uri::from_parts(uri).expect("an origin and a path make a URI")
-    }
-
-    async fn connect(&self) -> io::Result<Connection> {
-        let mut current = Arc::clone(&self.connection).lock_owned().await;
-        // A new clone never has to wait. It fails if the connection is broken or the replica has sent GOAWAY.
-        if let Some(mut open) = current.clone()
-            && poll_fn(|cx| open.sender.poll_ready(cx)).await.is_ok()
-        {
-            return Ok(open);
-        }
-        let (probe, memory) = (Arc::clone(&self.probe), Arc::clone(&self.memory));
-        // The attempt goes on if this call is cancelled, or impatient clients would never get a connection.
-        let attempt = self.runtime.spawn(async move {
-            let stream = probe.dial().await?;
-            keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
-            let mut open =
-                Connection::open(stream, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
-            // A replica that is stopping closes new connections. A write that isn't sent yet can still go elsewhere.
-            timeout(GREETING_MAX, open.shared.greeted.notified()).await.ok();
-            poll_fn(|cx| open.sender.poll_ready(cx)).await.map_err(io::Error::other)?;
-            Ok(current.insert(open).clone())
-        });
-        attempt.await?
-    }
+/// Why a connection is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Opened,
+    Silent,
+    Urged,
 }
 
 impl Connection {
+    pub(super) async fn dial(origin: Uri, probe: Arc<Probe>, memory: Memory) -> io::Result<Self> {
+        let stream = probe.dial().await?;
+        keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
+        let open = Self::open(stream, origin, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
+        // A replica that is stopping closes new connections. A write that isn't sent yet can still go elsewhere.
+        timeout(GREETING_MAX, open.shared.greeted.notified()).await.ok();
+        if open.is_open() { Ok(open) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
+    }
+
     async fn open(
         socket: impl AsyncRead + AsyncWrite + Send + 'static,
+        origin: Uri,
         memory: Memory,
         on_silence: impl FnOnce() + Send + 'static,
     ) -> Result<Self, h2::Error> {
@@ -148,22 +121,25 @@ impl Connection {
             .enable_push(false)
             .initial_window_size(ENFORCED_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .initial_max_send_streams(EARLY_CALLS_MAX)
+            .initial_max_send_streams(EARLY_STREAMS_MAX)
             // Frames that were in flight for cancelled calls must not add up to an error of the connection.
             .max_local_error_reset_streams(None)
             .handshake(batched(socket, Arc::clone(&wire)));
         let (sender, mut connection) = handshake.await?;
         let pings = connection.ping_pong().expect("nobody has taken it yet");
         let shared = Arc::new(Shared {
+            origin,
             wire,
             memory,
             round_trip: None.into(),
-            calls: Arc::default(),
+            calls: AtomicUsize::new(0),
             called: Notify::new(),
+            urged: Notify::new(),
             greeted: Notify::new(),
-            batcher: Batcher::default(),
+            batcher: Arc::default(),
         });
-        let watched = Arc::clone(&shared);
+        let sender = Arc::new(sender);
+        let (watched, checker) = (Arc::clone(&shared), Arc::downgrade(&sender));
         tokio::spawn(async move {
             // The connection outlives `on_silence`, so that the retries of its calls go to another replica.
             tokio::select! {
@@ -173,7 +149,7 @@ impl Connection {
                     Some(error) if error.kind() == io::ErrorKind::TimedOut => on_silence(),
                     _ => tracing::debug!(?ended, "a connection to a replica ended"),
                 },
-                () = watched.ping_until_silent(pings) => on_silence(),
+                () = watched.check_until_silent(pings, checker) => on_silence(),
             }
             drop(connection);
             watched.greeted.notify_one();
@@ -181,62 +157,170 @@ impl Connection {
         Ok(Self { sender, shared })
     }
 
-    fn open_call(&self) -> OpenCall {
-        let call = OpenCall { _counted: Arc::clone(&self.shared.calls), _sending: None };
-        self.shared.called.notify_one();
-        call
+    /// Whether new calls may begin. They can't once the connection is broken, or the replica has sent GOAWAY.
+    pub(super) fn is_open(&self) -> bool {
+        // A new clone never has to wait.
+        let ready = SendRequest::clone(&self.sender).poll_ready(&mut Context::from_waker(Waker::noop()));
+        !matches!(ready, Poll::Ready(Err(_)))
     }
 
-    async fn call(mut self, request: Request<Body>) -> Result<Response<Body>, h2::Error> {
-        let (head, body) = request.into_parts();
-        let (response, stream) = self.sender.send_request(Request::from_parts(head, ()), false)?;
-        let call = OpenCall { _sending: send(body, stream), ..self.open_call() };
-        Ok(response.await?.map(|stream| Body::new(Incoming::new(stream, self.shared, call))))
+    pub(super) fn has_calls(&self) -> bool {
+        self.shared.calls.load(Ordering::Relaxed) > 0
+    }
+
+    /// Closes the connection within about a second if a proxy has stopped it.
+    pub(super) fn check_now(&self) {
+        self.shared.urged.notify_one();
+    }
+
+    pub(super) fn batcher(&self) -> &Arc<Batcher> {
+        &self.shared.batcher
+    }
+
+    /// Takes a place for a stream, if the other side's limit has room. One place stays free for checks, unless it is the
+    /// only one.
+    pub(super) fn reserve(&self) -> Option<OpenCall> {
+        let limit = self.sender.current_max_send_streams();
+        let room = if limit > 1 { limit - 1 } else { limit };
+        (self.shared.calls.load(Ordering::Relaxed) < room).then(|| self.open_call())
+    }
+
+    /// Like [`Connection::reserve`], whatever the limit is.
+    pub(super) fn open_call(&self) -> OpenCall {
+        self.shared.calls.fetch_add(1, Ordering::Relaxed);
+        self.shared.called.notify_one();
+        OpenCall { connection: self.clone(), sending: None }
+    }
+}
+
+impl OpenCall {
+    /// Sends the call, and waits for the response headers.
+    pub(super) async fn send(mut self, request: Request<Body>, pace: Pace) -> Result<Response<Body>, Unanswered> {
+        let shared = Arc::clone(&self.connection.shared);
+        let (head, body) = shared.addressed(request);
+        let sent = SendRequest::clone(&self.connection.sender).send_request(head, false);
+        let (response, stream) = sent.map_err(|_| Unanswered::NotTaken)?;
+        self.sending = send(body, stream);
+        Ok(response.await?.map(|stream| match pace {
+            Pace::Client => Body::new(Incoming::new(stream, shared, self)),
+            Pace::Replica => Body::new(Incoming::eager(stream, shared, self)),
+        }))
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        self.connection.shared.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    /// Pings at once to learn the round trip, and then whenever calls wait in silence. Returns if nothing arrives in
-    /// time. Any byte counts, because on a slow link a ping and its answer queue behind data.
-    async fn ping_until_silent(&self, mut pings: PingPong) {
+    fn addressed(&self, request: Request<Body>) -> (Request<()>, Body) {
+        let (mut head, body) = request.into_parts();
+        let mut uri = self.origin.clone().into_parts();
+        uri.path_and_query = head.uri.path_and_query().cloned();
+        head.uri = Uri::from_parts(uri).expect("an origin and a path make a URI");
+        (Request::from_parts(head, ()), body)
+    }
+
+    /// Pings at once to learn the round trip, and then checks the connection whenever calls wait in silence. Returns if
+    /// nothing arrives in time. Any byte counts, because on a slow link a check and its answer queue behind data.
+    async fn check_until_silent(&self, mut pings: PingPong, sender: Weak<SendRequest<Bytes>>) {
+        let mut cause = Cause::Opened;
         loop {
             let asked = Instant::now();
             let silent = async {
                 sleep_until(asked + KEEPALIVE_TIMEOUT).await;
                 self.wire.silent_for(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT).await;
             };
-            let answer = tokio::select! {
-                answer = pings.ping(Ping::opaque()) => answer,
-                () = silent => return,
+            let checking = async {
+                let is_checked = match cause {
+                    Cause::Opened => false,
+                    Cause::Silent => self.check(&sender).await.is_some(),
+                    Cause::Urged => return self.check_urgently(&sender, &mut pings).await,
+                };
+                is_checked || pings.ping(Ping::opaque()).await.is_ok()
             };
-            if answer.is_err() {
+            let is_answered = tokio::select! {
+                is_answered = checking => is_answered,
+                () = silent => false,
+            };
+            if !is_answered {
                 return;
             }
-            let shortest = self.round_trip.lock().unwrap_or(Duration::MAX).min(asked.elapsed());
-            *self.round_trip.lock() = Some(shortest);
-            self.greeted.notify_one();
-            self.wire.silent_for(KEEPALIVE_INTERVAL).await;
-            // A replica disconnects clients that ping without an open call.
-            while Arc::strong_count(&self.calls) == 1 {
-                self.called.notified().await;
+            // An urgent check may not have been sent at all.
+            if cause != Cause::Urged {
+                let shortest = self.round_trip.lock().unwrap_or(Duration::MAX).min(asked.elapsed());
+                *self.round_trip.lock() = Some(shortest);
             }
+            self.greeted.notify_one();
+            cause = tokio::select! {
+                () = self.calls_wait_in_silence() => Cause::Silent,
+                () = self.urged.notified() => Cause::Urged,
+            };
         }
+    }
+
+    async fn calls_wait_in_silence(&self) {
+        self.wire.silent_for(KEEPALIVE_INTERVAL).await;
+        // A replica disconnects clients that ping without an open call.
+        while self.calls.load(Ordering::Relaxed) == 0 {
+            self.called.notified().await;
+        }
+    }
+
+    /// Returns `false` if a later ping overtakes the check. A replica answers both in order, so only a proxy does that.
+    async fn check_urgently(&self, sender: &Weak<SendRequest<Bytes>>, pings: &mut PingPong) -> bool {
+        let mut check = pin!(self.check(sender));
+        if timeout(URGENT_CHECK_MAX, &mut check).await.is_ok() {
+            return true;
+        }
+        if pings.ping(Ping::opaque()).await.is_err() {
+            return false;
+        }
+        tokio::select! {
+            biased;
+            _ = check => true,
+            () = self.wire.silent_for(URGENT_CHECK_MAX) => false,
+        }
+    }
+
+    /// Makes a health check, and waits for its end. A proxy answers pings itself, even if its server is silent or a
+    /// stalled stream has stopped all others. Returns `None` if the connection takes no further call.
+    async fn check(&self, sender: &Weak<SendRequest<Bytes>>) -> Option<()> {
+        let response = {
+            let mut sender = SendRequest::clone(&*sender.upgrade()?);
+            if self.calls.load(Ordering::Relaxed) >= sender.current_max_send_streams() {
+                return None;
+            }
+            let (head, body) = self.addressed(health_check());
+            let (response, stream) = sender.send_request(head, false).ok()?;
+            send(body, stream);
+            response
+        };
+        let mut answer = response.await.ok()?.into_body();
+        while let Some(data) = answer.data().await {
+            data.ok()?;
+        }
+        Some(())
     }
 }
 
 impl From<h2::Error> for Unanswered {
     fn from(error: h2::Error) -> Self {
         tracing::debug!(%error, "a replica did not answer a call");
-        if error.is_io() || error.is_go_away() { Self::Unreached } else { Self::BrokenOff }
+        match error.reason() {
+            // h2 says this only of the streams above the last one that the GOAWAY names (RFC 9113, section 8.7).
+            Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Self::NotTaken,
+            _ if error.is_io() || error.is_go_away() => Self::Unreached,
+            _ => Self::BrokenOff,
+        }
     }
 }
 
-/// Waits until the call's deadline. The replica reports a malformed one.
-async fn within<T>(limit: Result<Option<Duration>, String>, answer: impl Future<Output = T>) -> Result<T, Unanswered> {
-    match limit {
-        Ok(Some(limit)) => timeout(limit, answer).await.map_err(|_| Unanswered::Late),
-        Ok(None) | Err(_) => Ok(answer.await),
-    }
+/// Builds a health check of the whole server. It needs no credentials.
+pub(super) fn health_check() -> Request<Body> {
+    call_of(Method::HealthCheck.path(), with_prefix(&[]).into())
 }
 
 /// Returns `None` if the stream has failed.

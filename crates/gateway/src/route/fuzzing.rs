@@ -6,10 +6,12 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::PREFIX_BYTES;
 
-use super::position::Place;
 use super::response::{ResponseHead, with_id};
+pub use super::socket::fuzzing::edited_frames;
 use super::wanted;
-use crate::methods;
+use crate::wire::call::Decoded;
+use crate::wire::methods::Method;
+use crate::wire::position::Place;
 
 /// Replaces the ID of a watch response. For a canonically encoded response, the parsed head must agree with a full
 /// decode, and only the ID may change. Returns `true` if the input is a watch response.
@@ -52,7 +54,6 @@ pub fn place(value: &HeaderValue) -> bool {
 /// Reads a call's ranges as routing does.
 #[must_use]
 pub fn reads(path: &str, message: &[u8]) -> bool {
-    let method = methods::find(path).expect("the path of a method");
-    wanted::ranges(&method, &Bytes::copy_from_slice(message), crate::rpc::Decoded::Nothing)
-        .is_ok_and(|wanted| wanted.is_read)
+    let method = Method::find(path).expect("the path of a method");
+    wanted::ranges(method, &Bytes::copy_from_slice(message), Decoded::Nothing).is_ok_and(|wanted| wanted.is_read)
 }

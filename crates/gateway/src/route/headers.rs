@@ -3,7 +3,7 @@
 
 use http::HeaderMap;
 
-use crate::status::{Code, Fault};
+use crate::wire::status::{Code, Fault};
 
 /// Maximum size of a request's headers over HTTP/2. It leaves room for a token of several kilobytes.
 pub const HEADERS_BYTES_MAX: u32 = 64 << 10;
@@ -43,5 +43,5 @@ fn encoded_bytes_max(byte: u8) -> usize {
 /// Whether a call says that another node has forwarded it.
 #[must_use]
 pub fn is_forwarded(headers: &HeaderMap) -> bool {
-    headers.contains_key(super::position::POSITION_MIN)
+    headers.contains_key(crate::wire::position::POSITION_MIN)
 }

@@ -1,8 +1,8 @@
-//! Checks that a connection to a replica's client URL works. Discovery can't tell: it uses the peer port and other
-//! certificates, and knows some replicas only through their source.
+//! Checks that calls get through to a replica's client URL. Discovery can't tell: it uses the peer port and other
+//! certificates, and knows some replicas only through their source. An open connection proves little either, since it
+//! may end at a proxy.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -11,20 +11,36 @@ use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 
 /// How long a replica may take for each of TCP, TLS and its first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
+/// How long it may take for a health check.
+const CHECK_MAX: Duration = Duration::from_secs(5);
 /// After a connection fell silent, other replicas come first for this many updates, which are a second apart. A probe is
 /// too small to notice a link that loses only large packets.
 const SUSPECT_UPDATES: u32 = 60;
+/// A replica that has answered no call for this many updates gets a health check.
+const QUIET_UPDATES: u32 = 10;
 
-/// The probe of one replica. It is due at first, after a restart and after a broken connection, until it succeeds.
+/// What is known about the way to one replica.
+///
+/// A probe has two steps. It opens a connection at first, after a restart and after a failed connection. Then it makes a
+/// health check, which is also due after a refusal and after a time without answers.
 pub(super) struct Probe {
     url: String,
     target: Target,
     tls: Option<ClientTls>,
-    is_due: AtomicBool,
+    must_connect: AtomicBool,
     is_running: AtomicBool,
     is_reachable: AtomicBool,
+    /// Whether a call was lost since the last probe.
+    has_lost_a_call: AtomicBool,
+    /// Whether the replica has refused a call as unready, and hasn't said since that it serves. Discovery can't tell that
+    /// of a fanout without a peer URL.
+    has_refused: AtomicBool,
+    /// Whether the last attempt to connect has failed.
+    is_closed: AtomicBool,
     /// Counts down from [`SUSPECT_UPDATES`].
     suspect_updates: AtomicU32,
+    /// Counts the updates since the last answer.
+    quiet_updates: AtomicU32,
     problem: ArcSwapOption<String>,
 }
 
@@ -34,17 +50,42 @@ impl Probe {
             url,
             target,
             tls,
-            is_due: AtomicBool::new(true),
+            must_connect: AtomicBool::new(true),
             is_running: AtomicBool::new(false),
             is_reachable: AtomicBool::new(false),
+            has_lost_a_call: AtomicBool::new(false),
+            has_refused: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             suspect_updates: AtomicU32::new(0),
+            quiet_updates: AtomicU32::new(0),
             problem: ArcSwapOption::empty(),
         }
     }
 
-    /// Whether the last probe succeeded, and no connection has failed since.
-    pub(super) fn is_reachable(&self) -> bool {
-        self.is_reachable.load(Ordering::Relaxed)
+    /// Whether the last probe succeeded, and the replica has refused neither a connection nor a call since.
+    pub(super) fn is_usable(&self) -> bool {
+        self.is_reachable.load(Ordering::Relaxed) && !self.has_refused.load(Ordering::Relaxed)
+    }
+
+    /// Whether other replicas should come first.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.suspect_updates.load(Ordering::Relaxed) > 0 || self.has_lost_a_call.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.must_connect.load(Ordering::Relaxed)
+            || self.has_refused.load(Ordering::Relaxed)
+            || self.quiet_updates.load(Ordering::Relaxed) >= QUIET_UPDATES
+    }
+
+    /// Why the last probe or connection attempt failed, if it did.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.load().as_deref().cloned()
+    }
+
+    /// Asks for a whole probe. The replica stays in use meanwhile.
+    pub(super) fn make_due(&self) {
+        self.must_connect.store(true, Ordering::Relaxed);
     }
 
     /// Takes the replica out of use until a probe succeeds.
@@ -55,75 +96,107 @@ impl Probe {
 
     pub(super) fn mark_reachable(&self) {
         self.problem.store(None);
+        self.is_closed.store(false, Ordering::Relaxed);
+        self.has_lost_a_call.store(false, Ordering::Relaxed);
         self.is_reachable.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that a call was lost with its connection. That may only have been old, or a proxy may have timed out one
+    /// call. So the replica stays in use as a last resort, until the next probe decides.
+    pub(super) fn mark_lost_call(&self) {
+        self.has_lost_a_call.store(true, Ordering::Relaxed);
+        self.make_due();
+    }
+
+    pub(super) fn mark_refused(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
     }
 
     /// Notes that an open connection has timed out.
     pub(super) fn mark_suspect(&self) {
+        self.make_due();
         if self.suspect_updates.swap(SUSPECT_UPDATES, Ordering::Relaxed) == 0 {
             tracing::warn!(url = self.url, "a connection to a replica fell silent; others come first for a minute");
         }
     }
 
-    pub(super) fn is_suspect(&self) -> bool {
-        self.suspect_updates.load(Ordering::Relaxed) > 0
+    pub(super) fn on_answer(&self) {
+        // All threads share this number, so only write it when it changes.
+        if self.quiet_updates.load(Ordering::Relaxed) > 0 {
+            self.quiet_updates.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Counts one update of the list of replicas.
     pub(super) fn on_update(&self) {
         self.suspect_updates.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok();
+        self.quiet_updates.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Asks for a probe. The replica stays in use meanwhile.
-    pub(super) fn make_due(&self) {
-        self.is_due.store(true, Ordering::Relaxed);
-    }
-
-    /// Why the last probe or connection attempt failed, if it did.
-    pub(super) fn problem(&self) -> Option<String> {
-        self.problem.load().as_deref().cloned()
-    }
-
-    /// Opens a connection for calls. After one failure it fails at once until a probe succeeds, because the calls that
+    /// Opens a connection for calls. After one failure it fails at once until a probe connects, because the calls that
     /// wait for a connection would otherwise each wait for an attempt of their own.
     pub(super) async fn dial(&self) -> io::Result<Stream> {
-        if let Some(problem) = self.problem() {
-            return Err(io::Error::other(problem));
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::NotConnected.into());
         }
         let dialed = self.target.dial_within(self.tls.as_ref(), Protocol::Http2, STEP_MAX).await;
-        dialed.inspect_err(|error| self.fail(&error.to_string()))
+        dialed.inspect_err(|error| self.fail_to_connect(&error.to_string()))
     }
 
-    /// Runs the probe if it is due and not running yet. Not cancel safe.
-    pub(super) async fn run_if_due(self: Arc<Self>) {
+    /// Runs the probe, unless it is running. `check` is the health check, and says whether the replica serves. Not cancel
+    /// safe.
+    pub(super) async fn run(&self, check: impl Future<Output = Result<bool, String>>) {
         if self.is_running.swap(true, Ordering::Acquire) {
             return;
         }
-        if self.is_due.swap(false, Ordering::Relaxed) {
-            match self.run().await {
-                Ok(()) => self.mark_reachable(),
-                Err(error) => self.fail(&error),
-            }
+        let connected = if self.must_connect.swap(false, Ordering::Relaxed) { self.connect().await } else { Ok(()) };
+        match connected {
+            Ok(()) => self.check(check).await,
+            Err(error) => self.fail_to_connect(&error),
         }
         self.is_running.store(false, Ordering::Release);
     }
 
-    async fn run(&self) -> Result<(), String> {
+    async fn connect(&self) -> Result<(), String> {
         self.target.probe_within(self.tls.as_ref(), STEP_MAX).await.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied if self.target.is_secure() => format!(
                 "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts, \
                  or replace that file"
             ),
             _ => error.to_string(),
-        })
+        })?;
+        self.is_closed.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
-    fn fail(&self, error: &str) {
-        self.mark_unreachable();
+    async fn check(&self, check: impl Future<Output = Result<bool, String>>) {
+        let late = |_| Err(format!("a health check got no answer within {} s", CHECK_MAX.as_secs()));
+        match tokio::time::timeout(CHECK_MAX, check).await.unwrap_or_else(late) {
+            Ok(serves) => {
+                self.has_refused.fetch_and(!serves, Ordering::Relaxed);
+                self.mark_reachable();
+            }
+            // The failed connection has named the cause.
+            Err(_) if self.is_closed.load(Ordering::Relaxed) => {}
+            Err(error) => {
+                if self.fail(format!("no call gets through to the replica {}: {error}", self.url)) {
+                    tracing::warn!(url = self.url, error, "no call gets through to a replica");
+                }
+            }
+        }
+    }
+
+    fn fail_to_connect(&self, error: &str) {
+        self.is_closed.store(true, Ordering::Relaxed);
         let missing = if self.target.is_secure() { "TLS connection" } else { "connection" };
-        let problem = format!("no {missing} to the replica {}: {error}", self.url);
-        if self.problem.swap(Some(problem.into())).is_none() {
+        if self.fail(format!("no {missing} to the replica {}: {error}", self.url)) {
             tracing::warn!(url = self.url, error, "no {missing} to a replica");
         }
+    }
+
+    /// Returns whether there was no problem before.
+    fn fail(&self, problem: String) -> bool {
+        self.mark_unreachable();
+        self.problem.swap(Some(problem.into())).is_none()
     }
 }

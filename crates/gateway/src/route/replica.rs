@@ -1,15 +1,16 @@
 //! One replica that calls may be forwarded to.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Once};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
-use prost::Message as _;
-use tailwater_api::grpc;
+use tailwater_api::errors::OWN_PREFIX;
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
@@ -17,28 +18,21 @@ use tailwater_tls::{ClientTls, Target};
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use super::channel::{Channel, Memory};
-use super::position::Place;
+use super::batcher::{Batcher, Outcome};
+use super::channel::{Memory, Pace, health_check};
+use super::connections::{Connections, Purpose};
 use super::probe::Probe;
+use super::unanswered::Unanswered;
 use super::watch::Groups;
-use crate::auth::PROXIED;
-use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
-use crate::caller::Answering;
-use crate::rpc::{HEALTH_CHECK, UNREADY};
-use crate::status::{Code, Fault};
-use crate::tenants::origin::Origin;
-use crate::{Gateway, headers};
-
-/// Number of connections per replica. Calls are spread across them.
-const CONNECTIONS: usize = 4;
-/// Larger requests have as many connections of their own, so that small ones don't wait behind them.
-const SMALL_BYTES_MAX: u64 = 64 << 10;
-/// One core serves a stream of batched calls at each end. More streams than cores only make the batches smaller.
-static BATCH_STREAMS: LazyLock<usize> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(CONNECTIONS)));
-/// Limits for the answer to a health check.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
-const HEALTH_BYTES_MAX: usize = 1 << 10;
+use crate::Gateway;
+use crate::wire::answers::Answers;
+use crate::wire::call::{Answering, timeout};
+use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
+use crate::wire::identity::PROXIED;
+use crate::wire::methods::Method;
+use crate::wire::origin::Origin;
+use crate::wire::position::Place;
+use crate::wire::verdict::Verdict;
 
 /// Information that a gateway has about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,41 +52,16 @@ pub struct ReplicaInfo {
 }
 
 type Serve = Box<dyn Fn(Request<Body>) -> Answering + Send + Sync>;
+type Spawn = Box<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>;
 
 /// How a replica is reached.
 enum Link {
     /// A fanout in this process, which holds some of the keys.
     Here(Gateway),
     /// A remote replica, with our connections to it.
-    Remote(Vec<Channel>),
-    /// A function that stands for the connections. It is always ready.
-    Served(Serve),
-}
-
-/// Why a call got no response. Only a failed connection indicates a problem with the replica. The other causes affect
-/// just this call, so the replica stays in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unanswered {
-    /// The client's deadline passed before the replica responded.
-    Late,
-    /// One side reset the call, but the connection still works.
-    BrokenOff,
-    /// The connection broke. The replica may have received the call.
-    Unreached,
-    /// No connection could be established, so no byte of the call has left.
-    Unsent,
-}
-
-impl Unanswered {
-    /// Returns the error for the client.
-    pub(super) fn fault(self) -> Fault {
-        let text = match self {
-            Self::Late => return Fault::DeadlineExceeded,
-            Self::BrokenOff => "tailwater: the replica broke off the call",
-            Self::Unreached | Self::Unsent => "tailwater: the replica can't be reached",
-        };
-        Fault::Other(Code::Unavailable, text.to_owned())
-    }
+    Remote(Arc<Connections>),
+    /// A function that stands for the connections. It is always ready. Batches and shared watches need `spawn`.
+    Served { serve: Arc<Serve>, spawn: Option<Spawn>, batcher: Arc<Batcher> },
 }
 
 /// A replica and the connections to it.
@@ -108,12 +77,8 @@ pub(super) struct Replica {
     name_key: ArcSwapOption<NameKey>,
     /// The warning about a missing `name_key`.
     too_old: Once,
-    turn: AtomicUsize,
     is_member: AtomicBool,
     is_ready: AtomicBool,
-    /// Whether the replica has refused a call as unready, and passed no health check since. Discovery can't tell that
-    /// of a fanout without a peer URL.
-    has_refused: AtomicBool,
     unready: Arc<Notify>,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
@@ -126,6 +91,7 @@ pub(super) struct Replica {
 /// A call whose response headers have arrived.
 pub(super) struct Call {
     pub(super) response: Response<Body>,
+    pub(super) verdict: Verdict,
     pub(super) guard: ActiveCall,
 }
 
@@ -158,15 +124,11 @@ impl Replica {
             url: info.url.clone(),
             ranges: info.ranges.clone(),
             scope: Scope::new(&info.ranges),
-            link: Link::Remote(
-                (0..2 * CONNECTIONS).map(|_| Channel::new(origin.clone(), probe.clone(), memory.clone())).collect(),
-            ),
+            link: Link::Remote(Arc::new(Connections::new(origin, probe.clone(), memory.clone()))),
             probe: Some(probe),
             groups: Some(Arc::default()),
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
-            turn: AtomicUsize::new(0),
-            has_refused: AtomicBool::new(false),
             unready: Arc::default(),
             is_member: AtomicBool::new(info.is_member),
             is_ready: AtomicBool::new(false),
@@ -181,8 +143,10 @@ impl Replica {
     }
 
     /// Creates a replica that holds all keys, and that `serve` reaches.
-    pub(super) fn served(id: u64, serve: Serve) -> Self {
-        Self::without_url(id, Scope::default(), Link::Served(serve))
+    pub(super) fn served(id: u64, serve: Serve, spawn: Option<Spawn>) -> Self {
+        let groups = spawn.is_some().then(Arc::default);
+        let link = Link::Served { serve: Arc::new(serve), spawn, batcher: Arc::default() };
+        Self { groups, ..Self::without_url(id, Scope::default(), link) }
     }
 
     fn without_url(id: u64, scope: Scope, link: Link) -> Self {
@@ -196,8 +160,6 @@ impl Replica {
             groups: None,
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
-            turn: AtomicUsize::new(0),
-            has_refused: AtomicBool::new(false),
             unready: Arc::default(),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
@@ -210,7 +172,7 @@ impl Replica {
     pub(super) fn place_here(&self) -> Option<Place> {
         match &self.link {
             Link::Here(gateway) => Some(gateway.place()),
-            Link::Remote(_) | Link::Served(_) => None,
+            Link::Remote(_) | Link::Served { .. } => None,
         }
     }
 
@@ -245,6 +207,9 @@ impl Replica {
         self.is_ready.store(info.is_ready, Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
         self.probe.iter().for_each(|probe| probe.on_update());
+        if let Link::Remote(connections) = &self.link {
+            connections.close_spare();
+        }
         if !info.is_ready {
             self.unready.notify_waiters();
         }
@@ -255,7 +220,7 @@ impl Replica {
         Arc::clone(&self.unready).notified_owned()
     }
 
-    /// Whether a connection to the replica has recently timed out.
+    /// Whether a connection to the replica has recently broken or timed out.
     pub(super) fn is_suspect(&self) -> bool {
         self.probe().is_some_and(|probe| probe.is_suspect())
     }
@@ -276,32 +241,40 @@ impl Replica {
     pub(super) fn is_ready(&self) -> bool {
         match &self.link {
             Link::Here(gateway) => gateway.unready().is_none(),
-            Link::Served(_) => true,
-            Link::Remote(_) => {
-                self.is_ready.load(Ordering::Relaxed)
-                    && !self.has_refused()
-                    && self.probe().is_some_and(|probe| probe.is_reachable())
-            }
+            Link::Served { .. } => true,
+            Link::Remote(_) => self.is_ready.load(Ordering::Relaxed) && self.probe().is_some_and(|it| it.is_usable()),
         }
     }
 
-    pub(super) fn has_refused(&self) -> bool {
-        self.has_refused.load(Ordering::Relaxed)
+    /// Finds out whether calls get through. Not cancel safe.
+    pub(super) async fn run_probe(self: Arc<Self>) {
+        let (Some(probe), Link::Remote(connections)) = (&self.probe, &self.link) else { return };
+        probe.run(self.check_health()).await;
+        if probe.problem().is_some() {
+            connections.retire_batches();
+        }
     }
 
-    /// Takes a replica that has refused calls into use again, if it says that it serves.
-    pub(super) async fn check_health(self: Arc<Self>) {
-        let request = Request::post(HEALTH_CHECK).version(http::Version::HTTP_2);
-        let request = request.header("content-type", "application/grpc").header("te", "trailers");
-        let request = request.body(Body::from(super::framed(&Bytes::new()))).expect("all parts are constant");
-        let asking = async {
-            let body = self.call(request).await.ok()?.response.into_body();
-            HealthCheckResponse::decode(grpc::collect_unary(body, HEALTH_BYTES_MAX).await.ok()?).ok()
+    /// Returns whether the replica says that it serves, or why it says nothing.
+    async fn check_health(&self) -> Result<bool, String> {
+        let response = match self.send(Method::HealthCheck, Purpose::Batches, health_check()).await {
+            Ok(response) => response,
+            Err(why) => return Err(why.fault().status().1.trim_start_matches(OWN_PREFIX).to_owned()),
         };
-        if let Ok(Some(health)) = tokio::time::timeout(HEALTH_TIMEOUT, asking).await
-            && health.status() == ServingStatus::Serving
-        {
-            self.has_refused.store(false, Ordering::Relaxed);
+        if !response.status().is_success() {
+            return Err(format!("a proxy answers with HTTP {}", response.status()));
+        }
+        let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
+        let health = health.map_err(|fault| format!("a health check fails with {:?}", fault.status().1))?;
+        self.probe.iter().for_each(|probe| probe.on_answer());
+        Ok(health.status() == ServingStatus::Serving)
+    }
+
+    /// Runs a task beside the calls to this replica.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        match &self.link {
+            Link::Served { spawn: Some(spawn), .. } => spawn(Box::pin(task)),
+            _ => drop(tokio::spawn(task)),
         }
     }
 
@@ -321,29 +294,43 @@ impl Replica {
         self.streams.load(Ordering::Relaxed) + self.active.load(Ordering::Relaxed) as u64
     }
 
-    /// Sends a call and returns once the response headers arrive.
-    ///
-    /// # Errors
-    /// See [`Unanswered`]. After a failed connection, the replica is not ready until a probe succeeds.
-    pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Unanswered> {
+    /// Sends a call, and waits for the response headers until the call's deadline.
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        purpose: Purpose,
+        request: Request<Body>,
+    ) -> Result<Call, Unanswered> {
         let guard = ActiveCall::begin(&self.active);
-        let channels = match &self.link {
-            Link::Here(gateway) => {
-                return Ok(Call {
-                    response: Box::pin(gateway.call(Origin::named(request.headers()), named(request))).await,
-                    guard,
-                });
-            }
-            Link::Served(serve) => return Ok(Call { response: serve(request).await, guard }),
-            Link::Remote(channels) => channels,
-        };
-        self.mark_forwarded(request.headers_mut());
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let first = if http_body::Body::size_hint(request.body()).lower() > SMALL_BYTES_MAX { CONNECTIONS } else { 0 };
-        let answered = Box::pin(channels[first + turn % CONNECTIONS].call(request)).await;
-        // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
-        tokio::task::yield_now().await;
+        let answered = within(deadline_of(request.headers()), self.send(method, purpose, request)).await;
         self.judge(answered, guard)
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        purpose: Purpose,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Unanswered> {
+        let (mut head, body) = request.into_parts();
+        match &self.link {
+            Link::Here(gateway) => {
+                // Within the process, the client's name needs no signature.
+                believe_name(&mut head);
+                Ok(Box::pin(gateway.call_forwarded(Origin::named(&head.headers), method, head, body)).await)
+            }
+            Link::Served { serve, .. } => {
+                self.mark_forwarded(&mut head.headers);
+                Ok(serve(Request::from_parts(head, body)).await)
+            }
+            Link::Remote(connections) => {
+                self.mark_forwarded(&mut head.headers);
+                let answered = Box::pin(connections.call(purpose, Request::from_parts(head, body))).await;
+                // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
+                tokio::task::yield_now().await;
+                answered
+            }
+        }
     }
 
     /// Like [`Replica::call`], together with other small calls. Returns `None` if the call must be sent by itself.
@@ -353,29 +340,71 @@ impl Replica {
         mut headers: HeaderMap,
         message: &[u8],
     ) -> Option<Result<Call, Unanswered>> {
-        let Link::Remote(channels) = &self.link else { return None };
+        if matches!(self.link, Link::Here(_) | Link::Served { spawn: None, .. }) {
+            return None;
+        }
         let guard = ActiveCall::begin(&self.active);
         self.mark_forwarded(&mut headers);
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let answered = channels[turn % *BATCH_STREAMS].call_batched(kind, &headers, message).await.transpose()?;
+        let answered = within(deadline_of(&headers), self.send_batched(kind, &headers, message)).await.transpose()?;
         Some(self.judge(answered, guard))
     }
 
-    /// Learns from a call whether the replica is still of use.
+    async fn send_batched(&self, kind: u8, headers: &HeaderMap, message: &[u8]) -> Outcome {
+        let outcome = match &self.link {
+            Link::Here(_) => return Ok(None),
+            Link::Served { serve, batcher, .. } => {
+                let Some(queued) = batcher.enqueue(kind, headers, message) else { return Ok(None) };
+                if queued.must_open {
+                    let serve = Arc::clone(serve);
+                    self.spawn(Arc::clone(batcher).run(move |request| serve(request).map(Ok), || {}));
+                }
+                queued.outcome
+            }
+            Link::Remote(connections) => {
+                let connection = connections.for_batches().await?;
+                let Some(queued) = connection.batcher().enqueue(kind, headers, message) else { return Ok(None) };
+                if queued.must_open {
+                    let call = connection.open_call();
+                    let open = |request| call.send(request, Pace::Replica);
+                    let connections = Arc::clone(connections);
+                    self.spawn(Arc::clone(connection.batcher()).run(open, move || connections.check_stalled()));
+                }
+                queued.outcome
+            }
+        };
+        outcome.await.unwrap_or(Err(Unanswered::Unreached))
+    }
+
+    /// Tells a proxy's answer from the replica's, and learns from it whether the replica is still of use.
     fn judge(&self, answered: Result<Response<Body>, Unanswered>, guard: ActiveCall) -> Result<Call, Unanswered> {
-        if matches!(answered, Err(Unanswered::Unreached | Unanswered::Unsent)) {
-            self.probe.iter().for_each(|probe| probe.mark_unreachable());
+        let call = answered.and_then(|response| match Verdict::of(&response) {
+            Verdict::LostByProxy => Err(Unanswered::Unreached),
+            Verdict::FailedByProxy(status) => Err(Unanswered::FailedByProxy(status)),
+            verdict => Ok(Call { response, verdict, guard }),
+        });
+        let Some(probe) = &self.probe else { return call };
+        match &call {
+            Ok(call) if call.verdict == Verdict::Unready => probe.mark_refused(),
+            Ok(_) => probe.on_answer(),
+            Err(Unanswered::Unsent) => probe.mark_unreachable(),
+            Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.mark_lost_call(),
+            Err(Unanswered::Late | Unanswered::BrokenOff | Unanswered::NotTaken | Unanswered::NoRoom) => {}
         }
-        if answered.as_ref().is_ok_and(|response| headers::has(response.headers(), &UNREADY)) {
-            self.has_refused.store(true, Ordering::Relaxed);
-        }
-        answered.map(|response| Call { response, guard })
+        call
     }
 }
 
-/// Within the process, the client's name needs no signature.
-fn named(request: Request<Body>) -> Request<Body> {
-    let (mut head, body) = request.into_parts();
-    believe_name(&mut head);
-    Request::from_parts(head, body)
+/// The replica reports a malformed deadline.
+fn deadline_of(headers: &HeaderMap) -> Option<Duration> {
+    timeout(headers).ok().flatten()
+}
+
+async fn within<T>(
+    limit: Option<Duration>,
+    answer: impl Future<Output = Result<T, Unanswered>>,
+) -> Result<T, Unanswered> {
+    match limit {
+        Some(limit) => tokio::time::timeout(limit, answer).await.unwrap_or(Err(Unanswered::Late)),
+        None => answer.await,
+    }
 }

@@ -4,7 +4,8 @@
 //! is short, and the events are forwarded unchanged.
 
 use bytes::{Bytes, BytesMut};
-use tailwater_api::{grpc, wire};
+use prost::Message as _;
+use tailwater_api::{etcdserverpb as pb, grpc, wire};
 
 const HEADER: u64 = 1;
 const WATCH_ID: u64 = 2;
@@ -18,6 +19,9 @@ const EVENT_KV: u64 = 2;
 const KV_MOD_REVISION: u64 = 3;
 /// If at most this many bytes follow the watch ID, the whole message is copied into one piece.
 const COPY_BYTES_MAX: usize = 4 << 10;
+
+/// A response and its head. The watch ID in the head counts, not the one in the bytes.
+pub(super) type Parsed = (Bytes, ResponseHead);
 
 /// The fields of a watch response that precede its events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +110,22 @@ pub(super) fn with_id(message: &Bytes, head: &ResponseHead, watch_id: i64) -> [O
         return [Some(out.freeze()), None];
     }
     [Some(out.freeze()), Some(message.slice(head.id_end..))]
+}
+
+/// Builds a response with the node's IDs from `like`, and with events that are already encoded. Without any, it is a
+/// progress notification.
+pub(super) fn rebuilt(like: &[u8], revision: i64, watch_id: i64, events: &[u8]) -> Parsed {
+    let header = find(like, &mut 0, HEADER).and_then(|(_, header)| pb::ResponseHeader::decode(header).ok());
+    let header = Some(pb::ResponseHeader { revision, ..header.unwrap_or_default() });
+    let mut message = pb::WatchResponse { header, watch_id, ..Default::default() }.encode_to_vec();
+    let head = ResponseHead::parse(&message).expect("it was just encoded");
+    message.extend_from_slice(events);
+    (message.into(), head)
+}
+
+/// Returns the offset at which a response's events above `revision` begin.
+pub(super) fn offset_after(message: &[u8], head: &ResponseHead, revision: i64) -> usize {
+    event_ends(message, head).take_while(|(of_event, _)| *of_event <= revision).last().map_or(head.len, |(_, end)| end)
 }
 
 /// Returns the revision of each event, and the offset at which the event ends.

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until};
 use self::frames::{Frames, GREETING, put_update};
 
 mod frames;
+pub(super) mod fuzzing;
 
 /// The size of one batch. A connection holds at most two: one gathers while the other is sent.
 const BATCH_BYTES_MAX: usize = 32 << 10;

@@ -60,7 +60,7 @@ async fn equal_replicas_take_turns_and_connections_survive_updates() {
 async fn an_unreachable_replica_is_marked_not_ready() {
     let forwarder = Forwarder::new(1 << 20, None);
     forwarder.update(vec![ReplicaInfo { url: "http://127.0.0.1:1".into(), ..info(1, &[]) }]);
-    let mut request = Request::new(Body::from(framed(&Bytes::new())));
+    let mut request = Request::new(Body::from(with_prefix(&[])));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static("/etcdserverpb.KV/Put");
     let answer = forwarder.call(request).await;
@@ -69,7 +69,7 @@ async fn an_unreachable_replica_is_marked_not_ready() {
 }
 
 async fn put_through(forwarder: &Forwarder) -> Response<Body> {
-    let request = Request::post("/etcdserverpb.KV/Put").body(Body::from(framed(&Bytes::new())));
+    let request = Request::post("/etcdserverpb.KV/Put").body(Body::from(with_prefix(&[])));
     forwarder.call(request.unwrap()).await
 }
 
@@ -106,7 +106,12 @@ async fn a_write_is_not_sent_again_after_its_connection_broke() {
     let calls = add_spare(&forwarder);
     let receive_and_close = async {
         let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
-        connection.accept().await.unwrap().unwrap();
+        let (request, _respond) = connection.accept().await.unwrap().unwrap();
+        let mut body = request.into_body();
+        tokio::select! {
+            _ = body.data() => {}
+            _ = connection.accept() => {}
+        }
     };
     let (answer, ()) = tokio::join!(put_through(&forwarder), receive_and_close);
     assert_eq!(answer.headers()["grpc-status"], "14");
@@ -124,25 +129,104 @@ async fn a_replica_stays_in_use_after_a_reset_or_late_call() {
         while connection.accept().await.is_some() {}
     });
     for (timeout, expected) in [("1H", Unanswered::BrokenOff), ("1m", Unanswered::Late)] {
-        let request = Request::post(WATCH).header("grpc-timeout", timeout).body(Body::empty()).unwrap();
-        assert_eq!(forwarder.pick(&[], &[]).unwrap().call(request).await.err(), Some(expected));
+        let request = Request::post(Method::Watch.path()).header("grpc-timeout", timeout).body(Body::empty()).unwrap();
+        assert_eq!(
+            forwarder.pick(&[], &[]).unwrap().call(Method::Watch, Purpose::Calls, request).await.err(),
+            Some(expected)
+        );
         assert!(forwarder.is_ready());
     }
 }
 
-#[test]
-fn only_replica_specific_errors_are_retried_elsewhere() {
-    let headers = |code: &'static str, text: &'static str| {
-        let mut headers = HeaderMap::new();
-        headers.insert("grpc-status", HeaderValue::from_static(code));
-        headers.insert("grpc-message", HeaderValue::from_static(text));
-        headers
-    };
-    assert!(is_elsewhere(&headers("14", "tailwater: the state is being transferred")));
-    assert!(is_elsewhere(&headers("14", "etcdserver: server stopped")));
-    assert!(!is_elsewhere(&headers("14", "etcdserver: no leader")));
-    assert!(!is_elsewhere(&headers("8", "etcdserver: too many requests")));
-    assert!(!is_elsewhere(&HeaderMap::new()));
+/// Serves connections that allow this many streams. `answer` gets each call, and returns the response headers.
+fn serve_with(
+    listener: tokio::net::TcpListener,
+    streams_max: u32,
+    answer: impl Fn(&str) -> Response<()> + Clone + Send + 'static,
+) {
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let answer = answer.clone();
+            tokio::spawn(async move {
+                let mut connection = h2::server::Builder::new()
+                    .max_concurrent_streams(streams_max)
+                    .handshake::<_, Bytes>(socket)
+                    .await
+                    .ok()?;
+                let mut open = Vec::new();
+                while let Some(Ok((request, mut respond))) = connection.accept().await {
+                    let response = answer(request.uri().path());
+                    let is_whole = response.status() != 200 || response.headers().contains_key("grpc-status");
+                    let stream = respond.send_response(response, is_whole).ok()?;
+                    open.push((request, stream));
+                }
+                Some(())
+            });
+        }
+    });
+}
+
+async fn forwarder_before(
+    streams_max: u32,
+    answer: impl Fn(&str) -> Response<()> + Clone + Send + 'static,
+) -> Forwarder {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let forwarder = Forwarder::new(1 << 20, None);
+    forwarder.update(vec![ReplicaInfo { url: format!("http://{}", listener.local_addr().unwrap()), ..info(1, &[]) }]);
+    serve_with(listener, streams_max, answer);
+    forwarder
+}
+
+#[tokio::test]
+async fn streams_beyond_the_limit_of_a_connection_get_another() {
+    for streams_max in [1, 2, 5] {
+        let forwarder = forwarder_before(streams_max, |_| Response::new(())).await;
+        let replica = forwarder.pick(&[], &[]).unwrap();
+        let open = |_| replica.call(Method::Watch, Purpose::Streams, call_of(Method::Watch.path(), Body::empty()));
+        let calls = tokio::time::timeout(Duration::from_secs(60), join_all((0..40).map(open))).await.unwrap();
+        assert!(calls.iter().all(Result::is_ok));
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_takes_no_call_is_not_ready_and_says_why() {
+    let page = |_: &str| Response::builder().status(503).body(()).unwrap();
+    for (streams_max, cause) in [(100, "a proxy answers with HTTP 503"), (0, "--max-concurrent-streams")] {
+        let forwarder = forwarder_before(streams_max, page).await;
+        forwarder.pick(&[], &[]).unwrap().run_probe().await;
+        let problem = forwarder.connection_problem().unwrap();
+        assert!(
+            !forwarder.is_ready() && problem.contains("no call gets through") && problem.contains(cause),
+            "{problem}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_write_is_not_sent_again_after_a_proxys_answer() {
+    let envoy = || refusal(&Fault::Other(Code::Unavailable, "upstream connect error".into())).map(drop);
+    let nginx = || Response::builder().status(502).body(()).unwrap();
+    for answer in [envoy, nginx] as [fn() -> Response<()>; 2] {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let counted = calls.clone();
+        let forwarder = forwarder_before(100, move |_| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            answer()
+        });
+        let forwarder = forwarder.await;
+        let spare = add_spare(&forwarder);
+        assert_eq!(put_through(&forwarder).await.headers()["grpc-status"], "14");
+        assert_eq!((calls.load(Ordering::Relaxed), spare.load(Ordering::Relaxed)), (1, 0));
+        assert_eq!(picked(&forwarder, &[]), Some(9), "the other replica comes first now");
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_without_any_ready_replica_does_not_blame_the_range() {
+    let forwarder = Forwarder::new(1 << 20, None);
+    assert_eq!(forwarder.explain(no_replica()).status().1, NONE_READY);
+    forwarder.update(vec![info(1, &[("a", "b")])]);
+    assert_eq!(forwarder.explain(no_replica()), no_replica());
 }
 
 #[test]

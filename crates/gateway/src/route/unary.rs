@@ -9,28 +9,20 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use tailwater_consensus::ProposeError;
 
-use super::replica::{Replica, Unanswered};
+use super::connections::Purpose;
+use super::replica::Replica;
+use super::unanswered::{Retry, Unanswered};
 use super::wanted::Wanted;
-use super::{ATTEMPTS_MAX, Forwarder, cells, framed, is_elsewhere, no_replica, post};
-use crate::auth::forwarded::BAD_SIGNATURE;
-use crate::batch;
-use crate::cell::ticket::TICKET;
-use crate::rpc::UNREADY;
-use crate::status::Fault;
+use super::{ATTEMPTS_MAX, Forwarder, no_replica};
+use crate::wire::batch;
+use crate::wire::call::{post, with_prefix};
+use crate::wire::methods::Method;
+use crate::wire::status::Fault;
+use crate::wire::ticket::TICKET;
 
 /// How often, and after what pause, a call is sent again while the secret of a restarted replica is not known yet.
 const RESENDS_MAX: usize = 30;
 const RESEND_PAUSE: Duration = Duration::from_millis(100);
-/// Read-only methods, which are safe to retry on another replica.
-const READS: &[&str] = &[
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    cells::CONSULT,
-];
 
 impl Forwarder {
     /// Names the member that leads, if any. Call this after each update of the replicas.
@@ -52,32 +44,32 @@ impl Forwarder {
         self.shared.replicas.read().iter().find(is_it).filter(|_| self.shared.here.get().is_none()).cloned()
     }
 
-    /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
-    /// A write goes to another replica only if none of it was sent, or the first one was not ready.
+    /// Forwards a call with a single request. [`Retry`] decides whether it is sent more than once.
     pub(super) async fn forward_message(
         &self,
-        path: &'static str,
+        method: Method,
         (headers, ticket): (&HeaderMap, Option<HeaderValue>),
         message: &Bytes,
         wanted: &Wanted,
     ) -> Result<Response<Body>, Fault> {
-        let (mut asked, mut resends) = (Vec::new(), 0);
-        let mut last = None;
-        let is_read = wanted.is_read || READS.contains(&path);
+        let is_read = wanted.is_read || method.is_repeatable();
         let is_batched = wanted.is_small && message.len() <= batch::MESSAGE_BYTES_MAX;
-        let index = (0..).zip(batch::METHODS).find(|(_, known)| is_batched && *known == path);
-        let kind = index.map(|(index, _)| if is_read { index | batch::READ } else { index });
-        // The leader answers about tenants anyway, and an older fanout would refuse.
-        let is_for_leader = if wanted.is_small { !is_read } else { path[1..].starts_with(crate::tenants::SERVICE) };
+        let kind = batch::kind_of(method, is_read).filter(|_| is_batched);
+        let is_for_leader = if wanted.is_small { !is_read } else { method.is_for_leader() };
         let mut leader = if is_for_leader { self.leader() } else { None };
         let headers = || {
             let mut headers = self.headers(headers);
             headers.extend(ticket.clone().map(|ticket| (TICKET, ticket)));
             headers
         };
+        let mut asked = Vec::new();
+        let mut resends = 0;
+        let mut again = None;
+        let mut last = None;
         while asked.len() < ATTEMPTS_MAX {
             let deposed = leader.as_ref().map(|_| self.shared.deposed.notified());
-            let Some(replica) = leader.take().or_else(|| self.pick(&wanted.ranges, &asked)) else { break };
+            let chosen = leader.take().or_else(|| self.pick(&wanted.ranges, &asked));
+            let Some(replica) = chosen.or(again.take()) else { break };
             asked.push(replica.id());
             let calling = async {
                 if let Some(kind) = kind
@@ -85,7 +77,8 @@ impl Forwarder {
                 {
                     return answer;
                 }
-                Box::pin(replica.call(post(path, headers(), framed(message).into()))).await
+                let request = post(method.path(), headers(), with_prefix(message).into());
+                Box::pin(replica.call(method, Purpose::of_request(message.len()), request)).await
             };
             let answer = last.insert(match deposed {
                 Some(deposed) => tokio::select! {
@@ -95,28 +88,17 @@ impl Forwarder {
                 },
                 None => calling.await,
             });
-            if resends < RESENDS_MAX && answer.as_ref().is_ok_and(|call| has_bad_signature(call.response.headers())) {
-                resends += 1;
-                asked.pop();
-                Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
-                continue;
-            }
-            let is_final = match answer {
-                Ok(call) if crate::headers::has(call.response.headers(), &UNREADY) => false,
-                Ok(call) => !is_read || !is_elsewhere(call.response.headers()),
-                // After its deadline the client is no longer waiting, so don't retry.
-                Err(Unanswered::Late) => true,
-                Err(Unanswered::BrokenOff | Unanswered::Unreached) => !is_read,
-                Err(Unanswered::Unsent) => false,
-            };
-            if is_final {
-                break;
+            match Retry::after(answer.as_ref().map(|call| call.verdict).map_err(|why| *why), is_read) {
+                Retry::Later if resends < RESENDS_MAX => {
+                    resends += 1;
+                    asked.pop();
+                    Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
+                }
+                Retry::Nowhere => break,
+                Retry::Elsewhere | Retry::Later => {}
+                Retry::Anywhere => again = Some(replica),
             }
         }
         last.ok_or_else(no_replica)?.map(|call| self.deliver(call)).map_err(Unanswered::fault)
     }
-}
-
-fn has_bad_signature(headers: &HeaderMap) -> bool {
-    is_elsewhere(headers) && headers.get("grpc-message").is_some_and(|text| text == BAD_SIGNATURE)
 }

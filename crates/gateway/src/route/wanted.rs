@@ -4,11 +4,11 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_model::KeyRange;
 
-use crate::methods::Method;
-use crate::rpc::{Decoded, decode};
-use crate::status::Fault;
-use crate::txn;
-use crate::write_lists::{returns_list, values_max};
+use crate::service::txn;
+use crate::service::write_lists::{returns_list, values_max};
+use crate::wire::call::{Decoded, decode};
+use crate::wire::methods::Method;
+use crate::wire::status::Fault;
 
 /// The routing requirements of a call that sends a single request message.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,19 +32,17 @@ impl Wanted {
 ///
 /// # Errors
 /// Fails if the message is not a valid request for the method.
-pub(super) fn ranges(method: &Method, message: &Bytes, decoded: Decoded) -> Result<Wanted, Fault> {
-    let request = match (decoded, method.path) {
-        (Decoded::Nothing, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream") => {
-            Decoded::Range(decode(message.clone())?)
-        }
-        (Decoded::Nothing, "/etcdserverpb.KV/Txn") => Decoded::of(method, message)?,
+pub(super) fn ranges(method: Method, message: &Bytes, decoded: Decoded) -> Result<Wanted, Fault> {
+    let request = match (decoded, method) {
+        (Decoded::Nothing, Method::Range | Method::RangeStream) => Decoded::Range(decode(message.clone())?),
+        (Decoded::Nothing, Method::Txn) => Decoded::of(method, message)?,
         (decoded, _) => decoded,
     };
     let is_small = match &request {
         Decoded::Range(range) => range.range_end.is_empty() || range.count_only || range.limit == 1,
         Decoded::Txn(txn) => values_max(txn) <= 1,
-        _ if method.path == "/etcdserverpb.KV/DeleteRange" => !returns_list(&decode(message.clone())?),
-        _ => method.path == "/etcdserverpb.KV/Put",
+        _ if method == Method::DeleteRange => !returns_list(&decode(message.clone())?),
+        _ => method == Method::Put,
     };
     match request {
         Decoded::Range(request) => {
@@ -70,11 +68,9 @@ mod tests {
     use tailwater_api::etcdserverpb as pb;
 
     use super::*;
-    use crate::methods;
 
-    fn wanted(path: &str, message: &impl Message) -> Wanted {
-        ranges(&methods::find(path).expect("known"), &message.encode_to_vec().into(), Decoded::Nothing)
-            .expect("decodes")
+    fn wanted(method: Method, message: &impl Message) -> Wanted {
+        ranges(method, &message.encode_to_vec().into(), Decoded::Nothing).expect("decodes")
     }
 
     #[test]
@@ -86,13 +82,9 @@ mod tests {
         let compare = pb::Compare { key: "c".into(), range_end: "d".into(), ..Default::default() };
         let mut txn = pb::TxnRequest { compare: vec![compare], success: vec![range("s")], failure: vec![range("f")] };
         let expected = [KeyRange::Span("c".into(), "d".into()), KeyRange::Key("s".into()), KeyRange::Key("f".into())];
-        let path = "/etcdserverpb.KV/Txn";
-        assert_eq!(wanted(path, &txn), Wanted { ranges: expected.into(), is_read: true, is_small: true });
+        assert_eq!(wanted(Method::Txn, &txn), Wanted { ranges: expected.into(), is_read: true, is_small: true });
         txn.failure.push(put);
-        assert_eq!(wanted(path, &txn), Wanted { is_small: true, ..Wanted::default() });
-        assert_eq!(
-            wanted("/etcdserverpb.KV/Put", &pb::PutRequest::default()),
-            Wanted { is_small: true, ..Wanted::default() }
-        );
+        assert_eq!(wanted(Method::Txn, &txn), Wanted { is_small: true, ..Wanted::default() });
+        assert_eq!(wanted(Method::Put, &pb::PutRequest::default()), Wanted { is_small: true, ..Wanted::default() });
     }
 }

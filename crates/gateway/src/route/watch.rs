@@ -16,7 +16,7 @@
 //! Among several cells, a watcher whose range lies in more than one has streams of its own, and their events are merged
 //! (see `merge`).
 //!
-//! When a replica's stream ends, the client's stream ends with the same status, and the client resumes.
+//! When a replica's stream ends, the client's stream ends with the same status, and the client resumes (see `closing`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -37,9 +37,11 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::Forwarder;
 use super::cells::Client;
-use super::response::{ResponseHead, with_id};
-use crate::status::{Code, Fault};
+use super::response::{Parsed, ResponseHead, with_id};
+use crate::wire::marks::WatchMarks;
+use crate::wire::status::{Code, Fault};
 
+mod closing;
 mod create;
 mod feeding;
 mod group;
@@ -48,23 +50,19 @@ mod merge;
 mod progress;
 mod ready;
 mod ring;
+mod shared_link;
 mod sharing;
 
+use closing::Closing;
 pub(super) use group::Groups;
-use link::Link;
+use link::{Link, Request};
 use merge::Merge;
-use progress::Progress;
+use progress::{Answer, Progress};
 use ready::Ready;
-pub(crate) use sharing::FIRST_SWAPPED;
-use sharing::Sharing;
+use shared_link::SharedLink;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-
-/// The gRPC code and message that end a stream.
-type End = (i32, String);
-/// A response and its head.
-type Parsed = (Bytes, ResponseHead);
 
 /// Opens the client's stream. No replica is contacted until the first request arrives. `cells` is set in a
 /// cluster of several cells.
@@ -95,6 +93,7 @@ pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: Header
         progress: Progress::default(),
         out: VecDeque::new(),
         serving: WatchStream::new(forwarder.shared.serving.subscribe()),
+        closing: None,
         end: None,
         is_done: false,
     };
@@ -106,7 +105,7 @@ pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: Header
 /// Where an upstream's responses come from.
 enum Lane {
     /// A replica of this cell, which serves any number of watchers.
-    Replica(Slot, Box<Sharing<Link>>),
+    Replica(Slot, Box<SharedLink>),
     /// Several cells, for one watcher at a time.
     Cells(Box<Merge>),
 }
@@ -118,8 +117,10 @@ struct Upstream {
     ids: BTreeMap<i64, i64>,
     /// Like `ids`, for watchers ended by a compaction. As in etcd, they keep their IDs until the client cancels them.
     ended: BTreeMap<i64, i64>,
-    /// The replica's latest progress revision and response, kept until the other replicas have responded too.
-    progress: Option<(i64, Bytes)>,
+    /// The replica's latest progress, kept until the other replicas have responded too.
+    progress: Option<Answer>,
+    /// Whether its stream has ended.
+    has_ended: bool,
 }
 
 /// A create request that is waiting for the replica's response.
@@ -131,7 +132,7 @@ struct Pending {
 }
 
 /// An asynchronous step that must finish before the next request is handled.
-type Step = Pin<Box<dyn Future<Output = Result<Done, End>> + Send>>;
+type Step = Pin<Box<dyn Future<Output = Result<Done, Fault>> + Send>>;
 
 /// The result of a step.
 enum Done {
@@ -180,12 +181,13 @@ struct WatchBody {
     progress: Progress,
     out: VecDeque<Bytes>,
     serving: WatchStream<bool>,
-    end: Option<End>,
+    closing: Option<Closing>,
+    end: Option<Fault>,
     is_done: bool,
 }
 
 impl WatchBody {
-    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         for _ in 0..REQUESTS_PER_TURN {
             if let Some(step) = &mut self.step {
                 let Poll::Ready(done) = step.as_mut().poll(cx) else { return Ok(()) };
@@ -225,7 +227,7 @@ impl WatchBody {
     }
 
     /// Returns the client's next request, if one is available.
-    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<Option<RequestUnion>, End> {
+    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<Option<RequestUnion>, Fault> {
         while !self.is_half_closed {
             let message = match self.client.poll_message(cx) {
                 Poll::Pending => return Ok(None),
@@ -235,11 +237,11 @@ impl WatchBody {
                     return Ok(None);
                 }
                 Poll::Ready(Ok(Some(message))) => message,
-                Poll::Ready(Err(FrameError::Transport(_))) => return Err(end_of(&Fault::WatchCanceled)),
-                Poll::Ready(Err(error)) => return Err(end_of(&error.into())),
+                Poll::Ready(Err(FrameError::Transport(_))) => return Err(Fault::WatchCanceled),
+                Poll::Ready(Err(error)) => return Err(error.into()),
             };
-            let request = pb::WatchRequest::decode(message);
-            let request = request.map_err(|error| end_of(&Fault::malformed_in_stream(&error)))?;
+            self.progress.is_last |= WatchMarks::of(&message).is_last;
+            let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
             if let Some(request) = request.request_union {
                 return Ok(Some(request));
             }
@@ -289,21 +291,26 @@ impl WatchBody {
             RequestUnion::CreateRequest(_) | RequestUnion::ProgressRequest(_) => seen,
             RequestUnion::CancelRequest(_) => 0,
         };
+        let is_last = self.progress.is_last && matches!(request, RequestUnion::ProgressRequest(_));
+        let request = Request { request, floor, marks: WatchMarks { is_last, ..WatchMarks::default() } };
         match &mut self.upstreams[at].lane {
-            Lane::Replica(_, sharing) => sharing.send(request, floor),
+            Lane::Replica(_, sharing) => sharing.send(request),
             Lane::Cells(merge) => merge.send(request),
         }
     }
 
     /// Handles one message from any replica. Returns false if no message is available.
-    fn poll_upstreams(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll_upstreams(&mut self, cx: &mut Context<'_>) -> Result<bool, Fault> {
         let count = self.upstreams.len();
         let first = self.unfinished.unwrap_or(self.turn);
         let looked_at = if self.unfinished.is_some() { 1 } else { count };
         for at in (0..looked_at).map(|step| (first + step) % count) {
             match self.upstreams[at].poll_message(cx) {
                 Poll::Pending => {}
-                Poll::Ready(Err(end)) => return Err(end),
+                Poll::Ready(Err(fault)) => {
+                    self.on_upstream_end(at, fault)?;
+                    return Ok(true);
+                }
                 Poll::Ready(Ok(message)) => {
                     self.turn = (at + 1) % count;
                     self.response(at, message)?;
@@ -314,7 +321,7 @@ impl WatchBody {
         Ok(false)
     }
 
-    fn response(&mut self, at: usize, (ref message, head): Parsed) -> Result<(), End> {
+    fn response(&mut self, at: usize, (ref message, head): Parsed) -> Result<(), Fault> {
         if head.is_progress_of_all() {
             self.progress_of(at, &head, message);
             return Ok(());
@@ -325,6 +332,9 @@ impl WatchBody {
         let Upstream { ids, ended, .. } = &self.upstreams[at];
         let Some(&watch_id) = ids.get(&head.watch_id).or_else(|| ended.get(&head.watch_id)) else { return Ok(()) };
         self.unfinished = head.is_fragment.then_some(at);
+        if let Some(answer) = &mut self.upstreams[at].progress {
+            answer.passed.insert(watch_id);
+        }
         self.emit(message, &head, watch_id);
         if head.is_canceled {
             let Upstream { ids, ended, .. } = &mut self.upstreams[at];
@@ -345,19 +355,21 @@ impl WatchBody {
         self.out.extend(with_id(message, head, watch_id).into_iter().flatten());
     }
 
-    fn poll_drained(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn poll_drained(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         while let Poll::Ready(serving) = Pin::new(&mut self.serving).poll_next(cx) {
             if serving != Some(true) {
-                return Err(end_of(&Fault::Stopped));
+                return Err(Fault::Stopped);
             }
         }
         Ok(())
     }
 
     /// Polls until `out` has data or the stream ends.
-    fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+    fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
         loop {
-            if self.control.0.next(cx).is_some() || self.deferred.is_some() || self.progress.is_due {
+            if let Some(closing) = &mut self.closing {
+                closing.check(cx)?;
+            } else if self.control.0.next(cx).is_some() || self.deferred.is_some() || self.progress.is_due {
                 let waker = self.control.1.clone();
                 self.poll_drained(&mut Context::from_waker(&waker))?;
                 self.poll_requests(&mut Context::from_waker(&waker))?;
@@ -395,20 +407,22 @@ impl http_body::Body for WatchBody {
         if let Some(piece) = self.out.pop_front() {
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
-        let (code, text) = self.end.take().unwrap_or_else(|| end_of(&Fault::Stopped));
+        let fault = self.end.take().unwrap_or(Fault::Stopped);
+        let (code, text) = fault.status();
         self.is_done = true;
         self.upstreams.clear();
-        Poll::Ready(Some(Ok(Frame::trailers(grpc::trailers(code, &text)))))
+        Poll::Ready(Some(Ok(Frame::trailers(grpc::trailers(code as i32, text)))))
     }
 }
 
 impl Upstream {
     fn new(lane: Lane) -> Self {
-        Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None }
+        Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None, has_ended: false }
     }
 
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parsed, End>> {
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parsed, Fault>> {
         match &mut self.lane {
+            _ if self.has_ended => Poll::Pending,
             Lane::Replica(_, sharing) => sharing.poll_response(cx),
             Lane::Cells(merge) => merge.poll_message(cx).map(|message| parsed(message?)),
         }
@@ -428,11 +442,7 @@ fn range_of(create: &pb::WatchCreateRequest) -> KeyRange {
     KeyRange::from_etcd(key, create.range_end.clone())
 }
 
-fn parsed(message: Bytes) -> Result<Parsed, End> {
-    let malformed = || (Code::Internal as i32, "tailwater: the replica sent a malformed watch response".to_owned());
+fn parsed(message: Bytes) -> Result<Parsed, Fault> {
+    let malformed = || Fault::Other(Code::Internal, "tailwater: the replica sent a malformed watch response".into());
     ResponseHead::parse(&message).map(|head| (message, head)).ok_or_else(malformed)
-}
-
-fn end_of(fault: &Fault) -> End {
-    (fault.status().0 as i32, fault.status().1.to_owned())
 }

@@ -11,18 +11,16 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http::Request;
+use http::{HeaderValue, Request};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use tailwater_api::grpc;
-use tailwater_gateway::{Fault, is_forwarded};
+use tailwater_gateway::{Fault, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE, is_forwarded};
 use tailwater_http2::Call;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// How long a progress notification has to reach the socket.
 const PROGRESS_TIME: Duration = Duration::from_millis(500);
-/// A `WatchRequest` with an empty `progress_request`, after its gRPC prefix.
-const PROGRESS_REQUEST: &[u8] = &[0, 0, 0, 0, 2, 0x1a, 0];
 
 /// The connections that have watches. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -89,21 +87,24 @@ impl Watches {
     /// Serves a watch call with `answer`.
     pub(super) fn serve(
         self: Arc<Self>,
-        request: Request<Body>,
+        mut request: Request<Body>,
         answer: impl FnOnce(Request<Body>) -> Call<Body>,
     ) -> Call<Body> {
         let [closing, ended] = [&self.closing, &self.ended].map(|it| Some(Box::pin(it.clone().cancelled_owned())));
         let counted = (!is_forwarded(request.headers())).then_some(self);
+        request.headers_mut().insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
         let answer = answer(
             request.map(|body| Body::new(Requests { body: Some(body), closing, prefix: Vec::new(), missing: 0 })),
         );
         Box::pin(async move {
-            let response = answer.await;
+            let mut response = answer.await;
             if response.headers().contains_key(grpc::STATUS) {
                 return response;
             }
             if let Some(Self { all, key, rebalanced, .. }) = counted.as_deref() {
                 all.clients.lock().entry(*key).or_insert_with(|| (0, rebalanced.clone())).0 += 1;
+            } else {
+                response.headers_mut().insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
             }
             response.map(|body| Body::new(Responses { body, ended, counted }))
         })
@@ -145,7 +146,7 @@ impl HttpBody for Requests {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if self.is_between_messages() && has_come(&mut self.closing, cx) {
-            return Poll::Ready(Some(Ok(Frame::data(PROGRESS_REQUEST.into()))));
+            return Poll::Ready(Some(Ok(Frame::data(LAST_PROGRESS_REQUEST.into()))));
         }
         let Some(body) = &mut self.body else { return Poll::Pending };
         let frame = std::task::ready!(Pin::new(body).poll_frame(cx));
@@ -199,11 +200,11 @@ mod tests {
 
     #[test]
     fn the_request_for_progress_never_splits_a_message() {
-        let sent = [PROGRESS_REQUEST, &[0; 5], PROGRESS_REQUEST].concat();
+        let sent = [LAST_PROGRESS_REQUEST, &[0; 5], LAST_PROGRESS_REQUEST].concat();
         for (len, piece) in (0..=sent.len()).flat_map(|len| (1..9).map(move |piece| (len, piece))) {
             let mut requests = Requests { body: None, closing: None, prefix: Vec::new(), missing: 0 };
             sent[..len].chunks(piece).for_each(|piece| requests.pass(piece));
-            assert_eq!(requests.is_between_messages(), [0, 7, 12, 19].contains(&len));
+            assert_eq!(requests.is_between_messages(), [0, 10, 15, 25].contains(&len));
         }
     }
 }

@@ -25,28 +25,28 @@ use tailwater_model::usage::Usage;
 use tailwater_model::{Slot, Slots};
 
 use super::client::RETRY_PAUSE;
-use super::list::RANGE_STREAM;
 use super::reply::{reply, streaming};
-use super::{CONSULT, Client, Routes, txn};
-use crate::auth::Credentials;
-use crate::caller::Answers;
-use crate::cell::ticket::CellCount;
-use crate::methods::{self, Kind, Method};
-use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
-use crate::rpc::{Decoded, Input, decode, not_post, refusal};
-use crate::status::{Code, Fault};
-use crate::tenants::origin::Origin;
-use crate::{Gateway, checks, snapshot};
+use super::{Client, Routes, txn};
+use crate::Gateway;
+use crate::route::{call_headers, headers, wanted, watch};
+use crate::service::auth::Credentials;
+use crate::service::snapshot;
+use crate::wire::answers::{Answers, status_of};
+use crate::wire::call::{Decoded, Input, decode, with_prefix};
+use crate::wire::checks;
+use crate::wire::methods::{Kind, Method};
+use crate::wire::origin::Origin;
+use crate::wire::status::{Code, Fault};
+use crate::wire::ticket::CellCount;
+use crate::wire::verdict::Verdict;
 
-pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
-const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// How often a call is routed again while the table changes.
 const ATTEMPTS_MAX: usize = 40;
 
 /// A call whose request has arrived.
 struct Call<'a> {
     routes: &'a Arc<Routes>,
-    method: &'a Method,
+    method: Method,
     head: &'a Parts,
     message: &'a Bytes,
 }
@@ -60,19 +60,9 @@ struct Headed {
 
 impl Routes {
     /// Serves one gRPC call.
-    pub(crate) async fn call(self: Arc<Self>, head: &Parts, body: Body) -> Response<Body> {
-        if head.method != http::Method::POST {
-            return not_post(head);
-        }
-        match methods::find(head.uri.path()) {
-            Ok(method) => self.route(&method, head, body).await.unwrap_or_else(|fault| refusal(&fault)),
-            Err(text) => refusal(&Fault::Other(Code::Unimplemented, text)),
-        }
-    }
-
-    pub(in crate::route) async fn route(
+    pub(crate) async fn route(
         self: Arc<Self>,
-        method: &Method,
+        method: Method,
         head: &Parts,
         body: Body,
     ) -> Result<Response<Body>, Fault> {
@@ -80,7 +70,7 @@ impl Routes {
         if !shared.has_heard.load(Ordering::Relaxed) {
             Box::pin(self.client(head)?.refresh()).await;
         }
-        if method.kind == Kind::BidiStream {
+        if method.kind() == Kind::BidiStream {
             return Box::pin(self.stream(method, head, body)).await;
         }
         let message = grpc::collect_unary(body, shared.own.1.shared.message_bytes_max).await?;
@@ -100,14 +90,14 @@ impl Routes {
         }
     }
 
-    async fn stream(self: &Arc<Self>, method: &Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+    async fn stream(self: &Arc<Self>, method: Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
         let client = self.client(head)?;
-        if method.path == WATCH {
+        if method == Method::Watch {
             let headers = call_headers(&client.headers());
             return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, body));
         }
         if let Some(gateway) = self.here(Slot::HOME) {
-            return Ok(gateway.call_here(Origin::named(&head.headers), head, Input::Unread(body)).await);
+            return Ok(gateway.call_here(Origin::named(&head.headers), method, head, Input::Unread(body)).await);
         }
         let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
         answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
@@ -134,43 +124,54 @@ impl Call<'_> {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     async fn answer_rarer(&self) -> Result<Response<Body>, Fault> {
-        match (self.method.service(), self.method.name()) {
-            (_, "RangeStream") => self.range(self.request()?).await,
-            (_, "DeleteRange") => {
+        use Method::*;
+        match self.method {
+            Range | Put | Txn | Watch | LeaseKeepAlive => unreachable!("the caller routes {:?} itself", self.method),
+            RangeStream => self.range(self.request()?).await,
+            DeleteRange => {
                 let request: pb::DeleteRangeRequest = self.request()?;
                 checks::delete_range(&request)?;
                 self.send(self.sole(self.routes.table.owners(&request.key, &request.range_end))?).await
             }
-            (_, "Compact") => {
+            Compact => {
                 self.client()?.admit(self.request::<pb::CompactionRequest>()?.revision).await;
                 self.change_home(false).await
             }
-            (_, "LeaseRevoke") => self.revoke(self.request::<pb::LeaseRevokeRequest>()?.id).await,
-            (_, "LeaseTimeToLive") => self.time_to_live(self.request()?).await,
-            (_, "LeaseGrant") => self.grant(self.request::<pb::LeaseGrantRequest>()?.id).await,
-            (_, "LeaseLeases") => self.leases().await,
+            LeaseRevoke => self.revoke(self.request::<pb::LeaseRevokeRequest>()?.id).await,
+            LeaseTimeToLive => self.time_to_live(self.request()?).await,
+            LeaseGrant => self.grant(self.request::<pb::LeaseGrantRequest>()?.id).await,
+            LeaseLeases => self.leases().await,
             // Every cell has the users, so clients can log in while the home is away.
-            (_, "Authenticate" | "AuthStatus") => self.send_to_any(Slot::HOME).await,
-            (_, "UserGet" | "UserList" | "RoleGet" | "RoleList") => self.send(Slot::HOME).await,
-            ("etcdserverpb.Auth", _) => self.change_home(true).await,
-            (_, "Alarm") => self.alarm(self.request()?).await,
-            (_, "Snapshot") => self.snapshot().await,
-            (_, "Usage") => self.usage(self.request()?).await,
-            (_, "Quotas") => self.quotas(self.request()?).await,
-            (_, "Steer") => self.steer(self.request()?).await,
-            (_, "Repair") => match self.request::<RepairRequest>()?.action() {
-                Action::Identify | Action::Leave => self.send_to_own().await,
-                Action::Check => self.send(Slot::HOME).await,
-                _ => self.send_to_any(self.first_in_reach().await?).await,
-            },
-            _ if self.method.path == CONSULT => Err(crate::cell::only_for_nodes()),
-            _ => self.send_to_own().await,
+            Authenticate | AuthStatus => self.ask_any(Slot::HOME).await,
+            UserGet | UserList | RoleGet | RoleList => self.send(Slot::HOME).await,
+            AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole
+            | RoleAdd | RoleDelete | RoleGrantPermission | RoleRevokePermission => self.change_home(true).await,
+            Alarm => self.alarm(self.request()?).await,
+            Snapshot => self.snapshot().await,
+            Usage => self.usage(self.request()?).await,
+            Quotas => self.quotas(self.request()?).await,
+            Steer => self.steer(self.request()?).await,
+            Repair => self.repair(self.request::<RepairRequest>()?.action()).await,
+            Consult => Err(crate::service::cell::only_for_nodes()),
+            MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Status | Defragment | Hash
+            | HashKv | MoveLeader | Downgrade | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock
+            | HealthCheck | HealthWatch | Move | Top | Report => self.send_to_own().await,
+        }
+    }
+
+    async fn repair(&self, action: Action) -> Result<Response<Body>, Fault> {
+        match action {
+            Action::Identify | Action::Leave => self.send_to_own().await,
+            Action::Check => self.send(Slot::HOME).await,
+            // A repair that has failed may have had its effect, so no second cell gets it.
+            _ => self.send(self.first_in_reach().await?).await,
         }
     }
 
     async fn range(&self, request: pb::RangeRequest) -> Result<Response<Body>, Fault> {
-        let is_stream = self.method.path == RANGE_STREAM;
+        let is_stream = self.method == Method::RangeStream;
         if is_stream {
             checks::range_stream(&request)?
         } else {
@@ -211,7 +212,7 @@ impl Call<'_> {
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<Response<Body>, Fault> {
-        self.admit(crate::txn::named_revision(&request)).await?;
+        self.admit(crate::service::txn::named_revision(&request)).await?;
         let owners = self.routes.table.owners_of_txn(&request);
         if owners == Slots::default() {
             return self.send(self.routes.own.unwrap_or_default()).await;
@@ -259,7 +260,7 @@ impl Call<'_> {
     /// to that one, and then delete them.
     async fn grant(&self, id: i64) -> Result<Response<Body>, Fault> {
         let answer = self.send(Slot::HOME).await;
-        if id != 0 && status(&answer).is_none() {
+        if id != 0 && error_code(&answer).is_none() {
             self.spread(true).await?;
         }
         answer
@@ -268,12 +269,10 @@ impl Call<'_> {
     /// With auth, the client must be allowed to read the keys of all leases, which only their cells can check.
     async fn leases(&self) -> Result<Response<Body>, Fault> {
         let answer = self.send(Slot::HOME).await;
-        if status(&answer).is_none() && self.has_auth() {
+        if error_code(&answer).is_none() && self.has_auth() {
             let (client, request) = (self.client()?, pb::LeaseLeasesRequest {});
-            try_join_all(
-                self.others().iter().map(|slot| client.unary::<Headed>(slot, self.method.path, &request, &[])),
-            )
-            .await?;
+            try_join_all(self.others().iter().map(|slot| client.unary::<Headed>(slot, self.method, &request, &[])))
+                .await?;
         }
         answer
     }
@@ -298,7 +297,7 @@ impl Call<'_> {
             return self.send(Slot::HOME).await;
         }
         let client = self.client()?;
-        let ask = |slot| client.unary::<pb::LeaseTimeToLiveResponse>(slot, self.method.path, &request, &[]);
+        let ask = |slot| client.unary::<pb::LeaseTimeToLiveResponse>(slot, self.method, &request, &[]);
         let mut lease = ask(Slot::HOME).await?;
         if lease.granted_ttl > 0 {
             lease
@@ -312,7 +311,7 @@ impl Call<'_> {
     /// Each cell has its own alarms. A client sees and changes those of all cells in reach.
     async fn alarm(&self, request: pb::AlarmRequest) -> Result<Response<Body>, Fault> {
         let client = self.client()?;
-        let ask = |slot| client.unary::<pb::AlarmResponse>(slot, self.method.path, &request, &[]);
+        let ask = |slot| client.unary::<pb::AlarmResponse>(slot, self.method, &request, &[]);
         let mut all: Option<Result<pb::AlarmResponse, Fault>> = None;
         for (_, answer) in client.in_reach(self.routes.table.all(), ask).await {
             match (&mut all, answer) {
@@ -332,7 +331,7 @@ impl Call<'_> {
     async fn usage(&self, request: UsageRequest) -> Result<Response<Body>, Fault> {
         let (client, table, mut usage) = (self.client()?, &self.routes.table, Usage::new(request.prefix.clone()));
         let owners = if request.prefix.is_empty() { table.all() } else { table.owners_of_quota(&request.prefix) };
-        let parts = try_join_all(owners.iter().map(|slot| client.unary(slot, self.method.path, &request, &[]))).await?;
+        let parts = try_join_all(owners.iter().map(|slot| client.unary(slot, self.method, &request, &[]))).await?;
         parts.into_iter().for_each(|part| usage.merge(part));
         Ok(reply(&usage.finish()))
     }
@@ -344,7 +343,7 @@ impl Call<'_> {
             return self.send(owner.ok_or_else(|| Fault::Other(Code::FailedPrecondition, text.into()))?).await;
         }
         let client = self.client()?;
-        let ask = |slot| client.unary::<QuotasResponse>(slot, self.method.path, &request, &[]);
+        let ask = |slot| client.unary::<QuotasResponse>(slot, self.method, &request, &[]);
         let parts = try_join_all(self.routes.table.all().iter().map(ask)).await?;
         let mut quotas: Vec<_> = parts.into_iter().flat_map(|part| part.quotas).collect();
         quotas.sort_by_cached_key(|status| status.quota.clone().map(|quota| (quota.user, quota.prefix)));
@@ -368,11 +367,12 @@ impl Call<'_> {
         let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
         client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;
         let any = wanted::Wanted::default();
-        let calls = try_join_all(all.iter().map(|slot| client.send(slot, SNAPSHOT, self.message, &any))).await?;
+        let calls =
+            try_join_all(all.iter().map(|slot| client.send(slot, Method::Snapshot, self.message, &any))).await?;
         let parts = calls.into_iter().map(Answers::of).collect::<Result<_, _>>()?;
         let mut pieces = snapshot::merge(table.clone(), all, parts)?;
         let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
-        Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::body::framed(&piece)))))
+        Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::service::body::framed(&piece)))))
     }
 
     async fn steer(&self, request: SteerRequest) -> Result<Response<Body>, Fault> {
@@ -381,7 +381,7 @@ impl Call<'_> {
             Some(Change::Init(_) | Change::Add(_)) => {
                 self.client()?.refresh().await;
                 let answer = self.send(Slot::HOME).await;
-                if status(&answer).is_none() {
+                if error_code(&answer).is_none() {
                     // A cell ends its watch streams when it hears of a new table. That should be over by the answer.
                     let hear = ConsultRequest { hear: true, ..Default::default() };
                     self.client()?.node().consult_in_reach(self.others(), &hear).await;
@@ -392,7 +392,7 @@ impl Call<'_> {
                 // A cell that has only joined may never reach its home, and can still be given another one.
                 let answer = match self.routes.own {
                     None if !self.is_orphaned() => self.send_to_own().await?,
-                    _ => self.send_to_any(self.first_in_reach().await?).await?,
+                    _ => self.ask_any(self.first_in_reach().await?).await?,
                 };
                 let mut shown: SteerResponse = Answers::of(answer)?.only().await?;
                 let routes = self.routes.cells.routes().unwrap_or_else(|| self.routes.clone());
@@ -424,20 +424,25 @@ impl Call<'_> {
     async fn send_decoded(&self, slot: Slot, request: Decoded) -> Result<Response<Body>, Fault> {
         if let Some(gateway) = self.routes.here(slot) {
             return Ok(gateway
-                .call_here(Origin::named(&self.head.headers), self.head, Input::Read(self.message.clone(), request))
+                .call_here(
+                    Origin::named(&self.head.headers),
+                    self.method,
+                    self.head,
+                    Input::Read(self.message.clone(), request),
+                )
                 .await);
         }
         let wanted = wanted::ranges(self.method, self.message, request)?;
-        self.client()?.send(slot, self.method.path, self.message, &wanted).await
+        self.client()?.send(slot, self.method, self.message, &wanted).await
     }
 
-    /// Passes the call on to `first`, or to any other cell while that one is away.
-    async fn send_to_any(&self, first: Slot) -> Result<Response<Body>, Fault> {
+    /// Passes a call that changes nothing on to `first`, or to any other cell while that one is away.
+    async fn ask_any(&self, first: Slot) -> Result<Response<Body>, Fault> {
         let mut slots: Vec<_> = self.routes.table.all().iter().collect();
         slots.sort_by_key(|slot| (self.routes.is_silent(*slot), *slot != first));
         let mut answer = self.send(slots.remove(0)).await;
         for slot in slots {
-            if status(&answer).is_some_and(|(code, _)| code == Code::Unavailable) {
+            if error_code(&answer) == Some(Code::Unavailable) {
                 answer = self.send(slot).await;
             }
         }
@@ -448,9 +453,11 @@ impl Call<'_> {
         if self.is_orphaned() {
             return self.send(Slot::HOME).await;
         }
-        let (shared, body) = (&self.routes.cells.shared, Body::from(framed(self.message)));
+        let (shared, body) = (&self.routes.cells.shared, Body::from(with_prefix(self.message)));
         if let Some(gateway) = &shared.here {
-            return Ok(gateway.call_here(Origin::named(&self.head.headers), self.head, Input::Unread(body)).await);
+            return Ok(gateway
+                .call_here(Origin::named(&self.head.headers), self.method, self.head, Input::Unread(body))
+                .await);
         }
         let client = self.client()?;
         Ok(client.noted(shared.own.1.forward(self.method, &client.headers(), body).await?))
@@ -476,17 +483,18 @@ impl Call<'_> {
     }
 }
 
-/// Returns the error of a call that has failed before its first message.
-fn status(answer: &Result<Response<Body>, Fault>) -> Option<(Code, &str)> {
-    let headers = match answer {
-        Ok(response) => response.headers(),
-        Err(fault) => return Some(fault.status()),
-    };
-    let code = Code::from_number(crate::headers::find(headers, &grpc::STATUS)?.to_str().ok()?.parse().ok()?);
-    Some((code, headers.get("grpc-message")?.to_str().ok()?))
+/// Returns the code of a call that has failed before its first message.
+fn error_code(answer: &Result<Response<Body>, Fault>) -> Option<Code> {
+    match answer {
+        Ok(response) => Some(status_of(response.headers())?.err()?.status().0),
+        Err(fault) => Some(fault.status().0),
+    }
 }
 
 /// Whether a call had no effect because it was routed by another table than the cell's.
 pub(in crate::route) fn is_misrouted(answer: &Result<Response<Body>, Fault>) -> bool {
-    status(answer).is_some_and(|(_, text)| text == errors::OTHER_CELL)
+    match answer {
+        Ok(response) => Verdict::of(response) == Verdict::OtherCell,
+        Err(fault) => *fault == Fault::other_cell(),
+    }
 }

@@ -16,14 +16,15 @@ use tailwater_model::{CellTable, KeyRange, Revision, Slot, Slots};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Routes;
-use crate::auth::forwarded::name_client;
-use crate::caller::Answers;
-use crate::cell::{Seen, ticket};
 use crate::route::wanted::Wanted;
 use crate::route::{Forwarder, no_replica};
-use crate::status::{Code, Fault};
+use crate::service::cell::Seen;
+use crate::wire::answers::Answers;
+use crate::wire::forwarded::name_client;
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault};
+use crate::wire::ticket;
 
-pub(in crate::route) const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
 /// A cell that takes longer than this to answer is out of reach. Calls that can do without it go on.
 const IN_REACH: Duration = Duration::from_secs(2);
 /// Such calls give a cell that was out of reach the last time only this long.
@@ -94,12 +95,12 @@ impl Client {
     pub(super) async fn send(
         &self,
         slot: Slot,
-        path: &'static str,
+        method: Method,
         message: &Bytes,
         wanted: &Wanted,
     ) -> Result<Response<Body>, Fault> {
         let forwarder = self.forwarder(slot).await;
-        let answer = forwarder.forward_message(path, (&self.headers, Some(self.ticket())), message, wanted).await;
+        let answer = forwarder.forward_message(method, (&self.headers, Some(self.ticket())), message, wanted).await;
         answer.map(|response| self.noted(response)).map_err(|fault| self.naming(slot, fault))
     }
 
@@ -107,11 +108,11 @@ impl Client {
     pub(super) async fn unary<A: Message + Default>(
         &self,
         slot: Slot,
-        path: &'static str,
+        method: Method,
         request: &impl Message,
         ranges: &[KeyRange],
     ) -> Result<A, Fault> {
-        Answers::of(self.send(slot, path, &request.encode_to_vec().into(), &Wanted::reading(ranges)).await?)?
+        Answers::of(self.send(slot, method, &request.encode_to_vec().into(), &Wanted::reading(ranges)).await?)?
             .only()
             .await
     }
@@ -157,7 +158,7 @@ impl Client {
     }
 
     pub(super) async fn consult(&self, slot: Slot, request: &ConsultRequest) -> Result<ConsultResponse, Fault> {
-        let mut told: ConsultResponse = self.unary(slot, CONSULT, request, &[]).await?;
+        let mut told: ConsultResponse = self.unary(slot, Method::Consult, request, &[]).await?;
         let cells = &self.routes.cells;
         cells.shared.has_auth.store(told.has_auth, Ordering::Relaxed);
         told.table.take().into_iter().for_each(|table| cells.learn(slot, table));

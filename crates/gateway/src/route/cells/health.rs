@@ -5,7 +5,7 @@ use tailwater_api::errors;
 use tailwater_model::{CellTable, Slot};
 
 use super::Client;
-use crate::status::Fault;
+use crate::wire::status::Fault;
 
 type Answers = [(Slot, Result<ConsultResponse, Fault>)];
 

@@ -16,14 +16,13 @@ use tailwater_model::{KeyRange, Revision, Slot, Slots};
 
 use super::Client;
 use super::reply::{Held, streaming};
-use crate::body::framed;
-use crate::caller::Answers;
-use crate::range::Plan;
 use crate::route::wanted::Wanted;
-use crate::status::{Code, Fault};
+use crate::service::body::framed;
+use crate::service::range::Plan;
+use crate::wire::answers::Answers;
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault};
 
-pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
-pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 /// Maximum attempts of a read of the newest state. It starts again if a compaction passes the revision being read.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -132,7 +131,7 @@ impl Client {
         let mut all = List::default();
         for (slot, range) in self.parts(request) {
             let taken = if sort.is_some() { 0 } else { all.kvs.len() };
-            let list: List = self.unary(slot, RANGE, &within(&part, &range, wanted, taken), &[range]).await?;
+            let list: List = self.unary(slot, Method::Range, &within(&part, &range, wanted, taken), &[range]).await?;
             held.grow(list.kvs.iter().map(Bytes::len).sum())?;
             all.kvs.extend(list.kvs);
             (all.header, all.more, all.count) = (list.header, all.more || list.more, all.count + list.count);
@@ -187,8 +186,9 @@ impl StreamCall {
             let Some(answers) = &mut self.answers else {
                 let Some((slot, range)) = self.parts.pop_front() else { return Ok(None) };
                 let part = within(&self.request, &range, limit, self.sent).encode_to_vec().into();
-                self.answers =
-                    Some(Answers::of(self.client.send(slot, RANGE_STREAM, &part, &Wanted::reading(&[range])).await?)?);
+                self.answers = Some(Answers::of(
+                    self.client.send(slot, Method::RangeStream, &part, &Wanted::reading(&[range])).await?,
+                )?);
                 continue;
             };
             let Some(Chunk { list }) = answers.decoded().await? else {

@@ -13,9 +13,9 @@ use prost::Message;
 use tailwater_api::grpc;
 
 use super::Cells;
-use crate::body::{check_len, framed};
-use crate::rpc::mark_as_grpc;
-use crate::status::{Code, Fault};
+use crate::service::body::{check_len, framed};
+use crate::wire::call::mark_as_grpc;
+use crate::wire::status::{Code, Fault};
 
 /// Lists over several cells may hold this many bytes together. A sole list and a small one are never refused.
 const LIST_BYTES_MAX: usize = 256 << 20;

@@ -13,8 +13,9 @@ use tailwater_model::{Revision, Slots};
 use super::Client;
 use super::list::List;
 use super::reply::Held;
-use crate::status::Fault;
-use crate::txn::{check_revision, holds_for, is_read_only, is_serializable, operations};
+use crate::service::txn::{check_revision, holds_for, is_read_only, is_serializable, operations};
+use crate::wire::methods::Method;
+use crate::wire::status::Fault;
 
 /// A `TxnResponse` whose keys are left encoded.
 #[derive(Clone, PartialEq, Message)]
@@ -82,7 +83,7 @@ impl Client {
 
     async fn header_at(&self, owners: Slots, revision: Revision) -> Result<pb::ResponseHeader, Fault> {
         let slot = owners.iter().next().unwrap_or_default();
-        let empty: pb::TxnResponse = self.unary(slot, super::calls::TXN, &pb::TxnRequest::default(), &[]).await?;
+        let empty: pb::TxnResponse = self.unary(slot, Method::Txn, &pb::TxnRequest::default(), &[]).await?;
         Ok(pb::ResponseHeader { revision: revision.0, ..empty.header.unwrap_or_default() })
     }
 }

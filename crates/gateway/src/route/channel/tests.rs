@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use h2::server::SendResponse;
 use http::HeaderMap;
@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::window::{BYTES_MAX, BYTES_MIN};
 use super::*;
+use crate::route::connections::Connections;
 
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -24,6 +25,8 @@ struct Link {
     /// The number of bytes that have reached the gateway.
     carried: Arc<AtomicUsize>,
     replica: JoinSet<()>,
+    /// Cleared to act like a proxy whose server is silent: pings are answered, but no call is.
+    answers_checks: Arc<AtomicBool>,
 }
 
 /// Delays one direction, in which each packet of up to 1,000 bytes takes `gap`. Its queue is practically unlimited.
@@ -57,20 +60,29 @@ impl Link {
         carry(near.0, far.1, gap);
         let carried = carry(far.0, near.1, gap);
         let ((sender, calls), mut replica) = (mpsc::channel(1), JoinSet::new());
+        let answers_checks = Arc::new(AtomicBool::new(true));
+        let is_answering = Arc::clone(&answers_checks);
         replica.spawn(async move {
             let mut connection = h2::server::handshake(socket).await.unwrap();
-            while let Some(Ok((_, respond))) = connection.accept().await {
-                sender.send(respond).await.unwrap();
+            let mut unanswered = Vec::new();
+            while let Some(Ok((request, mut respond))) = connection.accept().await {
+                if request.uri().path() != Method::HealthCheck.path() {
+                    sender.send(respond).await.unwrap();
+                } else if is_answering.load(Ordering::Relaxed) {
+                    respond.send_response(Response::new(()), true).unwrap();
+                } else {
+                    unanswered.push(respond);
+                }
             }
         });
-        let connection =
-            Connection::open(gateway, Arc::new(SocketShare::standalone(BOUND).into()), || {}).await.unwrap();
-        Self { connection, calls, carried, replica }
+        let memory = Arc::new(SocketShare::standalone(BOUND).into());
+        let connection = Connection::open(gateway, Uri::from_static("http://replica"), memory, || {}).await.unwrap();
+        Self { connection, calls, carried, replica, answers_checks }
     }
 
     /// Opens a call, to which the replica sends this many bytes.
     async fn call(&mut self, bytes: usize) -> (Body, SendStream<Bytes>) {
-        let call = self.connection.clone().call(Request::post("http://replica/").body("request".into()).unwrap());
+        let call = self.connection.open_call().send(Request::post("/").body("request".into()).unwrap(), Pace::Client);
         let answer = async { self.calls.recv().await.unwrap().send_response(Response::new(()), false).unwrap() };
         let (response, mut stream) = tokio::join!(call, answer);
         stream.send_data(data(bytes), false).unwrap();
@@ -169,14 +181,35 @@ async fn a_connection_lives_while_bytes_arrive_and_ends_when_the_replica_is_sile
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_is_pinged_only_during_calls() {
+async fn a_connection_ends_if_pings_get_through_but_calls_do_not() {
+    let mut link = Link::new(Duration::ZERO).await;
+    let (mut body, _stream) = link.call(1).await;
+    read(&mut body, 1).await;
+    link.answers_checks.store(false, Ordering::Relaxed);
+    assert!(timeout(2 * KEEPALIVE_INTERVAL, body.frame()).await.unwrap().unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_urgent_check_ends_only_a_connection_that_a_proxy_has_stopped() {
+    let mut link = Link::new(Duration::ZERO).await;
+    let (mut body, _stream) = link.call(1).await;
+    read(&mut body, 1).await;
+    link.connection.check_now();
+    assert!(timeout(Duration::from_secs(2), body.frame()).await.is_err());
+    link.answers_checks.store(false, Ordering::Relaxed);
+    link.connection.check_now();
+    assert!(timeout(Duration::from_secs(2), body.frame()).await.unwrap().unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_is_checked_only_during_calls() {
     let mut link = Link::new(Duration::ZERO).await;
     drop(link.call(1).await);
     link.replica.abort_all();
     sleep(MINUTE).await;
     let begun = Instant::now();
-    let call = link.connection.call(Request::post("http://replica/").body(Body::empty()).unwrap());
-    assert!(call.await.unwrap_err().is_io());
+    let call = link.connection.open_call().send(Request::post("/").body(Body::empty()).unwrap(), Pace::Client);
+    assert_eq!(call.await.unwrap_err(), Unanswered::Unreached);
     assert_eq!(begun.elapsed(), KEEPALIVE_TIMEOUT);
 }
 
@@ -186,8 +219,8 @@ async fn a_write_stays_unsent_if_a_stopping_replica_closes_the_new_connection() 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let probe = Probe::new(url.clone(), tailwater_tls::Target::of(&url).unwrap(), None);
-    let (channel, headers) = (Channel::new(url.parse().unwrap(), probe.into(), Memory::default()), HeaderMap::new());
+    let connections = Connections::new(url.parse().unwrap(), probe.into(), Memory::default());
     let closing = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
-    let (outcome, _) = tokio::join!(channel.call_batched(1, &headers, b""), closing);
-    assert!(matches!(outcome, Err(Unanswered::Unsent)));
+    let (connection, _) = tokio::join!(connections.for_batches(), closing);
+    assert!(matches!(connection, Err(Unanswered::Unsent)));
 }

@@ -8,11 +8,11 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
 
-use super::{Done, End, Lane, Link, Merge, Pending, Sharing, Turn, Upstream, WatchBody, range_of};
-use crate::body::framed;
+use super::{Done, Lane, Link, Merge, Pending, SharedLink, Turn, Upstream, WatchBody, range_of};
 use crate::route::response::ResponseHead;
-use crate::status::Code;
-use crate::watch::decode_create;
+use crate::service::body::framed;
+use crate::service::watch::decode_create;
+use crate::wire::status::{Code, Fault};
 
 /// Maximum number of watchers over several cells on one stream. Each has a stream of its own to each of its cells.
 const MERGED_MAX: usize = 4096;
@@ -89,10 +89,9 @@ impl WatchBody {
             self.step = Some(Box::pin(async move {
                 let link = match cells {
                     Some(client) => Link::open_to(&client, slot, range).await?,
-                    None => Link::open(&forwarder, &headers, range).await?,
+                    None => Link::open(&forwarder, &headers, range).await.map_err(|fault| forwarder.explain(fault))?,
                 };
-                let groups = link.replica.groups.clone();
-                Ok(Done::Opened(Lane::Replica(slot, Box::new(Sharing::new(link, groups, headers)))))
+                Ok(Done::Opened(Lane::Replica(slot, Box::new(SharedLink::new(link, headers)))))
             }));
         }
         Ok(found)
@@ -132,8 +131,8 @@ impl WatchBody {
         Turn::Done
     }
 
-    pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), End> {
-        let unexpected = |what: &str| (Code::Internal as i32, format!("tailwater: the replica {what}"));
+    pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), Fault> {
+        let unexpected = |what: &str| Fault::Other(Code::Internal, format!("tailwater: the replica {what}"));
         let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
         let Pending { wanted, used } = pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
         if self.cells.is_some() {

@@ -1,23 +1,21 @@
-//! Finds the equal watchers of one replica, and the watch that they share.
+//! Finds the equal watchers of one replica, and the watch that they share. This is synchronous code without IO.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName, header};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::ring::Ring;
-use crate::auth::forwarded::CLIENT;
-use crate::auth::{PROXIED, TOKEN};
-use crate::rpc::HAS_LEADER;
+use super::ring::{Phase, Ring};
+use crate::wire::call::HAS_LEADER;
+use crate::wire::forwarded::CLIENT;
+use crate::wire::identity::{PROXIED, TOKEN};
 
 /// All headers that decide what a watch may get.
 pub(super) const IDENTITY: [HeaderName; 5] = [TOKEN, header::AUTHORIZATION, CLIENT, PROXIED, HAS_LEADER];
@@ -45,7 +43,6 @@ pub(super) struct Group {
 struct Running {
     feed: Arc<Feed>,
     since: Instant,
-    task: JoinSet<()>,
 }
 
 /// A shared watch. It is read at the replica's pace, whatever its watchers do.
@@ -56,12 +53,15 @@ pub(super) struct Feed {
     last_subscriber: AtomicU64,
     /// The highest revision for which a watcher waits to learn that no event is missing.
     pub(super) wanted: AtomicI64,
-    pub(super) asked: Notify,
+    /// Set once the group has no watchers left.
+    pub(super) is_unused: AtomicBool,
+    /// Notified when one of these two changes.
+    pub(super) changed: Notify,
 }
 
 /// Wakes a watcher whenever the ring changes, until dropped.
 pub(super) struct Subscription {
-    pub(super) feed: Arc<Feed>,
+    feed: Arc<Feed>,
     number: u64,
 }
 
@@ -85,25 +85,34 @@ impl Groups {
 }
 
 impl Group {
-    /// Returns the shared watch, if there are enough watchers for one. `start` runs a new one.
-    pub(super) fn feed(self: &Arc<Self>, start: impl FnOnce(Arc<Feed>) -> JoinSet<()>) -> Option<Arc<Feed>> {
+    /// Returns the shared watch, if there are enough watchers for one, and whether the caller must start it.
+    /// `has_valid_credentials` says that the replica has just accepted the group's credentials.
+    pub(super) fn feed(self: &Arc<Self>, now: Instant, has_valid_credentials: bool) -> Option<(Arc<Feed>, bool)> {
         let mut running = self.feed.lock();
-        let is_due = match &mut *running {
-            Some(running) => running.since.elapsed() >= PERIOD && running.task.try_join_next().is_some(),
+        let is_due = match &*running {
+            Some(running) if now < running.since + PERIOD => false,
+            Some(running) => match running.feed.ring.read().phase() {
+                Phase::Starting | Phase::Running => false,
+                Phase::Broken => true,
+                Phase::Cancelled => has_valid_credentials,
+            },
             None => Arc::strong_count(self) >= 2 + self.groups.feeds.load(Ordering::Relaxed) / FEEDS_PER_STEP,
         };
         if is_due {
             self.groups.feeds.fetch_add(running.is_none().into(), Ordering::Relaxed);
-            let feed = Arc::new(Feed::default());
-            *running = Some(Running { task: start(feed.clone()), feed, since: Instant::now() });
+            *running = Some(Running { feed: Arc::default(), since: now });
         }
-        running.as_ref().map(|running| running.feed.clone())
+        running.as_ref().map(|running| (running.feed.clone(), is_due))
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        self.groups.feeds.fetch_sub(self.feed.get_mut().is_some().into(), Ordering::Relaxed);
+        if let Some(Running { feed, .. }) = self.feed.get_mut() {
+            self.groups.feeds.fetch_sub(1, Ordering::Relaxed);
+            feed.is_unused.store(true, Ordering::Relaxed);
+            feed.changed.notify_one();
+        }
         let mut by_key = self.groups.by_key.lock();
         if by_key.get(&self.key).is_some_and(|group| group.strong_count() == 0) {
             by_key.remove(&self.key);
@@ -121,7 +130,7 @@ impl Feed {
     /// Has the ring reach a revision that the replica has already reported.
     pub(super) fn want(&self, revision: i64) {
         if self.wanted.fetch_max(revision, Ordering::Relaxed) < revision {
-            self.asked.notify_one();
+            self.changed.notify_one();
         }
     }
 
@@ -129,9 +138,9 @@ impl Feed {
         self.subscribers.lock().values().for_each(Waker::wake_by_ref);
     }
 
-    /// Empties the ring at once, because the reason may be that the watchers have lost their rights.
+    /// Tells the watchers that the stream has ended.
     pub(super) fn end(&self) {
-        *self.ring.write() = Ring::default();
+        self.ring.write().end(Phase::Broken);
         self.wake_all();
     }
 }

@@ -6,27 +6,38 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use http_body::Body as _;
 use prost::Message as _;
 use tailwater_api::cells::WatchFloor;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use tailwater_api::grpc::{self, FrameDecoder};
-use tailwater_api::health::HealthCheckRequest;
-use tailwater_model::{KeyRange, Slot};
+use tailwater_api::grpc::FrameDecoder;
+use tailwater_model::{HistoryId, KeyRange, Slot};
 use tokio::sync::futures::OwnedNotified;
 
-use super::{End, end_of};
-use crate::body::framed;
 use crate::route::cells::Client;
-use crate::route::replica::{ActiveCall, Replica, Unanswered};
+use crate::route::connections::Purpose;
+use crate::route::replica::{ActiveCall, Replica};
 use crate::route::requests::{RequestSender, channel};
-use crate::route::{ATTEMPTS_MAX, Forwarder, WATCH, is_elsewhere, no_replica};
-use crate::rpc::HEALTH_CHECK;
-use crate::status::Code;
+use crate::route::unanswered::{Retry, Unanswered};
+use crate::route::{ATTEMPTS_MAX, Forwarder, no_replica};
+use crate::wire::answers::status_of;
+use crate::wire::call::with_prefix;
+use crate::wire::marks::{PROGRESS_ON_CLOSE, VOUCHED, WatchMarks};
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault};
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
+
+/// A request to a replica.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Request {
+    pub(super) request: RequestUnion,
+    /// A cell first raises its revision to this, unless it is 0.
+    pub(super) floor: i64,
+    pub(super) marks: WatchMarks,
+}
 
 pub(super) struct Link {
     pub(super) forwarder: Forwarder,
@@ -36,59 +47,94 @@ pub(super) struct Link {
     decoder: FrameDecoder,
     /// The highest position that the replica is known to have reached.
     pub(super) reached: u64,
+    pub(super) history: Option<HistoryId>,
+    /// Whether the replica lets a swap outlive the stream's token.
+    pub(super) is_vouched: bool,
+    /// Whether the replica sends progress before it ends the stream.
+    pub(super) has_progress_on_close: bool,
     unready: Pin<Box<OwnedNotified>>,
     _call: ActiveCall,
 }
 
+impl Request {
+    pub(super) fn progress() -> Self {
+        RequestUnion::ProgressRequest(pb::WatchProgressRequest {}).into()
+    }
+
+    /// Asks for progress for each watcher that can have it.
+    pub(super) fn last_progress() -> Self {
+        Self { marks: WatchMarks { is_last: true, ..WatchMarks::default() }, ..Self::progress() }
+    }
+
+    pub(super) fn cancel(watch_id: i64) -> Self {
+        RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }).into()
+    }
+}
+
+impl From<RequestUnion> for Request {
+    fn from(request: RequestUnion) -> Self {
+        Self { request, floor: 0, marks: WatchMarks::default() }
+    }
+}
+
 impl Link {
     /// Opens a stream to a replica that covers `range`.
-    pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, range: KeyRange) -> Result<Self, End> {
-        let (ranges, mut asked) = ([range], Vec::new());
-        let mut last = end_of(&no_replica());
+    pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, range: KeyRange) -> Result<Self, Fault> {
+        let ranges = [range];
+        let mut asked = Vec::new();
+        let mut again = None;
+        let mut last = no_replica();
         while asked.len() < ATTEMPTS_MAX {
-            let Some(replica) = forwarder.pick(&ranges, &asked) else { break };
+            let Some(replica) = forwarder.pick(&ranges, &asked).or(again.take()) else { break };
             asked.push(replica.id());
-            match Self::open_at(forwarder, replica, headers).await? {
+            let retry;
+            (last, retry) = match Self::open_at(forwarder, replica.clone(), Purpose::Streams, headers).await {
                 Ok(link) => return Ok(link),
-                Err(end) => last = end,
+                Err(failed) => failed,
+            };
+            match retry {
+                Retry::Nowhere => break,
+                Retry::Elsewhere | Retry::Later => {}
+                Retry::Anywhere => again = Some(replica),
             }
         }
         Err(last)
     }
 
-    /// After the inner error, another replica may be tried.
     pub(super) async fn open_at(
         forwarder: &Forwarder,
         replica: Arc<Replica>,
+        purpose: Purpose,
         headers: &HeaderMap,
-    ) -> Result<Result<Self, End>, End> {
+    ) -> Result<Self, (Fault, Retry)> {
         let (requests, body) = channel();
-        let mut call = match replica.call(forwarder.request(WATCH, headers, Body::new(body))).await {
-            Ok(call) => call,
-            Err(why @ Unanswered::Late) => return Err(end_of(&why.fault())),
-            Err(why) => return Ok(Err(end_of(&why.fault()))),
-        };
-        if let Some(end) = status_of(call.response.headers()) {
-            return if is_elsewhere(call.response.headers()) { Ok(Err(end)) } else { Err(end) };
+        let request = forwarder.request(Method::Watch, headers, Body::new(body));
+        // A stream without requests has no effect, so it may always be opened again.
+        let call = replica.call(Method::Watch, purpose, request).await;
+        let mut call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
+        if let Some(status) = status_of(call.response.headers()) {
+            return Err((status.err().unwrap_or_else(lost), Retry::after(Ok(call.verdict), true)));
         }
         let shown = forwarder.shared.answered.remember(call.response.headers_mut());
-        Ok(Ok(Self {
+        Ok(Self {
             forwarder: forwarder.clone(),
             unready: Box::pin(replica.found_unready()),
             replica,
             requests,
+            is_vouched: call.response.headers().contains_key(VOUCHED),
+            has_progress_on_close: call.response.headers().contains_key(PROGRESS_ON_CLOSE),
             body: call.response.into_body(),
             decoder: FrameDecoder::new(RESPONSE_BYTES_MAX),
             reached: shown.map_or(0, |shown| shown.position.0),
+            history: shown.map(|shown| shown.history),
             _call: call.guard,
-        }))
+        })
     }
 
     /// Like [`Link::open`], to one of several cells.
-    pub(super) async fn open_to(client: &Client, slot: Slot, range: KeyRange) -> Result<Self, End> {
+    pub(super) async fn open_to(client: &Client, slot: Slot, range: KeyRange) -> Result<Self, Fault> {
         let opened = Self::open(client.forwarder(slot).await, &client.headers(), range).await;
-        opened
-            .map_err(|end| if end == end_of(&no_replica()) { end_of(&client.naming(slot, no_replica())) } else { end })
+        opened.map_err(|fault| client.naming(slot, fault))
     }
 
     /// Whether the replica may lack something that this node has answered.
@@ -98,48 +144,42 @@ impl Link {
 
     /// Waits until the replica reaches the highest position served so far, and returns a new value for `reached`. A
     /// watcher without a start revision must not start before that position.
-    pub(super) fn reach(&self, headers: HeaderMap) -> impl Future<Output = Result<u64, End>> + use<> {
+    pub(super) fn reach(&self, headers: HeaderMap) -> impl Future<Output = Result<u64, Fault>> + use<> {
         let (forwarder, replica) = (self.forwarder.clone(), Arc::clone(&self.replica));
         // A health check needs no credentials, which matters because a stream may outlive its token.
-        let body = Body::from(framed(&HealthCheckRequest::default()));
+        let body = Body::from(with_prefix(&[]));
         async move {
             let wanted = forwarder.shared.answered.place();
-            let mut call = replica
-                .call(forwarder.request(HEALTH_CHECK, &headers, body))
-                .await
-                .map_err(|why| end_of(&why.fault()))?;
-            if let Some(end) = status_of(call.response.headers()).filter(|(code, _)| *code != 0) {
-                return Err(end);
-            }
+            let request = forwarder.request(Method::HealthCheck, &headers, body);
+            let mut call =
+                replica.call(Method::HealthCheck, Purpose::Calls, request).await.map_err(Unanswered::fault)?;
+            status_of(call.response.headers()).transpose()?;
             let shown = forwarder.shared.answered.remember(call.response.headers_mut());
             // A replica in another history has nothing to wait for, so count the position as reached.
             Ok(shown.map_or(0, |shown| shown.position.0).max(wanted.position.0))
         }
     }
 
-    /// Sends a request. A cell first raises its revision to `floor`, unless that is 0.
-    pub(super) fn send(&self, request: RequestUnion, floor: i64) {
+    pub(super) fn send(&self, Request { request, floor, marks }: Request) {
         let mut message = pb::WatchRequest { request_union: Some(request) }.encode_to_vec();
-        WatchFloor { floor }.encode(&mut message).expect("a vector takes any length");
-        self.requests.send(crate::route::framed(&message.into()));
+        WatchFloor { floor }.encode_raw(&mut message);
+        marks.encode_raw(&mut message);
+        self.requests.send(with_prefix(&message));
     }
 
     /// Polls for the next complete message. An error means that the stream has ended.
-    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
+    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Fault>> {
         loop {
-            match self.decoder.next_message() {
-                Ok(Some(message)) => return Poll::Ready(Ok(message)),
-                Ok(None) => {}
-                Err(error) => return Poll::Ready(Err(end_of(&error.into()))),
+            if let Some(message) = self.decoder.next_message()? {
+                return Poll::Ready(Ok(message));
             }
-            let lost = || (Code::Unavailable as i32, "tailwater: the replica was lost".to_owned());
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return self.unready.as_mut().poll(cx).map(|()| Err(lost())),
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => self.decoder.push(data),
                     Err(frame) => {
-                        let end = frame.trailers_ref().and_then(status_of).filter(|(code, _)| *code != 0);
-                        return Poll::Ready(Err(end.unwrap_or_else(lost)));
+                        let status = frame.trailers_ref().and_then(status_of);
+                        return Poll::Ready(Err(status.and_then(Result::err).unwrap_or_else(lost)));
                     }
                 },
                 Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(Err(lost())),
@@ -148,9 +188,6 @@ impl Link {
     }
 }
 
-/// The status that headers or trailers carry.
-fn status_of(headers: &HeaderMap) -> Option<End> {
-    let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
-    let text = headers.get("grpc-message").map_or(&[][..], HeaderValue::as_bytes);
-    Some((code, grpc::percent_decode(text)))
+fn lost() -> Fault {
+    Fault::Other(Code::Unavailable, "tailwater: the replica was lost".to_owned())
 }

@@ -14,9 +14,9 @@ use prost::Message;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 
-use super::{End, Link, end_of, range_of};
+use super::{Link, Request, range_of};
 use crate::route::cells::Client;
-use crate::status::Code;
+use crate::wire::status::{Code, Fault};
 
 mod order;
 
@@ -60,10 +60,10 @@ pub(super) struct Merge {
     client: Client,
     /// The size at which a response is split into fragments, if the watcher allows that.
     fragment_bytes: usize,
-    opening: Option<BoxFuture<'static, Result<Opened, End>>>,
+    opening: Option<BoxFuture<'static, Result<Opened, Fault>>>,
     watcher: Option<Watcher>,
-    /// Whether the client has asked for progress, and the watcher hasn't been told yet.
-    wants_progress: bool,
+    /// Set if the client has asked for progress, and the watcher hasn't been told yet.
+    wanted_progress: Option<Audience>,
     /// The IDs for responses.
     header: pb::ResponseHeader,
     out: VecDeque<Bytes>,
@@ -86,14 +86,19 @@ impl Merge {
             fragment_bytes,
             opening: None,
             watcher: None,
-            wants_progress: false,
+            wanted_progress: None,
             header,
             out: VecDeque::new(),
         }
     }
 
+    /// Whether one of the replicas sends progress before it ends its stream.
+    pub(super) fn has_progress_on_close(&self) -> bool {
+        self.watcher.iter().flat_map(|watcher| &watcher.links).any(|link| link.has_progress_on_close)
+    }
+
     /// Handles a request. A create request may only come while there is no watcher.
-    pub(super) fn send(&mut self, request: RequestUnion) {
+    pub(super) fn send(&mut self, Request { request, marks, .. }: Request) {
         match request {
             RequestUnion::CreateRequest(create) => {
                 // A second cancel request may have been answered after the first.
@@ -107,12 +112,13 @@ impl Merge {
                     Response { header, watch_id, canceled: true, ..Default::default() }.encode_to_vec().into(),
                 );
             }
-            RequestUnion::ProgressRequest(_) => self.wants_progress = true,
+            RequestUnion::ProgressRequest(_) if marks.is_last => self.wanted_progress = Some(Audience::Watcher),
+            RequestUnion::ProgressRequest(_) => self.wanted_progress = Some(Audience::Stream),
         }
     }
 
     /// Polls for the next response. An error means that a leg's stream has ended.
-    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
+    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Fault>> {
         if let Some(opening) = &mut self.opening {
             let opened = ready!(opening.as_mut().poll(cx));
             self.opening = None;
@@ -126,8 +132,8 @@ impl Merge {
                 return Poll::Ready(Ok(message));
             }
             let Some(watcher) = &mut self.watcher else { return Poll::Pending };
-            if std::mem::take(&mut self.wants_progress) {
-                watcher.order.want_progress(Audience::Stream, self.client.seen().get().0);
+            if let Some(audience) = self.wanted_progress.take() {
+                watcher.order.want_progress(audience, self.client.seen().get().0);
             }
             let has_read = match watcher.read(&self.client, cx)? {
                 Ok(has_read) => has_read,
@@ -138,7 +144,7 @@ impl Merge {
             };
             watcher.release(self.fragment_bytes, &mut self.out);
             for (leg, floor) in watcher.order.take_questions() {
-                watcher.links[leg].send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}), floor);
+                watcher.links[leg].send(Request { floor, ..Request::progress() });
             }
             if !has_read && self.out.is_empty() {
                 return Poll::Pending;
@@ -150,7 +156,7 @@ impl Merge {
 impl Watcher {
     /// Reads one response from each leg that holds nothing. Returns whether there was any, or else the response with
     /// which a cell has canceled its leg.
-    fn read(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<Result<bool, Bytes>, End> {
+    fn read(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<Result<bool, Bytes>, Fault> {
         let mut has_read = false;
         for (leg, link) in self.links.iter_mut().enumerate() {
             if self.order.holds(leg) {
@@ -167,10 +173,14 @@ impl Watcher {
             if !events.is_empty() {
                 let placed =
                     |event: Bytes| Ok((decode::<Placed>(event.clone())?.kv.unwrap_or_default().mod_revision, event));
-                self.order.add(leg, events.into_iter().map(placed).collect::<Result<Vec<_>, End>>()?);
+                self.order.add(leg, events.into_iter().map(placed).collect::<Result<Vec<_>, Fault>>()?);
             } else if watch_id == self.id {
                 self.order.tick(leg, revision, client.seen().get().0);
             } else {
+                // A replica only sends this unasked when it is about to end the stream.
+                if !self.order.is_asked(leg) {
+                    self.order.want_progress(Audience::Watcher, client.seen().get().0);
+                }
                 self.order.answer(leg, revision);
             }
         }
@@ -180,7 +190,7 @@ impl Watcher {
     /// Builds the responses that may leave now.
     fn release(&mut self, fragment_bytes: usize, out: &mut VecDeque<Bytes>) {
         let mut events = VecDeque::from(self.order.take_events(RESPONSE_BYTES, Bytes::len));
-        let header = Some(pb::ResponseHeader { revision: self.order.reached(), ..self.header });
+        let header = Some(pb::ResponseHeader { revision: self.order.covered(), ..self.header });
         while !events.is_empty() {
             let mut bytes = 0;
             let fits = events.iter().take_while(|event| {
@@ -200,13 +210,13 @@ impl Watcher {
 }
 
 /// Creates the legs. Each cell closes the revision before the start, so that no later write can fall before it.
-async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, End> {
+async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, Fault> {
     let range = range_of(&create);
     let mut start = create.start_revision;
     if start == 0 {
         let (key, range_end) = range.to_etcd();
         let now = client.gather(client.table().owners(&key, &range_end), &ConsultRequest::default()).await;
-        start = now.map_err(|fault| end_of(&fault))?.0.0 + 1;
+        start = now?.0.0 + 1;
     }
     let floor = client.seen().get().0.min(start.max(1) - 1);
     let legs = client.table().split(&range).into_iter().map(|(slot, part)| {
@@ -214,9 +224,9 @@ async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, 
         let leg = pb::WatchCreateRequest { key, range_end, start_revision: start, fragment: false, ..create.clone() };
         async move {
             let mut link = Link::open_to(client, slot, part).await?;
-            link.send(RequestUnion::CreateRequest(leg), floor);
+            link.send(Request { floor, ..RequestUnion::CreateRequest(leg).into() });
             let created: pb::WatchResponse = decode(poll_fn(|cx| link.poll_message(cx)).await?)?;
-            Ok::<_, End>((link, created))
+            Ok::<_, Fault>((link, created))
         }
     });
     let (links, mut answers): (Vec<_>, Vec<_>) = try_join_all(legs).await?.into_iter().unzip();
@@ -229,7 +239,7 @@ async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, 
     Ok(((!created.canceled).then_some(watcher), created.encode_to_vec().into()))
 }
 
-fn decode<M: Message + Default>(message: Bytes) -> Result<M, End> {
+fn decode<M: Message + Default>(message: Bytes) -> Result<M, Fault> {
     M::decode(message)
-        .map_err(|error| (Code::Internal as i32, format!("tailwater: a malformed watch response: {error}")))
+        .map_err(|error| Fault::Other(Code::Internal, format!("tailwater: a malformed watch response: {error}")))
 }

@@ -5,6 +5,7 @@
 //! correct for all of them. Under a constant flow of events no such revision exists, so each watcher is notified
 //! individually.
 
+use std::collections::BTreeSet;
 use std::task::Context;
 
 use bytes::Bytes;
@@ -12,8 +13,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 
 use super::{Turn, WatchBody};
-use crate::route::framed;
 use crate::route::response::ResponseHead;
+use crate::wire::call::with_prefix;
 
 /// The progress reported to the client so far, and how to forward the next notifications.
 #[derive(Default)]
@@ -25,6 +26,16 @@ pub(super) struct Progress {
     /// Whether each progress response is sent straight to its replica's watchers. Cleared once all replicas have
     /// responded.
     is_one_by_one: bool,
+    /// Whether the stream is about to end. No replica's response then waits for another's.
+    pub(super) is_last: bool,
+}
+
+/// One replica's progress for all its watchers.
+pub(super) struct Answer {
+    head: ResponseHead,
+    message: Bytes,
+    /// The watchers that have had a response since, by the client's ID.
+    pub(super) passed: BTreeSet<i64>,
 }
 
 impl WatchBody {
@@ -51,29 +62,42 @@ impl WatchBody {
         if is_alone {
             return self.emit(message, head, head.watch_id);
         }
-        if self.progress.is_one_by_one {
-            for watch_id in self.upstreams[at].ids.values().copied().collect::<Vec<_>>() {
-                self.emit(message, head, watch_id);
-            }
+        let answer = Answer { head: head.clone(), message: message.clone(), passed: BTreeSet::new() };
+        self.upstreams[at].progress = Some(answer);
+        if self.progress.is_one_by_one || self.progress.is_last {
+            self.tell_each(at);
         }
-        self.upstreams[at].progress = Some((head.revision, message.clone()));
+        if self.progress.is_last {
+            return;
+        }
         let mut used = self.upstreams.iter_mut().filter(|upstream| !upstream.ids.is_empty());
         if !used.all(|upstream| upstream.progress.is_some()) {
             return;
         }
         let answers = self.upstreams.iter_mut().filter_map(|upstream| upstream.progress.take());
-        let lowest = answers.min_by_key(|(revision, _)| *revision);
+        let lowest = answers.min_by_key(|answer| answer.head.revision);
         if std::mem::take(&mut self.progress.is_one_by_one) {
             return;
         }
         match lowest {
-            Some((revision, message)) if revision >= self.progress.told => {
+            Some(Answer { head: ResponseHead { revision, .. }, message, .. }) if revision >= self.progress.told => {
                 self.progress.told = revision;
                 self.cells.iter().for_each(|client| client.seen().raise(revision));
-                self.out.push_back(framed(&message));
+                self.out.push_back(with_prefix(&message));
             }
             // Some watchers are already past the lowest revision. Ask again, and notify each watcher individually.
             _ => (self.progress.is_one_by_one, self.progress.is_due) = (true, true),
         }
+    }
+
+    /// Sends a replica's last progress to each of its watchers that has had nothing newer.
+    pub(super) fn tell_each(&mut self, at: usize) {
+        let Some(mut answer) = self.upstreams[at].progress.take() else { return };
+        for watch_id in self.upstreams[at].ids.values().copied().collect::<Vec<_>>() {
+            if answer.passed.insert(watch_id) {
+                self.emit(&answer.message, &answer.head, watch_id);
+            }
+        }
+        self.upstreams[at].progress = Some(answer);
     }
 }

@@ -1,13 +1,13 @@
 //! The recent events of a shared watch. This is synchronous code without IO.
 //!
-//! Invariant: the ring has every event above `base` and up to `through`.
+//! Invariant: the ring has every event above `base` and up to `through`. It keeps `through` when its watch ends.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::route::response::{ResponseHead, event_ends};
+use crate::route::response::{Parsed, ResponseHead, event_ends, offset_after, rebuilt};
 
 /// What a response costs besides its bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -18,15 +18,31 @@ type Upcoming = Arc<OnceLock<i64>>;
 
 #[derive(Default)]
 pub(super) struct Ring {
-    /// `None` until the watch is created, and after its end.
-    base: Option<i64>,
-    pub(super) through: i64,
+    phase: Phase,
+    base: i64,
+    through: i64,
     batches: VecDeque<Batch>,
-    pub(super) bytes: usize,
+    bytes: usize,
     upcoming: Upcoming,
     /// The newest periodic progress notification, and how many there have been.
-    tick: (Bytes, ResponseHead),
+    tick: Parsed,
     ticks: u64,
+    /// `through` at the start of this period.
+    through_before: i64,
+    /// The revision for which the replica was last asked for progress.
+    asked_for: i64,
+}
+
+/// The state of the shared watch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Starting,
+    Running,
+    /// Its stream has ended, and couldn't be resumed.
+    Broken,
+    /// The replica has refused or cancelled it, as it would another with the same credentials.
+    Cancelled,
 }
 
 /// One response of the replica.
@@ -43,24 +59,45 @@ struct Batch {
 pub(super) struct Cursor {
     /// The watcher has every event up to this revision, and none above.
     pub(super) sent: i64,
-    following: Option<Upcoming>,
+    following: Upcoming,
     ticks: u64,
 }
 
 pub(super) enum Read {
-    Response(Bytes, ResponseHead),
+    Response(Parsed),
     /// The watcher has all that it may get, which is everything up to this revision.
     Through(i64),
-    /// The ring no longer has the watcher's events from this revision on.
-    Missed(i64),
+    /// The ring no longer has the watcher's next events.
+    Missed,
 }
 
 impl Ring {
-    /// Takes a response of the replica. Returns `None` if the watch has ended.
-    pub(super) fn push(&mut self, message: &[u8]) -> Option<()> {
-        let head = ResponseHead::parse(message).filter(|head| !head.is_canceled)?;
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes a response of the replica. It may end the watch.
+    pub(super) fn push(&mut self, message: &[u8]) {
+        let Some(head) = ResponseHead::parse(message) else { return self.end(Phase::Broken) };
+        if head.is_canceled {
+            return self.end(if head.compact_revision == 0 { Phase::Cancelled } else { Phase::Broken });
+        }
+        if head.is_created {
+            // The header of a resumed watch says nothing about the events before it.
+            if self.phase == Phase::Starting {
+                self.phase = Phase::Running;
+                self.base = head.revision;
+                self.through = head.revision;
+            }
+            return;
+        }
         let mut revisions = event_ends(message, &head).map(|(revision, _)| revision);
         let first = revisions.next();
+        // With events, the header of an older replica may be ahead of them.
         let last = revisions.last().or(first).unwrap_or(head.revision);
         self.through = self.through.max(last);
         // The copy holds no larger buffer alive.
@@ -69,31 +106,79 @@ impl Ring {
             std::mem::take(&mut self.upcoming).get_or_init(|| first);
             self.bytes += message.len() + OVERHEAD_BYTES;
             self.batches.push_back(Batch { message, head, first, last, following: self.upcoming.clone() });
-        } else if head.is_created {
-            self.base = Some(last);
         } else if !head.is_progress_of_all() {
-            (self.tick, self.ticks) = ((message, head), self.ticks + 1);
+            self.tick = (message, head);
+            self.ticks += 1;
         }
-        Some(())
     }
 
-    /// Drops the responses up to a revision, and then the oldest above `bytes_max`. The newest may be of any size.
-    pub(super) fn trim(&mut self, revision: i64, bytes_max: usize) {
-        loop {
-            let is_full = self.bytes > bytes_max && self.batches.len() > 1;
-            let Some(oldest) = self.batches.pop_front_if(|oldest| is_full || oldest.last <= revision) else { return };
-            self.bytes -= oldest.message.len() + OVERHEAD_BYTES;
-            self.base = Some(oldest.last);
+    /// Returns the revision at which a watch whose stream has broken goes on, if it may.
+    pub(super) fn resume(&mut self) -> Option<i64> {
+        // An unanswered question was lost with the stream.
+        self.asked_for = 0;
+        (self.phase == Phase::Running).then_some(self.through + 1)
+    }
+
+    /// Drops all events at once, because the reason may be that the watchers have lost their rights.
+    pub(super) fn end(&mut self, phase: Phase) {
+        if matches!(self.phase, Phase::Starting | Phase::Running) {
+            self.phase = phase;
         }
+        self.batches = VecDeque::new();
+        self.bytes = 0;
+    }
+
+    /// Drops the responses that were there a period ago.
+    pub(super) fn on_period(&mut self) {
+        let old = std::mem::replace(&mut self.through_before, self.through);
+        while self.batches.front().is_some_and(|oldest| oldest.last <= old) {
+            self.drop_oldest();
+        }
+    }
+
+    /// Drops the oldest responses above `bytes_max`. The newest may be of any size.
+    pub(super) fn trim(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max && self.batches.len() > 1 {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some(oldest) = self.batches.pop_front() {
+            self.bytes -= oldest.message.len() + OVERHEAD_BYTES;
+            self.base = oldest.last;
+        }
+    }
+
+    /// Whether to ask the replica for progress now, because a watcher waits for the revision `wanted`.
+    pub(super) fn take_question(&mut self, wanted: i64) -> bool {
+        let is_due = (self.asked_for..wanted).contains(&self.through);
+        if is_due {
+            self.asked_for = wanted;
+        }
+        is_due
+    }
+
+    fn has_all_after(&self, sent: i64) -> bool {
+        self.phase == Phase::Running && sent >= self.base
     }
 
     /// Whether a watcher is in the newer half. One that is further back would soon have to leave again.
     pub(super) fn admits(&self, sent: i64) -> bool {
-        self.base.is_some_and(|base| sent >= base) && self.index_after(sent) >= self.batches.len() / 2
+        self.has_all_after(sent) && self.index_after(sent) >= self.batches.len() / 2
     }
 
-    pub(super) fn cursor(&self, sent: i64) -> Cursor {
-        Cursor { sent, following: None, ticks: self.ticks }
+    /// Returns the place of a watcher, if the ring has all its further events.
+    pub(super) fn cursor(&self, sent: i64) -> Option<Cursor> {
+        self.has_all_after(sent).then(|| Cursor { sent, following: self.following(sent), ticks: self.ticks })
+    }
+
+    fn following(&self, sent: i64) -> Upcoming {
+        let Some(Batch { message, head, .. }) = self.batches.get(self.index_after(sent)) else {
+            return self.upcoming.clone();
+        };
+        let next = event_ends(message, head).map(|(revision, _)| revision).find(|revision| *revision > sent);
+        Arc::new(next.expect("the batch ends above it").into())
     }
 
     fn index_after(&self, sent: i64) -> usize {
@@ -102,37 +187,50 @@ impl Ring {
 
     /// Returns a watcher's next response, with no revision above `limit`.
     pub(super) fn read(&self, cursor: &mut Cursor, limit: i64) -> Read {
-        if self.base.is_none_or(|base| cursor.sent < base) {
-            let following = cursor.following.as_ref().and_then(|following| following.get().copied());
-            return Read::Missed(following.unwrap_or(0).max(cursor.sent + 1));
+        if !self.has_all_after(cursor.sent) {
+            return Read::Missed;
         }
         let Some(batch) = self.batches.get(self.index_after(cursor.sent)) else {
-            cursor.following.get_or_insert_with(|| self.upcoming.clone());
-            let (message, head) = &self.tick;
-            if cursor.ticks == self.ticks || !(cursor.sent..=limit).contains(&head.revision) {
+            cursor.following = self.upcoming.clone();
+            let revision = self.tick.1.revision;
+            if cursor.ticks == self.ticks || !(cursor.sent..=limit).contains(&revision) {
                 return Read::Through(self.through);
             }
-            (cursor.ticks, cursor.sent) = (self.ticks, head.revision);
-            return Read::Response(message.clone(), head.clone());
+            cursor.ticks = self.ticks;
+            cursor.sent = revision;
+            return Read::Response(self.tick.clone());
         };
         let Batch { message, head, .. } = batch;
-        if batch.last <= limit {
-            cursor.following = Some(batch.following.clone());
-            if cursor.sent < batch.first {
-                cursor.sent = batch.last;
-                return Read::Response(message.clone(), head.clone());
-            }
+        if cursor.sent < batch.first && batch.last <= limit {
+            cursor.following = batch.following.clone();
+            cursor.sent = batch.last;
+            return Read::Response((message.clone(), head.clone()));
         }
-        let end_of = |revision| event_ends(message, head).take_while(|(of_event, _)| *of_event <= revision).last();
-        let begin = end_of(cursor.sent).map_or(head.len, |(_, end)| end);
-        let Some((last, end)) = end_of(limit).filter(|(_, end)| *end > begin) else { return Read::Through(limit) };
-        cursor.sent = last;
-        Read::Response([&message[..head.len], &message[begin..end]].concat().into(), head.clone())
+        let events = offset_after(message, head, cursor.sent)..offset_after(message, head, limit);
+        if events.is_empty() {
+            return Read::Through(limit);
+        }
+        cursor.sent = batch.last.min(limit);
+        cursor.following = self.following(cursor.sent);
+        Read::Response(rebuilt(message, cursor.sent, head.watch_id, &message[events]))
     }
 
     /// Whether [`Ring::read`] has nothing more for a watcher.
     pub(super) fn is_read(&self, cursor: &Cursor) -> bool {
         self.batches.back().is_none_or(|newest| newest.last <= cursor.sent)
             && (cursor.ticks == self.ticks || self.tick.1.revision < cursor.sent)
+    }
+
+    /// Returns the highest revision up to which a watcher is known to have every event. This also holds once the ring has
+    /// dropped its events.
+    pub(super) fn covered(&self, cursor: &Cursor) -> i64 {
+        cursor.sent.max(cursor.following.get().map_or(self.through, |next| next - 1))
+    }
+}
+
+impl Cursor {
+    /// Whether the watcher's next event is known to be at this revision.
+    pub(super) fn is_next(&self, revision: i64) -> bool {
+        self.following.get() == Some(&revision)
     }
 }

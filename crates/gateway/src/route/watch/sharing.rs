@@ -1,47 +1,34 @@
-//! Moves the watchers of one stream between their own watches at a replica and shared ones. To the rest of the gateway,
-//! this looks like the replica's stream.
+//! Moves the watchers of one stream between their own watches at a replica and shared ones. This is synchronous code
+//! without IO.
 //!
 //! Every watcher is created at the replica. Once it is near a shared watch, its own is replaced by a *placeholder*: the
 //! same watch with all events filtered out. So the replica still checks each watcher's rights, cancels it, and answers
-//! progress requests. A watcher that falls behind swaps back. A swap creates the new watch before it cancels the old.
+//! progress requests. A watcher swaps back if it falls behind, or if the shared watch ends. A swap creates the new watch
+//! before it cancels the old.
 //!
-//! The replica's progress R doesn't cover shared events. It is held until each shared watcher has all its events up to
-//! R. If one is past R already, the replica is asked again while shared events wait.
+//! A watcher has two IDs here. The caller knows it by the ID of its first watch, and the replica by that of its newest.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use tailwater_api::etcdserverpb::watch_create_request::FilterType;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use tokio::task::JoinSet;
 
-use super::group::{Feed, Group, Groups, Subscription};
-use super::ready::Ready;
+use self::holding::Holding;
+use super::group::{Feed, Group, Groups};
+use super::link::Request;
 use super::ring::{Cursor, Read};
-use super::{End, Parsed, parsed};
-use crate::route::response::{ResponseHead, event_ends};
-use crate::status::Code;
+use crate::route::response::{Parsed, ResponseHead, event_ends, offset_after, rebuilt};
+use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
+use crate::wire::status::{Code, Fault};
 
-/// Stands for the replica's stream among the watch IDs, which are positive.
-const STREAM: i64 = 0;
-/// The IDs of swapped watches begin here, above those of the rest of the gateway.
-pub(crate) const FIRST_SWAPPED: i64 = 1 << 48;
+mod holding;
 
-/// The stream to the replica.
-pub(super) trait Wire {
-    fn send(&self, request: RequestUnion, floor: i64);
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>>;
-    /// Runs a shared watch at the same replica.
-    fn start_feed(&self, feed: Arc<Feed>, headers: &HeaderMap, create: pb::WatchCreateRequest) -> JoinSet<()>;
-}
-
-pub(super) struct Sharing<W> {
-    pub(super) link: W,
-    /// `None` if nothing is shared, as with a replica in this process.
-    groups: Option<Arc<Groups>>,
+pub(super) struct Sharing {
+    groups: Arc<Groups>,
     headers: HeaderMap,
     watchers: BTreeMap<i64, Box<Watcher>>,
     /// The watcher of each watch at the replica. Responses of other watches are dropped.
@@ -49,10 +36,25 @@ pub(super) struct Sharing<W> {
     /// The create requests that the replica hasn't answered, in order.
     creating: VecDeque<Creating>,
     last_swapped: i64,
-    ready: Ready,
-    link_waker: Waker,
     is_in_fragments: bool,
-    progress: Progress,
+    holding: Holding,
+    /// A copy of the newest create response. The responses that are built here take their header from it.
+    created: Bytes,
+    actions: VecDeque<Action>,
+}
+
+/// What the driver must do, in order.
+pub(super) enum Action {
+    Send(Box<Request>),
+    /// Start a shared watch at the same replica.
+    Start(Arc<Feed>, Arc<Group>),
+    /// Call [`Sharing::read_ring`] for this watcher now, and whenever the shared watch changes.
+    Follow(i64, Arc<Feed>),
+    Unfollow(i64),
+    /// Call [`Sharing::read_ring`] for this watcher again.
+    Read(i64),
+    /// Do so for all watchers, and read the replica's stream again.
+    ReadAll,
 }
 
 struct Watcher {
@@ -60,8 +62,12 @@ struct Watcher {
     watch_id: i64,
     start_revision: i64,
     group: Arc<Group>,
-    /// Not kept while the group has no shared watch.
+    /// Its own events only move it while the group has a shared watch.
     cursor: Cursor,
+    /// Whether the cursor is above all that the client was told.
+    is_untold: bool,
+    /// The revision of a progress notification for its placeholder, which waits for the shared events.
+    owed: Option<i64>,
     state: State,
 }
 
@@ -69,13 +75,17 @@ enum State {
     Own,
     /// Waits for its placeholder, and still gets its own events.
     Joining(Arc<Feed>),
-    Shared(Subscription, Waker),
-    /// Waits for an own watch from this revision.
-    Leaving(i64),
+    Shared(Arc<Feed>),
+    /// Waits for an own watch.
+    Leaving,
+    /// Has its own watch again, whose first response may repeat the events at the cursor.
+    Returned,
     /// Can't share, and keeps its own watch.
     Alone,
     /// Waits for the end of its watch, which may be a placeholder.
     Cancelling,
+    /// A compaction has ended it. Its ID stays in use until the client cancels it.
+    Compacted,
 }
 
 enum Creating {
@@ -83,192 +93,167 @@ enum Creating {
     Swap(i64),
 }
 
-enum Progress {
-    Free,
-    /// Shared events wait for the replica's next answer.
-    Asked,
-    /// The answer waits for these watchers, and so does the replica's stream.
-    Held(Box<Parsed>, BTreeSet<i64>),
-}
-
-impl<W: Wire> Sharing<W> {
-    pub(super) fn new(link: W, groups: Option<Arc<Groups>>, headers: HeaderMap) -> Self {
-        let ready = Ready::default();
+impl Sharing {
+    /// `headers` are those of the client's stream.
+    pub(super) fn new(groups: Arc<Groups>, headers: HeaderMap) -> Self {
         Self {
-            link,
             groups,
             headers,
             watchers: BTreeMap::new(),
             owners: BTreeMap::new(),
             creating: VecDeque::new(),
             last_swapped: FIRST_SWAPPED,
-            link_waker: ready.source(STREAM),
-            ready,
             is_in_fragments: false,
-            progress: Progress::Free,
+            holding: Holding::Nothing,
+            created: Bytes::new(),
+            actions: VecDeque::new(),
         }
     }
 
-    pub(super) fn send(&mut self, mut request: RequestUnion, floor: i64) {
-        match (&mut request, &self.groups) {
-            (RequestUnion::CreateRequest(create), Some(groups)) => {
-                let pb::WatchCreateRequest { watch_id, start_revision, .. } = *create;
-                let (group, state) =
-                    (groups.enter(&self.headers, create), if create.fragment { State::Alone } else { State::Own });
+    pub(super) fn headers(&self) -> &HeaderMap {
+        &self.headers
+    }
+
+    /// Whether the next response must come from the replica's stream.
+    pub(super) fn is_in_fragments(&self) -> bool {
+        self.is_in_fragments
+    }
+
+    pub(super) fn take_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Takes a request of the client.
+    pub(super) fn on_request(&mut self, mut request: Request) {
+        match &mut request.request {
+            RequestUnion::CreateRequest(create) => {
                 self.creating.push_back(Creating::New(Box::new(Watcher {
-                    watch_id,
-                    start_revision,
-                    group,
+                    watch_id: create.watch_id,
+                    start_revision: create.start_revision,
+                    group: self.groups.enter(&self.headers, create),
                     cursor: Cursor::default(),
-                    state,
+                    is_untold: false,
+                    owed: None,
+                    state: if create.fragment { State::Alone } else { State::Own },
                 })));
                 // The replica refuses a duplicate ID.
-                create.watch_id = self.watchers.get(&watch_id).map_or(watch_id, |taken| taken.watch_id);
+                create.watch_id = self.watchers.get(&create.watch_id).map_or(create.watch_id, |taken| taken.watch_id);
             }
-            (RequestUnion::CancelRequest(cancel), _) => {
-                if let Some(watcher) = self.watchers.get_mut(&cancel.watch_id) {
-                    // Its progress must not count as reached.
-                    if matches!(&self.progress, Progress::Held(_, waiting) if waiting.contains(&cancel.watch_id)) {
-                        self.link.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}), 0);
-                        self.progress = Progress::Asked;
-                    }
-                    if matches!(watcher.state, State::Shared(..) | State::Leaving(_) | State::Cancelling) {
-                        watcher.state = State::Cancelling
-                    } else {
-                        watcher.state = State::Alone
-                    }
-                    cancel.watch_id = watcher.watch_id;
-                }
-            }
-            _ => return self.link.send(request, floor),
+            RequestUnion::CancelRequest(cancel) => cancel.watch_id = self.cancel(cancel.watch_id),
+            RequestUnion::ProgressRequest(_) => return self.send(request),
         }
-        self.link.send(request, floor);
+        self.send(request);
         // With other watchers, the replica may answer late or never.
-        if matches!(self.progress, Progress::Asked) {
-            self.set_progress(Progress::Free);
+        if matches!(self.holding, Holding::Events) {
+            self.hold(Holding::Nothing);
         }
     }
 
-    /// Polls for the next response. The watch ID in its head counts, not the one in its bytes.
-    pub(super) fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parsed, End>> {
-        if self.groups.is_none() {
-            return self.link.poll_message(cx).map(|message| parsed(message?));
+    /// Returns the ID to cancel at the replica.
+    fn cancel(&mut self, id: i64) -> i64 {
+        // Its progress must not count as reached.
+        if matches!(&self.holding, Holding::Progress(_, waiting) if waiting.contains(&id)) {
+            self.ask_again(Holding::Nothing);
         }
-        loop {
-            let response = if self.is_in_fragments {
-                let message = std::task::ready!(self.link.poll_message(cx))?;
-                self.on_response(parsed(message)?)?
-            } else {
-                match self.ready.next(cx) {
-                    None => return Poll::Pending,
-                    Some(STREAM) => self.read_link()?,
-                    Some(id) => self.read_ring(id),
-                }
-            };
-            if let Some(response) = response {
-                return Poll::Ready(Ok(response));
-            }
-        }
-    }
-
-    fn read_link(&mut self) -> Result<Option<Parsed>, End> {
-        if matches!(self.progress, Progress::Held(..)) {
-            return Ok(None);
-        }
-        let Poll::Ready(message) = self.link.poll_message(&mut Context::from_waker(&self.link_waker)) else {
-            return Ok(None);
+        let Some(watcher) = self.watchers.get_mut(&id) else { return id };
+        watcher.state = match watcher.state {
+            State::Own | State::Joining(_) | State::Alone => State::Alone,
+            State::Shared(_) | State::Leaving | State::Returned | State::Cancelling => State::Cancelling,
+            State::Compacted => State::Compacted,
         };
-        self.link_waker.wake_by_ref();
-        self.on_response(parsed(message?)?)
+        self.actions.push_back(Action::Unfollow(id));
+        watcher.watch_id
     }
 
-    fn read_ring(&mut self, id: i64) -> Option<Parsed> {
-        let watcher = self.watchers.get_mut(&id)?;
-        let State::Shared(Subscription { feed, .. }, waker) = &watcher.state else { return None };
-        let limit = match &self.progress {
-            Progress::Free => i64::MAX,
-            Progress::Asked => return None,
-            Progress::Held(held, _) => held.1.revision,
-        };
-        let ring = feed.ring.read();
-        let read = ring.read(&mut watcher.cursor, limit);
-        let is_read = limit == i64::MAX && ring.is_read(&watcher.cursor);
-        drop(ring);
-        match (read, &mut self.progress) {
-            (Read::Response(message, mut head), _) => {
-                if !is_read {
-                    waker.wake_by_ref();
-                }
-                head.watch_id = id;
-                return Some((message, head));
-            }
-            (Read::Through(through), Progress::Held(..)) if through < limit => feed.want(limit),
-            (Read::Through(_), Progress::Held(held, waiting)) => {
-                watcher.cursor.sent = limit;
-                if waiting.remove(&id) && waiting.is_empty() {
-                    let held = std::mem::take(&mut **held);
-                    self.set_progress(Progress::Free);
-                    return Some(held);
-                }
-            }
-            (Read::Through(_), _) => {}
-            (Read::Missed(start_revision), _) => {
-                watcher.state = State::Leaving(start_revision);
-                let own = pb::WatchCreateRequest { start_revision, ..watcher.group.create.clone() };
-                self.swap(id, own);
-                if limit < i64::MAX {
-                    self.ask_again(Progress::Free);
-                }
-            }
-        }
-        None
-    }
-
-    fn on_response(&mut self, (message, mut head): Parsed) -> Result<Option<Parsed>, End> {
+    /// Takes a response from the replica's stream, and returns what the client gets.
+    ///
+    /// # Errors
+    /// The stream must end, because a watcher can't have its own watch again.
+    pub(super) fn on_response(&mut self, response: Parsed, now: Instant) -> Result<Option<Parsed>, Fault> {
+        let (message, head) = &response;
         self.is_in_fragments = head.is_fragment;
         if head.is_progress_of_all() {
-            return Ok(self.on_progress((message, head)));
+            return Ok(self.on_progress(response));
         }
         if head.is_created {
             match self.creating.pop_front() {
-                Some(Creating::Swap(id)) => return self.on_swapped(id, &head).map(|()| None),
+                Some(Creating::Swap(id)) => return self.on_swapped(id, head).map(|()| None),
                 Some(Creating::New(watcher)) if !head.is_canceled => {
-                    let (id, start) = (watcher.watch_id, watcher.start_revision);
-                    self.owners.insert(id, id);
-                    self.watchers.insert(id, watcher);
-                    // A stream with a watcher in the future gets no progress, and a placeholder would hide that.
-                    if start <= head.revision {
-                        self.advance(id, || if start == 0 { head.revision } else { start - 1 });
-                    }
+                    self.created = Bytes::copy_from_slice(message);
+                    self.on_created(watcher, head.revision, now);
                 }
                 _ => {}
             }
-            return Ok(Some((message, head)));
+            return Ok(Some(response));
         }
         let Some(&id) = self.owners.get(&head.watch_id) else { return Ok(None) };
-        if !head.is_canceled {
-            self.advance(id, || event_ends(&message, &head).last().map_or(head.revision, |(revision, _)| revision));
-        } else if let Some(watcher) = self.watchers.get_mut(&id).filter(|_| head.compact_revision != 0) {
-            // Its ID stays in use until the client cancels it.
-            watcher.state = State::Alone;
+        let response = if head.is_canceled {
+            self.on_cancelled(id, head);
+            Some(response)
+        } else {
+            self.on_own_response(id, response, now)
+        };
+        Ok(response.map(|response| for_watcher(id, response)))
+    }
+
+    fn on_created(&mut self, watcher: Box<Watcher>, revision: i64, now: Instant) {
+        let (id, start) = (watcher.watch_id, watcher.start_revision);
+        self.owners.insert(id, id);
+        self.watchers.insert(id, watcher);
+        // A stream with a watcher in the future gets no progress, and a placeholder would hide that.
+        if start <= revision {
+            self.advance(id, now, true, || if start == 0 { revision } else { start - 1 });
+        }
+    }
+
+    fn on_cancelled(&mut self, id: i64, head: &ResponseHead) {
+        self.actions.push_back(Action::Unfollow(id));
+        if let Some(watcher) = self.watchers.get_mut(&id).filter(|_| head.compact_revision != 0) {
+            watcher.state = State::Compacted;
         } else {
             self.owners.remove(&head.watch_id);
             self.watchers.remove(&id);
         }
-        head.watch_id = id;
-        Ok(Some((message, head)))
+    }
+
+    /// Takes the events or the progress of one watch.
+    fn on_own_response(&mut self, id: i64, (mut message, mut head): Parsed, now: Instant) -> Option<Parsed> {
+        let watcher = self.watchers.get_mut(&id)?;
+        match watcher.state {
+            // A placeholder's progress says nothing about the shared events.
+            State::Shared(_) | State::Leaving => {
+                watcher.owed = Some(head.revision);
+                self.actions.push_back(Action::Read(id));
+                return None;
+            }
+            State::Cancelling | State::Compacted => return None,
+            State::Returned => {
+                watcher.state = State::Own;
+                let begin = offset_after(&message, &head, watcher.cursor.sent);
+                if begin > head.len {
+                    let events = Some(&message[begin..]).filter(|events| !events.is_empty())?;
+                    (message, head) = rebuilt(&message, head.revision, id, events);
+                }
+            }
+            State::Own | State::Joining(_) | State::Alone => {}
+        }
+        watcher.is_untold = false;
+        self.advance(id, now, false, || event_ends(&message, &head).last().map_or(head.revision, |(last, _)| last));
+        Some((message, head))
     }
 
     /// Records how far a watcher's own watch has brought it, and lets it join a shared watch that is near.
-    fn advance(&mut self, id: i64, sent: impl FnOnce() -> i64) {
+    fn advance(&mut self, id: i64, now: Instant, is_new: bool, sent: impl FnOnce() -> i64) {
         let Some(Watcher { group, cursor, state, .. }) = self.watchers.get_mut(&id).map(Box::as_mut) else { return };
         if matches!(state, State::Joining(_)) {
             cursor.sent = sent();
         } else if matches!(state, State::Own)
-            && let Some(feed) = group.feed(|feed| self.link.start_feed(feed, &self.headers, group.create.clone()))
+            && let Some((feed, must_start)) = group.feed(now, is_new)
         {
             cursor.sent = sent();
-            if feed.ring.read().admits(cursor.sent) {
+            if must_start {
+                self.actions.push_back(Action::Start(feed, group.clone()));
+            } else if feed.ring.read().admits(cursor.sent) {
                 *state = State::Joining(feed);
                 let filters = vec![FilterType::Noput as i32, FilterType::Nodelete as i32];
                 let placeholder =
@@ -278,81 +263,122 @@ impl<W: Wire> Sharing<W> {
         }
     }
 
+    /// Returns the next response of a watcher's shared watch, if it may have one now.
+    pub(super) fn read_ring(&mut self, id: i64) -> Option<Parsed> {
+        let limit = self.holding.limit()?;
+        let watcher = self.watchers.get_mut(&id)?;
+        let State::Shared(feed) = &watcher.state else { return None };
+        let ring = feed.ring.read();
+        match ring.read(&mut watcher.cursor, limit) {
+            Read::Response(response) => {
+                if limit < i64::MAX || watcher.owed.is_some() || !ring.is_read(&watcher.cursor) {
+                    self.actions.push_back(Action::Read(id));
+                }
+                watcher.is_untold = false;
+                Some(for_watcher(id, response))
+            }
+            Read::Through(through) => {
+                drop(ring);
+                self.on_ring_read(id, through)
+            }
+            Read::Missed => {
+                let covered = ring.covered(&watcher.cursor);
+                drop(ring);
+                self.leave(id, covered);
+                None
+            }
+        }
+    }
+
+    /// Gives a watcher that has every event up to `covered` its own watch again.
+    fn leave(&mut self, id: i64, covered: i64) {
+        let Some(watcher) = self.watchers.get_mut(&id) else { return };
+        watcher.state = State::Leaving;
+        watcher.reach(covered);
+        // The revision after `covered` may not exist yet, and a watcher in the future would stop the stream's progress.
+        let start_revision = if watcher.cursor.is_next(covered + 1) { covered + 1 } else { covered };
+        let own = pb::WatchCreateRequest { start_revision, ..watcher.group.create.clone() };
+        self.actions.push_back(Action::Unfollow(id));
+        self.swap(id, own);
+        if self.is_holding_progress() {
+            self.ask_again(Holding::Nothing);
+        }
+    }
+
     fn swap(&mut self, id: i64, create: pb::WatchCreateRequest) {
         self.last_swapped += 1;
         self.creating.push_back(Creating::Swap(id));
-        self.link
-            .send(RequestUnion::CreateRequest(pb::WatchCreateRequest { watch_id: self.last_swapped, ..create }), 0);
+        let marks = WatchMarks { replaces: self.watchers.get(&id).map(|old| old.watch_id), is_last: false };
+        let request = RequestUnion::CreateRequest(pb::WatchCreateRequest { watch_id: self.last_swapped, ..create });
+        self.send(Request { marks, ..request.into() });
     }
 
-    fn on_swapped(&mut self, id: i64, created: &ResponseHead) -> Result<(), End> {
+    fn on_swapped(&mut self, id: i64, created: &ResponseHead) -> Result<(), Fault> {
+        let watcher = self.watchers.get_mut(&id);
+        if created.is_canceled {
+            return watcher.map_or(Ok(()), |watcher| watcher.on_swap_refused());
+        }
         let mut unused = created.watch_id;
-        if let Some(watcher) = self.watchers.get_mut(&id)
-            && matches!(watcher.state, State::Joining(_) | State::Leaving(_))
+        if let Some(watcher) = watcher
+            && watcher.on_swap_created()
         {
-            match std::mem::replace(&mut watcher.state, State::Alone) {
-                // The token has expired. That doesn't end a running watch.
-                State::Joining(_) if created.is_canceled => return Ok(()),
-                State::Joining(feed) => {
-                    let waker = self.ready.source(id);
-                    watcher.cursor = feed.ring.read().cursor(watcher.cursor.sent);
-                    watcher.state = State::Shared(feed.subscribe(waker.clone()), waker);
-                }
-                State::Leaving(start) if !created.is_canceled && start <= created.revision => {
-                    watcher.state = State::Own
-                }
-                _ => return Err((Code::Unavailable as i32, "tailwater: a shared watch has ended; resume it".into())),
-            }
             unused = std::mem::replace(&mut watcher.watch_id, created.watch_id);
             self.owners.remove(&unused);
             self.owners.insert(created.watch_id, id);
+            if let State::Shared(feed) = &watcher.state {
+                self.actions.push_back(Action::Follow(id, feed.clone()));
+            } else if watcher.owed.take().is_some() {
+                self.send(Request::last_progress());
+            }
         }
-        if !created.is_canceled {
-            self.link.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: unused }), 0);
-        }
+        self.send(Request::cancel(unused));
         Ok(())
     }
 
-    fn on_progress(&mut self, response: Parsed) -> Option<Parsed> {
-        let revision = response.1.revision;
-        let (mut shared, mut is_passed, mut is_uncovered) = (BTreeSet::new(), false, false);
-        for (id, watcher) in &mut self.watchers {
-            match watcher.state {
-                State::Shared(..) => {
-                    shared.insert(*id);
-                    is_passed |= watcher.cursor.sent > revision;
+    fn send(&mut self, request: Request) {
+        self.actions.push_back(Action::Send(Box::new(request)));
+    }
+}
+
+impl Watcher {
+    /// Notes that it has every event up to `revision`, although the client wasn't told.
+    fn reach(&mut self, revision: i64) {
+        self.is_untold |= revision > self.cursor.sent;
+        self.cursor.sent = self.cursor.sent.max(revision);
+    }
+
+    /// Returns whether the new watch takes over.
+    fn on_swap_created(&mut self) -> bool {
+        let (state, takes_over) = match &self.state {
+            State::Joining(feed) => match feed.ring.read().cursor(self.cursor.sent) {
+                Some(cursor) => {
+                    self.cursor = cursor;
+                    (State::Shared(feed.clone()), true)
                 }
-                State::Joining(_) => watcher.cursor.sent = watcher.cursor.sent.max(revision),
-                State::Leaving(_) | State::Cancelling => is_uncovered = true,
-                State::Own | State::Alone => {}
-            }
-        }
-        if is_uncovered || is_passed {
-            let is_stable = !is_uncovered && !self.creating.iter().any(|it| matches!(it, Creating::New(_)));
-            self.ask_again(if is_stable { Progress::Asked } else { Progress::Free });
-        } else if shared.is_empty() {
-            self.progress = Progress::Free;
-            return Some(response);
-        } else {
-            self.set_progress(Progress::Held(Box::new(response), shared));
-        }
-        None
+                None => (State::Own, false),
+            },
+            State::Leaving => (State::Returned, true),
+            _ => return false,
+        };
+        self.state = state;
+        takes_over
     }
 
-    fn ask_again(&mut self, meanwhile: Progress) {
-        self.link.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}), 0);
-        self.set_progress(meanwhile);
-    }
-
-    fn set_progress(&mut self, progress: Progress) {
-        self.progress = progress;
-        self.link_waker.wake_by_ref();
-        for watcher in self.watchers.values() {
-            if let State::Shared(_, waker) = &watcher.state {
-                waker.wake_by_ref();
+    fn on_swap_refused(&mut self) -> Result<(), Fault> {
+        match self.state {
+            State::Joining(_) => self.state = State::Alone,
+            State::Leaving => {
+                return Err(Fault::Other(Code::Unavailable, "tailwater: a shared watch has ended; resume it".into()));
             }
+            _ => {}
         }
+        Ok(())
     }
+}
+
+fn for_watcher(id: i64, (message, mut head): Parsed) -> Parsed {
+    head.watch_id = id;
+    (message, head)
 }
 
 #[cfg(test)]

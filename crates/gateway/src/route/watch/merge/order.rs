@@ -67,6 +67,15 @@ impl<E> Order<E> {
         self.legs.iter().map(|leg| leg.reached).min().unwrap_or(0)
     }
 
+    /// The revision up to which all events have been taken.
+    pub(super) fn covered(&self) -> i64 {
+        self.next_revision().map_or(i64::MAX, |next| next - 1).min(self.reached())
+    }
+
+    pub(super) fn is_asked(&self, leg: usize) -> bool {
+        self.legs[leg].is_asked
+    }
+
     /// Whether a leg holds events. It must not be read then.
     pub(super) fn holds(&self, leg: usize) -> bool {
         !self.legs[leg].held.is_empty()
@@ -185,6 +194,7 @@ mod tests {
         order.answer(1, 200);
         order.want_progress(Audience::Stream, 128);
         assert_eq!(order.take_events(1, |_| 1), ["a", "y"]);
+        assert_eq!(order.covered(), 127, "a header must stay below the next event");
         assert_eq!(order.take_events(1, |_| 1), ["b", "z"]);
     }
 

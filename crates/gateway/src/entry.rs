@@ -1,0 +1,141 @@
+//! The one way in for a request. A gRPC call is parsed once, and is then served here, forwarded to a replica, or routed
+//! to the cells that hold its keys.
+
+use std::net::SocketAddr;
+
+use axum::body::Body;
+use http::request::Parts;
+use http::{Request, Response};
+use tailwater_fanout::TextMemory;
+
+use crate::route::Forwarder;
+use crate::wire::call;
+use crate::wire::call::{Answering, Input, refusal};
+use crate::wire::forwarded::SIGNATURE;
+use crate::wire::methods::Method;
+use crate::wire::origin::{Origin, Via, name_peer, peer_of};
+use crate::wire::position::POSITION_MIN;
+use crate::wire::status::{Code, Fault};
+use crate::wire::ticket::TICKET;
+use crate::wire::{headers, inflate, json};
+use crate::{AccessControl, Gateway};
+
+impl Gateway {
+    /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
+    /// HTTP.
+    pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
+        self.serve_from(peer_of(request.extensions()), request).await
+    }
+
+    /// Like [`Gateway::serve`], for a connection from `peer`.
+    pub async fn serve_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
+        if !call::is_grpc(request.headers()) || request.version() != http::Version::HTTP_2 {
+            return Box::pin(crate::service::http::serve(self, request)).await;
+        }
+        if inflate::names_encoding(request.headers()) {
+            let serve = |request| self.serve_from(peer, request);
+            return Box::pin(inflating(request, self.config().message_bytes_max(), serve)).await;
+        }
+        let (mut head, body) = request.into_parts();
+        let method = match method_of(&head) {
+            Ok(method) => method,
+            Err(refused) => return *refused,
+        };
+        let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
+        let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
+        let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
+        if headers::has(&head.headers, &SIGNATURE)
+            && let Err(fault) = self.accept_signed_name(method, &mut head)
+        {
+            return refusal(&fault);
+        }
+        if headers::has(&head.headers, &TICKET) {
+            return self.call_forwarded(origin, method, head, body).await;
+        }
+        let response = match (self.routes(), self.forwarder()) {
+            // A node that forwards without a ticket lacks the table. It sends no floors, so its clients could see
+            // revisions go back.
+            (Some(_), _) if is_forwarded => return refusal(&Fault::other_cell()),
+            (Some(routes), _) => {
+                name_peer(&mut head.headers, peer);
+                routes.route(method, &head, body).await.unwrap_or_else(|fault| refusal(&fault))
+            }
+            // Never forward a call that has already been forwarded, because that could cause a loop.
+            (None, Some(forwarder)) if !is_forwarded && method.is_routed_by_keys() => {
+                self.vouch(&mut head);
+                Box::pin(forwarder.serve(peer, method, head, body)).await
+            }
+            (None, _) => return self.call_here(origin, method, &head, Input::Unread(body)).await,
+        };
+        self.highest_term().apply(method, response)
+    }
+
+    /// Serves one HTTP request on a listener that only offers metrics and health checks.
+    pub async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
+        let (head, _) = request.into_parts();
+        crate::service::http::serve_metrics(self, &head.method, &head.uri).await
+    }
+}
+
+impl Forwarder {
+    /// Serves one gRPC call.
+    pub async fn call(&self, request: Request<Body>) -> Response<Body> {
+        self.call_from(peer_of(request.extensions()), request).await
+    }
+
+    /// Like [`Forwarder::call`], for the client at `peer`.
+    pub async fn call_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
+        if inflate::names_encoding(request.headers()) {
+            let serve = |request| self.call_from(peer, request);
+            return Box::pin(inflating(request, self.message_bytes_max(), serve)).await;
+        }
+        let (head, body) = request.into_parts();
+        match method_of(&head) {
+            Ok(method) => self.highest_term().apply(method, self.serve(peer, method, head, body).await),
+            Err(refused) => *refused,
+        }
+    }
+
+    /// Serves a request to the JSON API.
+    ///
+    /// # Errors
+    /// Returns the request itself if its path isn't part of the JSON API.
+    pub async fn call_json(
+        &self,
+        request: Request<Body>,
+        access: &AccessControl,
+    ) -> Result<Response<Body>, Request<Body>> {
+        if !json::is_json(request.uri().path()) {
+            return Err(request);
+        }
+        let forwarder = self.clone();
+        let call = |request| -> Answering { Box::pin(async move { forwarder.call(request).await }) };
+        let serve = |request| json::serve(request, self.message_bytes_max(), TextMemory::uncounted, call);
+        Ok(access.guard(request, serve).await)
+    }
+}
+
+/// Returns a call's method, or else its refusal. The checks are in grpc-go's order.
+fn method_of(head: &Parts) -> Result<Method, Box<Response<Body>>> {
+    if head.method != http::Method::POST {
+        return Err(call::not_post(head).into());
+    }
+    Method::find(head.uri.path()).map_err(|text| match call::timeout(&head.headers) {
+        Ok(_) => refusal(&Fault::Other(Code::Unimplemented, text)).into(),
+        Err(reason) => call::malformed_timeout(&reason).into(),
+    })
+}
+
+/// Serves a call that names a compression. `serve` gets it without that.
+async fn inflating<F: Future<Output = Response<Body>>>(
+    request: Request<Body>,
+    message_bytes_max: usize,
+    serve: impl FnOnce(Request<Body>) -> F,
+) -> Response<Body> {
+    let mut response = match inflate::inflated(request, message_bytes_max) {
+        Ok(request) => serve(request).await,
+        Err(fault) => refusal(&fault),
+    };
+    inflate::tell(response.headers_mut());
+    response
+}

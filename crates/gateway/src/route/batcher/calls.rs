@@ -1,0 +1,228 @@
+//! The calls of one stream of batches, and what becomes of them when it ends. This is synchronous code without IO.
+//!
+//! Invariant: a call is either `waiting`, and none of its bytes have left, or `sent`, and may have had its effect.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use tailwater_api::grpc;
+
+use crate::route::unanswered::Unanswered;
+use crate::wire::batch::{CALLS_MAX, put_head};
+use crate::wire::verdict::Verdict;
+
+/// While this many bytes wait, the stream's window limits the rate. Further calls then get streams of their own.
+const WAITING_BYTES_MAX: usize = 256 << 10;
+/// While the replica has this many calls, further ones should gather. Each batch of reads costs the replica a round trip
+/// to the leader, and it makes only one at a time anyway.
+const BUSY_CALLS: usize = 32;
+/// A stream is stalled after this many ticks without an answer, and again after each four times as many.
+const STALLED_TICKS: u32 = 5;
+/// A stream is given up after this many ticks without an answer. A replica accepts it at once, and times its calls out
+/// much sooner. But a proxy may lose one stream silently, and still pass the checks of its connection on.
+const UNACCEPTED_TICKS_MAX: u32 = 80;
+const UNANSWERED_TICKS_MAX: u32 = 600;
+const BATCH_BYTES: usize = 16 << 10;
+
+/// `A` takes the answer to a call.
+pub(super) struct Calls<A> {
+    phase: Phase,
+    waiting: Vec<(u32, A)>,
+    /// The requests of the waiting calls.
+    batch: Vec<u8>,
+    sent: BTreeMap<u32, A>,
+    last_id: u32,
+    /// `last_id` at the last tick.
+    ticked_id: Option<u32>,
+    /// The ticks for which sent calls have waited since the last answer.
+    waited_ticks: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Closed,
+    /// The response hasn't begun yet.
+    Opening,
+    Open,
+    /// The replica is of an older release, or a proxy doesn't let this path through.
+    Unsupported,
+}
+
+/// What a new call needs from the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Added {
+    /// There is no stream yet.
+    Open,
+    /// It is the first of the next batch.
+    Send,
+    Nothing,
+}
+
+/// How a stream is at a tick.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tick {
+    Working,
+    /// Its calls have had no answer for some time.
+    Stalled,
+    /// They have had none for so long that it must end.
+    Lost,
+    /// It was idle since the last tick, and is closed now.
+    Closed,
+}
+
+/// What to do with a call whose stream has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It had no effect. Send it by itself.
+    Alone,
+    Failed(Unanswered),
+}
+
+impl<A> Default for Calls<A> {
+    fn default() -> Self {
+        Self {
+            phase: Phase::Closed,
+            waiting: Vec::new(),
+            batch: Vec::new(),
+            sent: BTreeMap::new(),
+            last_id: 0,
+            ticked_id: None,
+            waited_ticks: 0,
+        }
+    }
+}
+
+impl<A> Calls<A> {
+    pub(super) fn is_busy(&self) -> bool {
+        self.sent.len() >= BUSY_CALLS
+    }
+
+    /// Queues a call. Returns `None` if it must be sent by itself.
+    pub(super) fn add(&mut self, kind: u8, headers: &HeaderMap, message: &[u8], answer: A) -> Option<Added> {
+        let is_full = self.batch.len() > WAITING_BYTES_MAX || self.waiting.len() + self.sent.len() >= CALLS_MAX;
+        let added = match self.phase {
+            Phase::Unsupported => return None,
+            _ if is_full => return None,
+            Phase::Closed => Added::Open,
+            Phase::Opening | Phase::Open if self.waiting.is_empty() => Added::Send,
+            Phase::Opening | Phase::Open => Added::Nothing,
+        };
+        if added == Added::Open {
+            self.phase = Phase::Opening;
+        }
+        self.last_id = self.last_id.wrapping_add(1);
+        self.waiting.push((self.last_id, answer));
+        put_head(&mut self.batch, self.last_id, kind, headers);
+        grpc::put_prefix(&mut self.batch, message.len());
+        self.batch.extend_from_slice(message);
+        Some(added)
+    }
+
+    /// Returns the requests of all waiting calls, which count as sent from now on.
+    pub(super) fn take_batch(&mut self) -> Bytes {
+        self.sent.extend(self.waiting.drain(..));
+        std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_BYTES)).into()
+    }
+
+    pub(super) fn on_accepted(&mut self) {
+        self.phase = Phase::Open;
+    }
+
+    /// Returns `None` if the replica has no such call.
+    pub(super) fn on_answer(&mut self, id: u32) -> Option<A> {
+        self.waited_ticks = 0;
+        self.sent.remove(&id)
+    }
+
+    pub(super) fn tick(&mut self) -> Tick {
+        let has_no_new_call = self.ticked_id.replace(self.last_id) == Some(self.last_id);
+        if has_no_new_call && self.waiting.is_empty() && self.sent.is_empty() {
+            *self = Self::default();
+            return Tick::Closed;
+        }
+        self.waited_ticks = if self.sent.is_empty() { 0 } else { self.waited_ticks + 1 };
+        if self.waited_ticks >= if self.phase == Phase::Open { UNANSWERED_TICKS_MAX } else { UNACCEPTED_TICKS_MAX } {
+            return Tick::Lost;
+        }
+        if self.waited_ticks % (4 * STALLED_TICKS) == STALLED_TICKS { Tick::Stalled } else { Tick::Working }
+    }
+
+    /// Closes the stream after it was refused, or has broken. Returns all calls that have no answer.
+    pub(super) fn on_end(&mut self, end: Result<Verdict, Unanswered>) -> Vec<(A, Fate)> {
+        let (of_sent, of_waiting) = match end {
+            // Only this answer proves that the replica has read nothing. Any other may come from a proxy.
+            Ok(Verdict::Unimplemented) => (Fate::Alone, Fate::Alone),
+            Ok(_) => (Fate::Failed(Unanswered::Unreached), Fate::Failed(Unanswered::NotTaken)),
+            Err(why) => (Fate::Failed(why), Fate::Failed(Unanswered::NotTaken)),
+        };
+        let phase = match end {
+            Ok(Verdict::Unimplemented | Verdict::Final) => Phase::Unsupported,
+            Ok(Verdict::FailedByProxy(status)) if status.is_client_error() => Phase::Unsupported,
+            _ => Phase::Closed,
+        };
+        let Self { sent, waiting, .. } = std::mem::replace(self, Self { phase, ..Self::default() });
+        let sent = sent.into_values().map(|answer| (answer, of_sent));
+        sent.chain(waiting.into_iter().map(|(_, answer)| (answer, of_waiting))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a stream that has sent the call 'a', while 'b' waits.
+    fn begun() -> Calls<char> {
+        let mut calls = Calls::default();
+        assert_eq!(calls.add(1, &HeaderMap::new(), b"", 'a'), Some(Added::Open));
+        assert!(!calls.take_batch().is_empty());
+        assert_eq!(calls.add(1, &HeaderMap::new(), b"", 'b'), Some(Added::Send));
+        calls
+    }
+
+    #[test]
+    fn a_proxys_answer_fails_the_sent_calls_and_leaves_batches_on() {
+        for end in [Ok(Verdict::LostByProxy), Ok(Verdict::Elsewhere), Err(Unanswered::Unreached)] {
+            let mut calls = begun();
+            let fates = [('a', Fate::Failed(Unanswered::Unreached)), ('b', Fate::Failed(Unanswered::NotTaken))];
+            assert_eq!(calls.on_end(end), fates);
+            assert_eq!(calls.add(1, &HeaderMap::new(), b"", 'c'), Some(Added::Open));
+        }
+    }
+
+    #[test]
+    fn an_older_replica_gets_each_call_by_itself() {
+        let mut calls = begun();
+        assert_eq!(calls.on_end(Ok(Verdict::Unimplemented)), [('a', Fate::Alone), ('b', Fate::Alone)]);
+        assert_eq!(calls.add(1, &HeaderMap::new(), b"", 'c'), None);
+    }
+
+    #[test]
+    fn a_proxy_that_forbids_the_path_turns_batches_off_but_proves_nothing() {
+        let mut calls = begun();
+        let fates = calls.on_end(Ok(Verdict::FailedByProxy(http::StatusCode::FORBIDDEN)));
+        assert_eq!(fates[0], ('a', Fate::Failed(Unanswered::Unreached)));
+        assert_eq!(calls.add(1, &HeaderMap::new(), b"", 'c'), None);
+    }
+
+    #[test]
+    fn a_stream_without_answers_is_given_up() {
+        let ticks_until_lost = |mut calls: Calls<char>| (1..).find(|_| calls.tick() == Tick::Lost);
+        assert_eq!(ticks_until_lost(begun()), Some(UNACCEPTED_TICKS_MAX));
+        let mut accepted = begun();
+        accepted.on_accepted();
+        assert_eq!(ticks_until_lost(accepted), Some(UNANSWERED_TICKS_MAX));
+    }
+
+    #[test]
+    fn a_stream_closes_only_once_all_its_calls_are_answered() {
+        let mut calls = begun();
+        assert_eq!(calls.on_answer(2), None, "it isn't sent yet");
+        calls.take_batch();
+        assert_eq!(calls.on_answer(2), Some('b'));
+        let ticks: Vec<_> = (0..STALLED_TICKS).map(|_| calls.tick()).collect();
+        assert_eq!(ticks, [Tick::Working, Tick::Working, Tick::Working, Tick::Working, Tick::Stalled]);
+        assert_eq!(calls.on_answer(1), Some('a'));
+        assert_eq!(calls.tick(), Tick::Closed);
+    }
+}

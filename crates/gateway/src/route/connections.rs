@@ -1,0 +1,134 @@
+//! The connections to one replica. They are opened on first use, and another is added whenever one is full.
+//!
+//! A replica or a proxy limits the streams of a connection, and a proxy may stop a whole connection for one stream that
+//! isn't read. So each [`Purpose`] has connections of its own.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use axum::body::Body;
+use http::{Request, Response, Uri};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::channel::{Connection, Memory, Pace};
+use super::probe::Probe;
+use super::unanswered::Unanswered;
+
+/// The calls of one purpose are spread over this many pools of connections.
+const POOLS: usize = 4;
+/// One core serves a stream of batched calls at each end. More streams than cores only make the batches smaller.
+static BUSY_POOLS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(POOLS)));
+/// With a limit of 100 streams, the pools for watches hold 100,000.
+const POOL_CONNECTIONS_MAX: usize = 256;
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Batches and health checks. No client can stall them.
+    Batches,
+    /// Shared watches. No client can stall them either.
+    SharedWatches,
+    /// Other calls with one request.
+    Calls,
+    /// Those with a large request, so that small ones don't wait behind them.
+    LargeCalls,
+    /// Watches and keepalives, which hold their streams for good.
+    Streams,
+}
+
+pub(super) struct Connections {
+    origin: Uri,
+    probe: Arc<Probe>,
+    memory: Memory,
+    runtime: Handle,
+    /// By purpose.
+    pools: [[Pool; POOLS]; Purpose::Streams as usize + 1],
+    turn: AtomicUsize,
+}
+
+/// The newest connection is the last. The lock is held during an attempt to connect, so that other calls wait for it.
+type Pool = Arc<Mutex<Vec<Connection>>>;
+
+impl Purpose {
+    pub(super) fn of_request(bytes: usize) -> Self {
+        if bytes > SMALL_BYTES_MAX { Self::LargeCalls } else { Self::Calls }
+    }
+}
+
+impl Connections {
+    /// The current runtime will drive the connections.
+    pub(super) fn new(origin: Uri, probe: Arc<Probe>, memory: Memory) -> Self {
+        Self { origin, probe, memory, runtime: Handle::current(), pools: Default::default(), turn: AtomicUsize::new(0) }
+    }
+
+    /// Sends a call, and waits for the response headers.
+    pub(super) async fn call(&self, purpose: Purpose, request: Request<Body>) -> Result<Response<Body>, Unanswered> {
+        let call = self.find(purpose, Connection::reserve).await?;
+        call.send(request, Pace::Client).await
+    }
+
+    /// Returns a connection for a stream of batches. That needs no room, since only brief health checks share it.
+    pub(super) async fn for_batches(&self) -> Result<Connection, Unanswered> {
+        self.find(Purpose::Batches, |connection| Some(connection.clone())).await
+    }
+
+    /// Returns what `take` gets from the first open connection that suits it, or else from a new one.
+    async fn find<T>(&self, purpose: Purpose, take: impl Fn(&Connection) -> Option<T>) -> Result<T, Unanswered> {
+        let width = if matches!(purpose, Purpose::Batches | Purpose::SharedWatches) { *BUSY_POOLS } else { POOLS };
+        let pool = &self.pools[purpose as usize][self.turn.fetch_add(1, Ordering::Relaxed) % width];
+        let mut pool = Arc::clone(pool).lock_owned().await;
+        if let Some(taken) = pool.last().filter(|newest| newest.is_open()).and_then(&take) {
+            return Ok(taken);
+        }
+        pool.retain(Connection::is_open);
+        if let Some(taken) = pool.iter().find_map(&take) {
+            return Ok(taken);
+        }
+        if pool.len() >= POOL_CONNECTIONS_MAX {
+            return Err(Unanswered::NoRoom);
+        }
+        let opening = Connection::dial(self.origin.clone(), Arc::clone(&self.probe), Arc::clone(&self.memory));
+        // The attempt goes on if this call is cancelled, or impatient clients would never get a connection.
+        let attempt = self.runtime.spawn(async move {
+            let connection = opening.await.inspect_err(|error| tracing::debug!(%error, "no connection to a replica"));
+            pool.push(connection.ok()?);
+            Some(pool)
+        });
+        let mut pool = attempt.await.ok().flatten().ok_or(Unanswered::Unsent)?;
+        // The other side may allow no stream at all.
+        pool.last().and_then(take).ok_or_else(|| {
+            pool.pop();
+            Unanswered::NoRoom
+        })
+    }
+
+    /// Checks at once the connections that a client can stall. A proxy may merge all our connections into one, so that
+    /// unread streams stop the batches too.
+    pub(super) fn check_stalled(&self) {
+        let pools = [Purpose::Calls, Purpose::Streams].map(|it| &self.pools[it as usize]);
+        for pool in pools.into_iter().flatten().filter_map(|pool| pool.try_lock().ok()) {
+            for connection in pool.iter().filter(|connection| connection.has_calls()) {
+                connection.check_now();
+            }
+        }
+    }
+
+    /// Gives later batches new connections. A stream that began while no call got through may never get an answer.
+    pub(super) fn retire_batches(&self) {
+        for mut pool in self.pools[Purpose::Batches as usize].iter().filter_map(|pool| pool.try_lock().ok()) {
+            pool.clear();
+        }
+    }
+
+    /// Closes the connections that a peak of calls has left unused.
+    pub(super) fn close_spare(&self) {
+        for mut pool in self.pools.iter().flatten().filter_map(|pool| pool.try_lock().ok()) {
+            let newest = pool.pop();
+            pool.retain(Connection::has_calls);
+            pool.extend(newest);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Compares the editor of HTTP/2 frames with a naive one that sees all bytes at once.
+
+use super::frames::{Frames, GREETING, put_update};
+
+/// No frame of the input counts as one of our updates, because the editor drops all updates for streams.
+const STREAM: u32 = 3;
+
+/// Passes `data` through the editor as h2's output after the preface, in pieces of `piece_bytes`. An update is added
+/// before each piece. Returns `true` if `data` is whole frames.
+///
+/// # Panics
+/// If a frame is lost, changed or wrongly kept, or if an update is lost or lands inside a frame or a block of headers.
+#[must_use]
+pub fn edited_frames(data: &[u8], piece_bytes: usize) -> bool {
+    let mut frames = Frames::new();
+    let mut updates = Vec::new();
+    let mut out = Vec::new();
+    let mut added = 0;
+    for piece in [&GREETING[..24], data].concat().chunks(piece_bytes) {
+        added += 1;
+        put_update(&mut updates, STREAM, added);
+        frames.edit(piece, &mut updates, &mut out);
+    }
+    let (written, unfinished) = split(data);
+    let mut kept = Vec::new();
+    let mut sent = 0;
+    let mut is_in_headers = false;
+    for frame in split(&out).0 {
+        if is_stream_update(frame) {
+            sent += 1;
+            assert_eq!(frame[9..], u32::to_be_bytes(sent), "updates keep their order");
+            // h2 never puts anything else inside a block, so only blocks without dropped frames are judged.
+            assert!(!is_in_headers || written.iter().any(|frame| is_dropped(frame)), "an update interrupts headers");
+        } else {
+            is_in_headers = matches!(frame[3], 1 | 9) && frame[4] & 4 == 0;
+            kept.push(frame);
+        }
+    }
+    assert!(kept.iter().eq(written.iter().filter(|frame| !is_dropped(frame))), "the frames have changed");
+    assert_eq!(sent as usize + updates.len() / 13, added as usize, "an update is lost");
+    unfinished.is_empty() && !written.is_empty()
+}
+
+/// Returns the whole frames, and what follows them.
+fn split(mut data: &[u8]) -> (Vec<&[u8]>, &[u8]) {
+    let mut frames = Vec::new();
+    while let Some(&[high, middle, low]) = data.first_chunk()
+        && let Some(frame) = data.split_off(..9 + u32::from_be_bytes([0, high, middle, low]) as usize)
+    {
+        frames.push(frame);
+    }
+    (frames, data)
+}
+
+fn is_stream_update(frame: &[u8]) -> bool {
+    frame[3] == 8 && frame[5..9] != [0; 4]
+}
+
+/// Updates for streams, and settings other than acknowledgements.
+fn is_dropped(frame: &[u8]) -> bool {
+    is_stream_update(frame) || frame[3] == 4 && frame[4] & 1 == 0
+}

@@ -1,0 +1,93 @@
+//! Why a forwarded call got no answer, and where it may be sent next. This is synchronous code without IO.
+//!
+//! A write is sent again only on proof that it had no effect.
+
+use http::StatusCode;
+
+use crate::wire::status::{Code, Fault};
+use crate::wire::verdict::Verdict;
+
+/// Why a call got no answer from its replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unanswered {
+    /// The client's deadline passed before the replica responded.
+    Late,
+    /// One side reset the call, but the connection still works. Proxies also say REFUSED_STREAM of calls that they have
+    /// passed on, so no reason is a proof.
+    BrokenOff,
+    /// A proxy has failed just this call.
+    FailedByProxy(StatusCode),
+    /// The connection broke, here or behind a proxy. The replica may have received the call.
+    Unreached,
+    /// The connection or the stream of batches ended before it took the call.
+    NotTaken,
+    /// All connections that this node may have to the replica are full. No byte of the call has left.
+    NoRoom,
+    /// No connection could be established, so no byte of the call has left.
+    Unsent,
+}
+
+/// Where a call may be sent after an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    Nowhere,
+    /// To another replica.
+    Elsewhere,
+    /// To another replica, or else to the same one on a new connection.
+    Anywhere,
+    /// To any replica, after a pause.
+    Later,
+}
+
+impl Unanswered {
+    /// Returns the error for the client.
+    pub(super) fn fault(self) -> Fault {
+        let text = match self {
+            Self::Late => return Fault::DeadlineExceeded,
+            Self::BrokenOff => "tailwater: the replica broke off the call".to_owned(),
+            Self::FailedByProxy(status) => format!("tailwater: a proxy before the replica answered with HTTP {status}"),
+            Self::Unreached | Self::NotTaken | Self::Unsent => "tailwater: the replica can't be reached".to_owned(),
+            Self::NoRoom => {
+                "tailwater: all connections to the replica are full; raise its --max-concurrent-streams, or the limit \
+                 of a proxy before it"
+                    .to_owned()
+            }
+        };
+        Fault::Other(Code::Unavailable, text)
+    }
+}
+
+impl Retry {
+    /// `is_repeatable` says that the call does no harm if it is served twice.
+    pub(super) fn after(outcome: Result<Verdict, Unanswered>, is_repeatable: bool) -> Self {
+        match outcome {
+            Ok(Verdict::BadSignature) => Self::Later,
+            Ok(Verdict::Unready) | Err(Unanswered::Unsent | Unanswered::NoRoom) => Self::Elsewhere,
+            Err(Unanswered::NotTaken) => Self::Anywhere,
+            _ if !is_repeatable => Self::Nowhere,
+            Ok(verdict) if verdict.is_about_the_replica() => Self::Elsewhere,
+            Err(Unanswered::BrokenOff | Unanswered::FailedByProxy(_)) => Self::Elsewhere,
+            Err(Unanswered::Unreached) => Self::Anywhere,
+            // After its deadline the client is no longer waiting.
+            Ok(_) | Err(Unanswered::Late) => Self::Nowhere,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_may_have_arrived_is_never_sent_again() {
+        let failed = Unanswered::FailedByProxy(StatusCode::INTERNAL_SERVER_ERROR);
+        for unknown in [Ok(Verdict::Elsewhere), Err(Unanswered::Unreached), Err(Unanswered::BrokenOff), Err(failed)] {
+            assert_eq!(Retry::after(unknown, false), Retry::Nowhere, "{unknown:?}");
+            assert_ne!(Retry::after(unknown, true), Retry::Nowhere, "{unknown:?}");
+        }
+        for no_effect in [Ok(Verdict::Unready), Err(Unanswered::Unsent), Err(Unanswered::NotTaken)] {
+            assert_ne!(Retry::after(no_effect, false), Retry::Nowhere, "{no_effect:?}");
+        }
+        assert_eq!(Retry::after(Ok(Verdict::Final), true), Retry::Nowhere);
+    }
+}

@@ -1,0 +1,61 @@
+//! Ends a client's stream after one of its upstreams has ended.
+//!
+//! The client resumes all its watchers, also those of the other upstreams. If this node or the replica sends progress on
+//! close, they get theirs first.
+
+use std::pin::Pin;
+use std::task::Context;
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tokio::time::{Sleep, sleep};
+
+use super::{Lane, WatchBody};
+use crate::wire::marks::PROGRESS_ON_CLOSE;
+use crate::wire::status::Fault;
+
+/// How long the other upstreams have for their progress.
+const PROGRESS_TIME: Duration = Duration::from_millis(250);
+
+/// A stream that takes no more requests, and ends soon.
+pub(super) struct Closing {
+    fault: Fault,
+    until: Pin<Box<Sleep>>,
+}
+
+impl Closing {
+    /// Fails once the stream must end.
+    pub(super) fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
+        if self.until.as_mut().poll(cx).is_ready() { Err(self.fault.clone()) } else { Ok(()) }
+    }
+}
+
+impl WatchBody {
+    /// Fails if the client's stream must end at once.
+    pub(super) fn on_upstream_end(&mut self, at: usize, fault: Fault) -> Result<(), Fault> {
+        self.upstreams[at].has_ended = true;
+        let is_replica_closing = match &self.upstreams[at].lane {
+            Lane::Replica(_, shared) => shared.link.has_progress_on_close,
+            Lane::Cells(merge) => merge.has_progress_on_close(),
+        };
+        let wants_progress = is_replica_closing || self.headers.contains_key(PROGRESS_ON_CLOSE);
+        // Nothing can follow a response that lacks its last fragment.
+        if self.unfinished == Some(at) || !wants_progress {
+            return Err(fault);
+        }
+        self.tell_each(at);
+        let is_running = |other: &usize| !self.upstreams[*other].has_ended && !self.upstreams[*other].ids.is_empty();
+        let others: Vec<usize> = (0..self.upstreams.len()).filter(is_running).collect();
+        if others.is_empty() {
+            return Err(fault);
+        }
+        if self.closing.is_none() {
+            self.closing = Some(Closing { fault, until: Box::pin(sleep(PROGRESS_TIME)) });
+            self.progress.is_last = true;
+            for other in others {
+                self.send(other, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            }
+        }
+        Ok(())
+    }
+}

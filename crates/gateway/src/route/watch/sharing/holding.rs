@@ -1,0 +1,127 @@
+//! Progress notifications for a stream whose watchers share.
+//!
+//! The replica's progress R doesn't cover shared events. It is held until each shared watcher has all its events up to
+//! R. If one is past R already, the replica is asked again while shared events wait.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::{Action, Creating, Sharing, State};
+use crate::route::response::{Parsed, rebuilt};
+use crate::route::watch::link::Request;
+
+/// What is held back.
+pub(super) enum Holding {
+    Nothing,
+    /// Shared events wait for the replica's next progress.
+    Events,
+    /// The replica's progress waits for these watchers, and so does the rest of its stream.
+    Progress(Box<Parsed>, BTreeSet<i64>),
+}
+
+impl Holding {
+    /// The highest revision whose shared events may be sent, if any may.
+    pub(super) fn limit(&self) -> Option<i64> {
+        match self {
+            Self::Nothing => Some(i64::MAX),
+            Self::Events => None,
+            Self::Progress(held, _) => Some(held.1.revision),
+        }
+    }
+}
+
+impl Sharing {
+    /// Whether the replica's stream must not be read now.
+    pub(in crate::route::watch) fn is_holding_progress(&self) -> bool {
+        matches!(self.holding, Holding::Progress(..))
+    }
+
+    /// Takes the replica's progress for the whole stream, and returns it if the client may have it now.
+    pub(super) fn on_progress(&mut self, response: Parsed) -> Option<Parsed> {
+        let revision = response.1.revision;
+        let mut shared = BTreeSet::new();
+        let mut is_passed = false;
+        let mut is_uncovered = false;
+        for (id, watcher) in &mut self.watchers {
+            match watcher.state {
+                State::Shared(_) => {
+                    shared.insert(*id);
+                    is_passed |= watcher.cursor.sent > revision;
+                }
+                State::Own | State::Joining(_) | State::Returned | State::Alone => watcher.reach(revision),
+                State::Leaving | State::Cancelling => is_uncovered = true,
+                State::Compacted => {}
+            }
+        }
+        if is_uncovered || is_passed {
+            let is_stable = !is_uncovered && !self.creating.iter().any(|it| matches!(it, Creating::New(_)));
+            self.ask_again(if is_stable { Holding::Events } else { Holding::Nothing });
+            return None;
+        }
+        if shared.is_empty() {
+            return Some(self.release(response));
+        }
+        self.hold(Holding::Progress(Box::new(response), shared));
+        None
+    }
+
+    /// A shared watcher has every event up to `through`. Returns the progress that has waited for that, if any.
+    pub(super) fn on_ring_read(&mut self, id: i64, through: i64) -> Option<Parsed> {
+        let watcher = self.watchers.get_mut(&id)?;
+        let State::Shared(feed) = &watcher.state else { return None };
+        let wanted = match &self.holding {
+            Holding::Progress(held, _) => held.1.revision,
+            _ => watcher.owed?,
+        };
+        if through < wanted {
+            feed.want(wanted);
+            return None;
+        }
+        watcher.reach(wanted);
+        let Holding::Progress(held, waiting) = &mut self.holding else {
+            watcher.owed = None;
+            watcher.is_untold = false;
+            return Some(rebuilt(&self.created, watcher.cursor.sent, id, &[]));
+        };
+        if !waiting.remove(&id) || !waiting.is_empty() {
+            return None;
+        }
+        let held = std::mem::take(&mut **held);
+        Some(self.release(held))
+    }
+
+    fn release(&mut self, progress: Parsed) -> Parsed {
+        for watcher in self.watchers.values_mut() {
+            watcher.is_untold = false;
+        }
+        self.hold(Holding::Nothing);
+        progress
+    }
+
+    pub(super) fn ask_again(&mut self, meanwhile: Holding) {
+        self.send(Request::progress());
+        self.hold(meanwhile);
+    }
+
+    pub(super) fn hold(&mut self, holding: Holding) {
+        self.holding = holding;
+        self.actions.push_back(Action::ReadAll);
+    }
+
+    /// Returns progress for each watcher that is further than its client knows. Call this when the stream has ended.
+    pub(in crate::route::watch) fn last_progress(&mut self) -> VecDeque<Parsed> {
+        let mut responses = VecDeque::new();
+        if self.is_in_fragments {
+            return responses;
+        }
+        for (id, watcher) in &mut self.watchers {
+            if let State::Shared(feed) = &watcher.state {
+                let covered = feed.ring.read().covered(&watcher.cursor);
+                watcher.reach(covered);
+            }
+            if watcher.is_untold && !matches!(watcher.state, State::Cancelling | State::Compacted) {
+                responses.push_back(rebuilt(&self.created, watcher.cursor.sent, *id, &[]));
+            }
+        }
+        responses
+    }
+}

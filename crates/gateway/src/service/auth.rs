@@ -1,0 +1,293 @@
+//! Authenticates and authorizes clients.
+//!
+//! Every process checks clients against its own copy of the auth state, which arrives with the stream of changes (the
+//! tail). Credentials are a token or, if the listener requires client certificates, the certificate's common name. The
+//! resulting identity is valid as of that copy's position.
+//!
+//! Writes are checked again when they are applied, so rejecting them here only keeps them out of the raft log. The
+//! local state may not yet include a permission that was granted through another node. So before it rejects a write,
+//! the node catches up with the leader (a barrier) and checks a second time.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, request};
+use tailwater_api::errors::BAD_SIGNATURE;
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::{Auth, AuthError};
+use tailwater_model::{AuthFacts, Stages};
+
+use crate::Gateway;
+use crate::wire::forwarded::{SIGNATURE, believe_name};
+use crate::wire::identity::{PROXIED, PeerIdentity, TOKEN, token_of};
+use crate::wire::methods::{Access, Method};
+use crate::wire::origin::Origin;
+use crate::wire::status::{Code, Fault};
+
+mod config;
+pub(crate) mod fuzzing;
+mod jwt;
+mod password;
+mod service;
+mod simple;
+mod token;
+mod vouch;
+
+pub use config::{AuthConfig, AuthConfigError, TokenConfig};
+pub use jwt::JwtConfig;
+pub(crate) use password::Passwords;
+pub(crate) use service::is_stale;
+pub(crate) use token::Tokens;
+pub use vouch::{AuthTeller, VouchForwarder, Voucher};
+
+/// The credentials that a client sends with a call, and what else every step of that call needs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Credentials {
+    token: Option<HeaderValue>,
+    common_name: Option<Arc<str>>,
+    pub(crate) origin: Origin,
+    pub(crate) stages: Stages,
+}
+
+impl Credentials {
+    /// Reads a request's credentials: the token, from either of etcd's two headers, and the certificate's common name.
+    /// The certificate is ignored for calls that came through a JSON gateway, because it belongs to that gateway.
+    pub(crate) fn of(head: &request::Parts) -> Self {
+        Self::with_origin(head, Origin::default())
+    }
+
+    #[inline]
+    pub(crate) fn with_origin(head: &request::Parts, origin: Origin) -> Self {
+        let token = token_of(&head.headers).cloned();
+        let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
+        Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()), origin, stages: Stages::default() }
+    }
+
+    /// The user that the client's certificate names.
+    pub(crate) fn common_name(&self) -> Option<&str> {
+        self.common_name.as_deref()
+    }
+}
+
+/// A decoded snapshot of the auth state.
+pub(crate) struct AuthView {
+    facts: Arc<AuthFacts>,
+    pub(crate) rules: Auth,
+}
+
+impl AuthView {
+    pub(crate) fn of(facts: Arc<AuthFacts>) -> Self {
+        Self { rules: Auth::from_facts(&facts), facts }
+    }
+
+    fn followed_by(&self, facts: Arc<AuthFacts>) -> Self {
+        Self { rules: self.rules.followed_by(&facts), facts }
+    }
+
+    /// Whether both views are of the same auth state.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.facts, &other.facts)
+    }
+}
+
+impl Gateway {
+    /// Returns this node's current auth state.
+    pub(crate) fn auth(&self) -> Arc<AuthView> {
+        let cached = self.auth_view().load();
+        if self.is_auth_at(&cached) {
+            return Arc::clone(&cached);
+        }
+        let view = Arc::new(cached.followed_by(self.fanout().snapshot().auth.clone()));
+        self.auth_view().store(view.clone());
+        view
+    }
+
+    /// Whether `view` is still this node's current auth state. This check is cheap.
+    pub(crate) fn is_auth_at(&self, view: &AuthView) -> bool {
+        self.fanout().is_auth(&view.facts)
+    }
+
+    /// Resolves credentials to a user according to `view`. With auth disabled, every caller is anonymous.
+    pub(crate) fn identify(&self, view: &AuthView, credentials: &Credentials) -> Result<Caller, Fault> {
+        let rules = &view.rules;
+        if !rules.is_enabled() {
+            return Ok(Caller::default());
+        }
+        if let Some(token) = &credentials.token {
+            return self.tokens().caller(rules, token).ok_or(Fault::InvalidAuthToken);
+        }
+        let user = credentials.common_name.as_ref();
+        let known = |user: &Arc<str>| Caller { user: user.to_string(), auth_revision: rules.revision() };
+        Ok(user.map(known).unwrap_or_default())
+    }
+
+    /// Updates the caller of a running stream after the auth state has changed to `view`.
+    pub(crate) fn refresh_caller(&self, view: &AuthView, credentials: &Credentials, caller: &mut Caller) {
+        if caller.user.is_empty() {
+            // Auth was disabled when the stream began.
+            *caller = self.identify(view, credentials).unwrap_or_default();
+        } else {
+            // The user is already authenticated. Only the current permissions matter.
+            caller.auth_revision = view.rules.revision();
+        }
+    }
+
+    /// Runs `check` against this node's current auth state.
+    pub(crate) fn authorize_here(
+        &self,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<(Caller, Arc<AuthView>), Fault> {
+        let view = self.auth();
+        Ok((self.authorize_by(&view, credentials, check)?, view))
+    }
+
+    fn authorize_by(
+        &self,
+        view: &AuthView,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<Caller, Fault> {
+        let caller = self.identify(view, credentials)?;
+        check(&view.rules, &caller)?;
+        Ok(caller)
+    }
+
+    /// Like `authorize_here`, for use after a wait. The auth state may have changed since the call arrived, so another
+    /// node may first have to verify the token.
+    pub(crate) async fn authorize_settled(
+        &self,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<(Caller, Arc<AuthView>), Fault> {
+        self.learn(credentials).await?;
+        self.authorize_here(credentials, check)
+    }
+
+    /// Runs `check` against the local auth state. If the check fails, repeats it once the state includes every change
+    /// made before this call.
+    pub(crate) async fn authorize(
+        &self,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<(Caller, Arc<AuthView>), Fault> {
+        let view = self.auth();
+        match self.authorize_by(&view, credentials, &check) {
+            Err(refused) => {
+                // Without a leader, the result of the local check is final.
+                if Box::pin(self.settle(false)).await.is_err() || self.auth().is_same(&view) {
+                    return Err(refused);
+                }
+                self.authorize_settled(credentials, check).await
+            }
+            Ok(caller) => Ok((caller, view)),
+        }
+    }
+
+    /// Believes the name in a call that has a [`SIGNATURE`], if that is valid.
+    pub(crate) fn accept_signed_name(&self, method: Method, head: &mut request::Parts) -> Result<(), Fault> {
+        if self.name_key().is_some_and(|key| key.has_signed(&head.headers)) {
+            believe_name(head);
+        } else if self.auth().rules.is_enabled()
+            && token_of(&head.headers).is_none()
+            && method.access() != Access::Anybody
+        {
+            return Err(Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
+        }
+        head.headers.remove(SIGNATURE);
+        Ok(())
+    }
+
+    /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to a replica
+    /// that is too old for [forwarded](crate::wire::forwarded) names.
+    pub(crate) fn vouch(&self, head: &mut request::Parts) {
+        let credentials = Credentials::of(head);
+        let view = self.auth();
+        if let (None, Some(user)) = (credentials.token, credentials.common_name)
+            && view.rules.is_enabled()
+            && let Ok(token) = self.tokens().assign(&view.rules, &user)
+            && let Ok(token) = HeaderValue::try_from(token)
+        {
+            head.headers.insert(TOKEN, token);
+        }
+    }
+
+    /// Issues a token without a login. The simulator uses this, because passwords are checked on other threads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn issue_token(&self, user: &str) -> Option<String> {
+        self.tokens().assign(&self.auth().rules, user).ok()
+    }
+
+    /// Checks the permissions needed to call the method at all. Permissions that depend on the request are checked by
+    /// the method.
+    pub(crate) async fn admit(&self, method: Method, credentials: &Credentials) -> Result<(), Fault> {
+        match method.access() {
+            Access::Anybody | Access::Own => Ok(()),
+            Access::Known => self.require_known(credentials).await,
+            Access::Root => self.require_root(credentials).await,
+        }
+    }
+
+    /// Requires an authenticated client.
+    pub(crate) async fn require_known(&self, credentials: &Credentials) -> Result<(), Fault> {
+        self.authorize(credentials, Auth::check_known).await.map(drop)
+    }
+
+    /// Requires a user with the root role.
+    pub(crate) async fn require_root(&self, credentials: &Credentials) -> Result<(), Fault> {
+        self.authorize(credentials, Auth::check_root).await.map(drop)
+    }
+
+    /// Authorizes a command and returns its caller, who is anonymous if auth is disabled in the local state. Whether
+    /// auth is really disabled is checked when the command is applied.
+    pub(crate) async fn authorize_command(
+        &self,
+        credentials: &Credentials,
+        command: &Command,
+    ) -> Result<(Caller, Arc<AuthView>), Fault> {
+        self.authorize(credentials, |rules, caller| rules.check_command(caller, command, &|_| None)).await
+    }
+
+    /// Checks that the result of a read may still be returned, since users and roles may have changed since `before`.
+    pub(crate) fn recheck(
+        &self,
+        before: &AuthView,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<(), Fault> {
+        if self.is_auth_at(before) {
+            return Ok(());
+        }
+        self.authorize_here(credentials, check).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credentials(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> Credentials {
+        let mut request = http::Request::new(());
+        for (name, value) in headers {
+            request.headers_mut().insert(*name, HeaderValue::from_static(value));
+        }
+        request.extensions_mut().insert(PeerIdentity { common_name: common_name.map(Arc::from) });
+        Credentials::of(&request.into_parts().0)
+    }
+
+    #[test]
+    fn the_token_is_read_from_either_header() {
+        let token = |headers| credentials(headers, None).token;
+        assert_eq!(token(&[]), None);
+        assert_eq!(token(&[("authorization", "b")]).expect("there"), "b");
+        assert_eq!(token(&[("authorization", "b"), ("token", "a")]).expect("there"), "a");
+    }
+
+    /// CVE-2018-16886: a proxy's certificate authenticated every client of that proxy.
+    #[test]
+    fn a_proxy_certificate_does_not_identify_a_user() {
+        assert_eq!(credentials(&[], Some("u")).common_name.as_deref(), Some("u"));
+        assert_eq!(credentials(&[("grpcgateway-accept", "*/*")], Some("u")).common_name, None);
+        assert_eq!(credentials(&[], None).common_name, None);
+    }
+}

@@ -1,0 +1,96 @@
+//! The kind of token that this process issues and accepts.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use http::HeaderValue;
+use tailwater_api::write::Caller;
+use tailwater_consensus::{Auth, Vouched};
+
+use super::jwt::JwtTokens;
+use super::simple::SimpleTokens;
+use crate::wire::status::Fault;
+
+/// Issues and verifies tokens.
+pub(crate) enum Tokens {
+    /// No token is accepted, and no login succeeds.
+    None,
+    /// See [`SimpleTokens`].
+    Simple(SimpleTokens),
+    /// See [`JwtTokens`].
+    Jwt(Box<JwtTokens>),
+}
+
+impl Tokens {
+    /// Issues a token for an authenticated user.
+    ///
+    /// # Errors
+    /// Fails with `AuthFailed` if the user has since been deleted, and with `VerifyOnly` if there is no signing key.
+    pub(crate) fn assign(&self, rules: &Auth, user: &str) -> Result<String, Fault> {
+        match self {
+            Self::None => Err(Fault::AuthFailed),
+            Self::Simple(tokens) => tokens.assign(rules, user, tokens.now()).ok_or(Fault::AuthFailed),
+            Self::Jwt(tokens) => tokens.assign(user, rules.revision(), wall_ms() / 1000).ok_or(Fault::VerifyOnly),
+        }
+    }
+
+    /// Returns the token's user. A "Bearer " prefix is ignored.
+    pub(crate) fn caller(&self, rules: &Auth, token: &HeaderValue) -> Option<Caller> {
+        let token = text_of(token)?;
+        match self {
+            Self::None => None,
+            Self::Jwt(tokens) => tokens.caller(token, wall_ms() / 1000),
+            Self::Simple(tokens) => {
+                let user = tokens.user(rules, token, tokens.now())?;
+                Some(Caller { user, auth_revision: rules.revision() })
+            }
+        }
+    }
+
+    /// Returns a token for a client that another node has authenticated.
+    ///
+    /// # Errors
+    /// See [`Tokens::assign`].
+    pub(crate) fn take_over(&self, rules: &Auth, vouched: Vouched) -> Result<String, Fault> {
+        match self {
+            Self::Simple(tokens) => {
+                tokens.learn(&vouched, tokens.now());
+                Ok(vouched.token)
+            }
+            // The JWT key comes from the operator, not from the auth state, so this node signs the token itself.
+            Self::Jwt(_) | Self::None => self.assign(rules, &vouched.user),
+        }
+    }
+
+    /// Returns the token as a string if it still has to be verified by another node.
+    pub(crate) fn unknown(&self, rules: &Auth, token: &HeaderValue) -> Option<String> {
+        let Self::Simple(tokens) = self else { return None };
+        let token = text_of(token)?;
+        tokens.is_unknown(rules, token).then(|| token.to_owned())
+    }
+
+    /// Caches a token that another node has verified.
+    pub(crate) fn learn(&self, vouched: &Vouched) {
+        if let Self::Simple(tokens) = self {
+            tokens.learn(vouched, tokens.now());
+        }
+    }
+
+    /// Whether tokens are signed with the secret in the auth state.
+    pub(crate) fn needs_secret(&self) -> bool {
+        matches!(self, Self::Simple(_))
+    }
+}
+
+/// The time since 1970, in milliseconds.
+pub(super) fn wall_ms() -> u64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn text_of(token: &HeaderValue) -> Option<&str> {
+    let token = token.to_str().ok()?;
+    Some(token.strip_prefix("Bearer ").unwrap_or(token))
+}

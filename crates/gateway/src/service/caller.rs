@@ -1,0 +1,60 @@
+//! Calls that the gateway makes on a client's behalf. Elections, locks and the JSON API are built on them.
+//!
+//! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
+//! forwarded in the same way.
+
+use axum::body::Body;
+use http::{HeaderMap, Request, header, request};
+use prost::Message;
+
+use crate::Gateway;
+use crate::wire::answers::Answers;
+use crate::wire::call::{Answering, TIMEOUT, call_of, with_prefix};
+use crate::wire::methods::Method;
+use crate::wire::position::POSITION_MIN;
+use crate::wire::status::Fault;
+use crate::wire::ticket;
+
+/// Makes calls on behalf of a client.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    gateway: Gateway,
+    headers: HeaderMap,
+    extensions: http::Extensions,
+}
+
+impl Caller {
+    /// Creates a caller for the client that sent this request head.
+    pub(crate) fn of(gateway: &Gateway, head: &request::Parts) -> Self {
+        let mut headers = head.headers.clone();
+        // These headers describe the original call, not its client.
+        for name in [header::CONTENT_LENGTH, TIMEOUT, POSITION_MIN, ticket::TICKET] {
+            headers.remove(name);
+        }
+        Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }
+    }
+
+    /// Makes a unary call and waits for the response.
+    ///
+    /// # Errors
+    /// Fails if the called method returns an error.
+    pub(crate) async fn unary<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Fault> {
+        self.stream(method, request).await?.only().await
+    }
+
+    /// Makes a call and returns its response stream.
+    ///
+    /// # Errors
+    /// Fails if the called method returns an error immediately.
+    pub(crate) async fn stream(&self, method: Method, request: &impl Message) -> Result<Answers, Fault> {
+        let mut call = call_of(method.path(), with_prefix(&request.encode_to_vec()).into());
+        call.headers_mut().extend(self.headers.clone());
+        *call.extensions_mut() = self.extensions.clone();
+        Answers::of(answer(self.gateway.clone(), call).await)
+    }
+}
+
+/// Serves a call. The future is boxed because calls can recurse.
+pub(crate) fn answer(gateway: Gateway, call: Request<Body>) -> Answering {
+    Box::pin(async move { gateway.serve(call).await })
+}

@@ -1,0 +1,307 @@
+//! A node's duties as a replica of one cell among several: it serves only its cell's keys, and raises the cell's
+//! revision before it answers at a higher one. [`crate::Cells`] is the other side, which routes calls to the cells.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, WeakShared, try_join};
+use http::request::Parts;
+use parking_lot::Mutex;
+use tailwater_api::cells::repair_request::Action;
+use tailwater_api::cells::{
+    self, ConsultRequest, ConsultResponse, RepairRequest, RepairResponse, SteerRequest, SteerResponse,
+};
+use tailwater_api::cells::{leader_request, steer_request, step::Change};
+use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::plane;
+use tailwater_consensus::{Auth, Right};
+use tailwater_fanout::ReadSnapshot;
+use tailwater_model::{AlarmKind, CellTable, LeaseId, Position, Revision, Slot, Slots};
+
+use crate::Gateway;
+use crate::service::auth::Credentials;
+use crate::wire::checks;
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault};
+use crate::wire::ticket;
+
+/// How long a report of health waits for the leader's links.
+const LINKS_WITHIN: Duration = Duration::from_secs(1);
+
+/// The highest revision that a node has told a client or heard of any cell. It is the floor of the node's requests,
+/// and stays 0 in a cell that stands alone.
+#[derive(Debug, Default)]
+pub(crate) struct Seen(AtomicI64);
+
+impl Seen {
+    pub(crate) fn get(&self) -> Revision {
+        Revision(self.0.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn raise(&self, revision: i64) {
+        // All threads share this number, so only write it when it rises.
+        if revision > self.get().0 {
+            self.0.fetch_max(revision, Ordering::AcqRel);
+        }
+    }
+}
+
+type Close = BoxFuture<'static, Result<(), Fault>>;
+
+/// A node's closing command in flight. Whoever waits for it drives it. A lock wouldn't do: a watch stream is only polled
+/// while its client reads, and would hold up all other calls.
+#[derive(Default)]
+pub(crate) struct Closing(Mutex<Option<WeakShared<Close>>>);
+
+impl Gateway {
+    /// Checks the ticket of a call that another node has routed here, and takes over its floor and its client's name.
+    pub(crate) fn accept_ticket(&self, head: &mut Parts) -> Result<(), Fault> {
+        let snapshot = self.fanout().peek();
+        let floor = snapshot.cells.as_ref().and_then(|table| ticket::accept(table, head));
+        self.seen().raise(floor.ok_or_else(|| detached(&snapshot).map_or_else(Fault::other_cell, unavailable))?);
+        Ok(())
+    }
+
+    /// The number of cells in this replica's table.
+    pub(crate) fn cell_count(&self) -> usize {
+        self.fanout().peek().cells.as_ref().map_or(0, |table| table.cells().len())
+    }
+
+    /// Fails unless this node's cell holds all keys of a request. `owners` returns the cells that hold them.
+    pub(crate) fn check_cell(&self, owners: impl Fn(&CellTable) -> Slots) -> Result<(), Fault> {
+        match &self.fanout().peek().cells {
+            Some(table) if !owners(table).is_within(table.slot_of(self.config().cluster_id)) => {
+                Err(Fault::other_cell())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Gateway::settle`], before a read of keys. A linearizable read must not show a lower revision than this
+    /// node has seen in any cell, and any read needs the revision that it has `named`. Call [`Gateway::check_cell`]
+    /// again after the read.
+    pub(crate) async fn settle_keys(
+        &self,
+        serializable: bool,
+        named: i64,
+        owners: impl Fn(&CellTable) -> Slots,
+    ) -> Result<(), Fault> {
+        let seen = self.seen().get();
+        let floor = if serializable { seen.min(Revision(named)) } else { seen };
+        if floor <= self.fanout().peek().cursor.revision {
+            self.settle(serializable).await?;
+        } else {
+            Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
+        }
+        self.check_cell(owners)
+    }
+
+    /// Waits until this node shows at least the revision `floor`, and has the cell close it if no write does. A node
+    /// has at most one closing command in flight.
+    pub(crate) async fn raise(&self, floor: Revision) -> Result<(), Fault> {
+        let raising = async {
+            // Keeps the command in flight while other entries arrive.
+            let mut _held = None;
+            loop {
+                let snapshot = self.fanout().snapshot();
+                if snapshot.cells.is_none() || snapshot.cursor.revision >= floor {
+                    return Ok(());
+                }
+                let (closing, is_own) = self.close(floor);
+                _held = Some(closing.clone());
+                tokio::select! {
+                    biased;
+                    closed = closing => if is_own { closed? },
+                    reached = self.fanout().reach(Position(snapshot.cursor.position.0 + 1)) => reached?,
+                }
+            }
+        };
+        tokio::time::timeout(self.config().request_timeout, raising).await.unwrap_or(Err(Fault::Timeout))
+    }
+
+    /// Returns the closing command in flight, or else a new one. Also returns whether it is new.
+    fn close(&self, floor: Revision) -> (Shared<Close>, bool) {
+        let mut closing = self.closing().0.lock();
+        if let Some(known) = closing.as_ref().and_then(WeakShared::upgrade).filter(|known| known.peek().is_none()) {
+            return (known, false);
+        }
+        let gateway = self.clone();
+        let close = async move {
+            let floor = floor.max(gateway.seen().get());
+            let close = plane::Proposal::internal(step(Change::Close(cells::Close {})));
+            let applied = gateway.write_plane().propose(plane::Proposal { floor, ..close }).await?;
+            gateway.reach(applied.position).await
+        };
+        let new = close.boxed().shared();
+        *closing = new.downgrade();
+        (new, true)
+    }
+
+    /// Returns the leases that a command names, if this cell may have to learn of them from the home.
+    pub(crate) fn leases_of_home(&self, snapshot: &ReadSnapshot, command: &Command) -> Vec<i64> {
+        let mut leases = Vec::new();
+        if snapshot.cells.as_ref().is_some_and(|table| table.slot_of(self.config().cluster_id) != Some(Slot::HOME)) {
+            match command {
+                Command::Put(put) if put.lease != 0 => leases.push(put.lease),
+                Command::Txn(txn) => add_leases(txn, &mut leases),
+                _ => {}
+            }
+        }
+        leases
+    }
+
+    /// Fails if this node has missed that its cell has joined a home. The home may then have a lease that the cell lacks.
+    pub(crate) async fn check_alone(&self) -> Result<(), Fault> {
+        self.settle(false).await?;
+        if self.fanout().peek().cells.is_some() { Err(Fault::other_cell()) } else { Ok(()) }
+    }
+
+    /// Has the cell apply the home's current word, and waits until this node shows the result.
+    pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<(), Fault> {
+        let heard = self.ask_of_cells(leader_request::Request::Hear(cells::Hear { leases })).await?;
+        self.reach(Position(heard.position)).await
+    }
+
+    async fn ask_of_cells(&self, request: leader_request::Request) -> Result<Box<cells::LeaderResponse>, Fault> {
+        Ok(self.ask_leader(plane::Request::Cells(cells::LeaderRequest { request: Some(request) }.into())).await?)
+    }
+
+    /// `Cells.Consult`.
+    pub(crate) async fn consult(&self, head: &Parts, request: ConsultRequest) -> Result<ConsultResponse, Fault> {
+        if !head.headers.contains_key(ticket::TICKET) {
+            return Err(only_for_nodes());
+        }
+        if self.fanout().peek().cells.as_ref().is_none_or(|table| table.slot_of(self.config().cluster_id).is_none()) {
+            // The cell has joined, but hasn't heard yet that it was added.
+            return Err(Fault::other_cell());
+        }
+        if request.hear {
+            self.hear_home(Vec::new()).await?;
+        }
+        try_join(self.settle(!request.linearizable), self.raise(Revision(request.floor))).await?;
+        let credentials = Credentials::of(head);
+        if let Some(txn) = &request.txn {
+            checks::txn(txn, self.config().txn_ops_max)?;
+            let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, txn, &|_| None);
+            self.authorize_settled(&credentials, may).await?;
+        }
+        if let Some(id) = request.revoke {
+            self.check_lease(&credentials, Right::Write, Some(LeaseId(id))).await?;
+        }
+        let health = if request.with_health { self.health_of_cell().await } else { ConsultResponse::default() };
+        let snapshot = self.fanout().snapshot();
+        // The cell may have detached meanwhile.
+        self.check_cell(|_| Slots::default())?;
+        self.remember();
+        Ok(ConsultResponse {
+            revision: snapshot.cursor.revision.0,
+            compacted: snapshot.compacted.0,
+            table: snapshot.cells.as_ref().map(|table| table.without_secret()),
+            has_auth: snapshot.auth.enabled,
+            has_leader: snapshot.leader.is_some(),
+            disk_bytes: self.write_plane().status().disk_bytes,
+            ..health
+        })
+    }
+
+    async fn health_of_cell(&self) -> ConsultResponse {
+        let snapshot = self.fanout().snapshot();
+        let is_raised = |(kind, _): &(_, _)| snapshot.alarms.iter().any(|alarm| alarm.kind == *kind);
+        let alarms = [(AlarmKind::Corrupt, "CORRUPT"), (AlarmKind::NoSpace, "NOSPACE")].into_iter().filter(is_raised);
+        let alarms = alarms.map(|(_, name)| name.to_owned()).collect();
+        let client_urls = snapshot.members.iter().filter_map(|member| member.client_urls.first().cloned()).collect();
+        let patience = if snapshot.leader.is_some() { LINKS_WITHIN } else { Duration::ZERO };
+        let asking = self.ask_of_cells(leader_request::Request::Links(cells::Links::default()));
+        let links = tokio::time::timeout(patience, asking).await.ok().and_then(|answer| answer.ok()?.links);
+        ConsultResponse { alarms, client_urls, links, ..ConsultResponse::default() }
+    }
+
+    /// `Repairs.Repair`.
+    pub(crate) async fn repair(&self, request: RepairRequest) -> Result<RepairResponse, Fault> {
+        if request.action == i32::from(Action::Identify) {
+            self.settle(false).await?;
+            let table = self.fanout().snapshot().cells.clone();
+            let name = table.map(|it| it.as_part(self.config().cluster_id).unwrap_or_else(|| it.without_secret()).part);
+            let own = cells::Cell { name: name.unwrap_or_default(), ..self.own_cell() };
+            return Ok(RepairResponse { own: Some(own), ..RepairResponse::default() });
+        }
+        let request = leader_request::Request::Repair(RepairRequest { secret: new_secret(), ..request });
+        let older = "tailwater: the leader runs an earlier release";
+        match self.ask_of_cells(request).await {
+            Err(fault) if fault == Fault::other_cell() => Err(Fault::Other(Code::Unimplemented, older.into())),
+            answer => Ok(answer?.repair.unwrap_or_default()),
+        }
+    }
+
+    fn own_cell(&self) -> cells::Cell {
+        let peer_urls = self.fanout().peek().members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        cells::Cell { cluster_id: self.config().cluster_id, peer_urls, ..Default::default() }
+    }
+
+    /// `Cells.Steer`, for this node's cell.
+    pub(crate) async fn steer(&self, request: SteerRequest) -> Result<SteerResponse, Fault> {
+        if let Some(change) = request.change {
+            let change = match change {
+                steer_request::Change::Init(init) => Change::Init(cells::Init { secret: new_secret(), ..init }),
+                steer_request::Change::Join(join) => Change::Join(join),
+                steer_request::Change::Add(add) => Change::Add(add),
+            };
+            self.propose_as_system(step(change)).await?;
+        }
+        self.settle(true).await?;
+        let snapshot = self.fanout().snapshot();
+        Ok(SteerResponse {
+            own: Some(self.own_cell()),
+            revision: self.current_header().revision,
+            table: snapshot.cells.as_ref().map(|table| table.without_secret()),
+            cells: Vec::new(),
+        })
+    }
+}
+
+/// Returns why this node's cell serves no keys, if it doesn't.
+#[inline]
+pub(crate) fn detached(snapshot: &ReadSnapshot) -> Option<&'static str> {
+    snapshot.cells.as_ref()?.message().detached().refusal()
+}
+
+/// Fails if this node's cell is detached, and so doesn't serve the method.
+#[inline]
+pub(crate) fn check_attached(snapshot: &ReadSnapshot, method: Method) -> Result<(), Fault> {
+    match detached(snapshot) {
+        Some(reason) if !method.is_served_detached() => Err(unavailable(reason)),
+        _ => Ok(()),
+    }
+}
+
+fn unavailable(reason: &str) -> Fault {
+    Fault::Other(Code::Unavailable, reason.to_owned())
+}
+
+fn new_secret() -> bytes::Bytes {
+    rand::random::<[u8; 16]>().to_vec().into()
+}
+
+/// The answer to a client that calls `Cells.Consult`.
+pub(crate) fn only_for_nodes() -> Fault {
+    Fault::Other(Code::PermissionDenied, "tailwater: only the nodes of a cluster may call this method".to_owned())
+}
+
+fn step(change: Change) -> Command {
+    Command::Cells(Box::new(cells::Step { change: Some(change) }))
+}
+
+fn add_leases(txn: &TxnRequest, leases: &mut Vec<i64>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) if put.lease != 0 => leases.push(put.lease),
+            Some(Request::RequestTxn(inner)) => add_leases(inner, leases),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,540 @@
+//! State shared by all calls: the write plane, the read plane and the minimum position for reads.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use parking_lot::RwLock;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::wire;
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response, flow_of};
+use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, check_limits};
+use tailwater_eventlog::{EventLog, StoreHash};
+use tailwater_fanout::{Fanout, SocketShare};
+use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
+use tokio::sync::watch;
+
+use crate::GatewayConfig;
+use crate::metrics::Calls;
+use crate::route::{Forwarder, WeakCells};
+use crate::service::auth::{AuthView, Credentials, Passwords, Tokens, VouchForwarder, is_stale};
+use crate::service::cell::{Closing, Seen};
+use crate::service::snapshot::{SnapshotPieces, Snapshots};
+use crate::service::tenants::Tenants;
+use crate::wire::forwarded::NameKey;
+use crate::wire::position::Place;
+use crate::wire::status::{Code, Fault};
+use crate::wire::term::HighestTerm;
+use answered::Answered;
+
+mod answered;
+
+/// Serves the etcd API on top of the write and read planes. Clones share their state, none of which survives a restart.
+///
+/// *Invariant*: `answered`, the highest position that clients have seen, never decreases unless the fanout switches to
+/// a diverging log (another *past*). An earlier position is never used for a read, for the header of a watch's create
+/// response, or to start a watch that has no start revision.
+#[derive(Clone)]
+pub struct Gateway {
+    shared: Arc<Shared>,
+}
+
+/// Asks a member for the hash of its store up to a revision. `None` means the newest revision.
+pub type HashForwarder =
+    Box<dyn Fn(Option<Revision>) -> Pin<Box<dyn Future<Output = Result<StoreHash, Fault>> + Send>> + Send + Sync>;
+
+/// Asks a member for its snapshot.
+pub type SnapshotForwarder =
+    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotPieces, Fault>> + Send>> + Send + Sync>;
+
+struct Shared {
+    write_plane: Arc<dyn Plane>,
+    fanout: Fanout,
+    storage: Option<EventLog>,
+    snapshots: Option<Snapshots>,
+    hashes: OnceLock<HashForwarder>,
+    snapshots_elsewhere: OnceLock<SnapshotForwarder>,
+    logins: OnceLock<VouchForwarder>,
+    name_key: OnceLock<NameKey>,
+    /// Forwards requests for keys that the local fanout doesn't hold.
+    forwarder: OnceLock<Forwarder>,
+    /// Routes calls once the cell is one of several.
+    cells: OnceLock<WeakCells>,
+    seen: Arc<Seen>,
+    highest_term: HighestTerm,
+    closing: Closing,
+    config: GatewayConfig,
+    tokens: Tokens,
+    passwords: Passwords,
+    /// Cache of the most recently decoded auth state.
+    auth: ArcSwap<AuthView>,
+    answered: Answered,
+    /// Whether the leader's position was below this node's when the leader last confirmed a linearizable read.
+    is_ahead: AtomicBool,
+    serving: watch::Sender<bool>,
+    /// The reason why calls are rejected, or `None` if the node is ready.
+    unready: RwLock<Option<&'static str>>,
+    draining: AtomicBool,
+    calls: Calls,
+    tenants: Tenants,
+    render_metrics: Box<dyn Fn() -> String + Send + Sync>,
+}
+
+impl Gateway {
+    /// Creates a gateway over the two planes. `storage` is set if this process is a member. `render_metrics` returns
+    /// the body of `/metrics`.
+    ///
+    /// # Panics
+    /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
+    #[must_use]
+    pub fn with_plane(
+        write_plane: Arc<dyn Plane>,
+        fanout: Fanout,
+        storage: Option<EventLog>,
+        config: GatewayConfig,
+        render_metrics: Box<dyn Fn() -> String + Send + Sync>,
+    ) -> Self {
+        let (serving, _) = watch::channel(true);
+        let calls = Calls::new(config.extensive_metrics, storage.is_some());
+        crate::service::http::register_checks();
+        let tokens = config.auth.tokens().expect("settings are validated before they are used");
+        let passwords = config.auth.passwords();
+        Self {
+            shared: Arc::new(Shared {
+                write_plane,
+                fanout,
+                snapshots: storage.clone().map(Snapshots::new),
+                storage,
+                hashes: OnceLock::new(),
+                snapshots_elsewhere: OnceLock::new(),
+                logins: OnceLock::new(),
+                name_key: OnceLock::new(),
+                forwarder: OnceLock::new(),
+                cells: OnceLock::new(),
+                seen: Arc::default(),
+                highest_term: HighestTerm::default(),
+                closing: Closing::default(),
+                config,
+                tokens,
+                passwords,
+                auth: ArcSwap::from_pointee(AuthView::of(Arc::default())),
+                answered: Answered::default(),
+                is_ahead: AtomicBool::new(false),
+                serving,
+                unready: RwLock::default(),
+                draining: AtomicBool::new(false),
+                calls,
+                tenants: Tenants::default(),
+                render_metrics,
+            }),
+        }
+    }
+
+    /// Sets the forwarder for hash requests, for a process that has no store.
+    ///
+    /// # Panics
+    /// If called more than once.
+    pub fn forward_hashes(&self, forwarder: HashForwarder) {
+        assert!(self.shared.hashes.set(forwarder).is_ok(), "hashes are forwarded in one way");
+    }
+
+    /// Sets the forwarder for snapshot requests, for a process that has no store.
+    ///
+    /// # Panics
+    /// If called more than once.
+    pub fn forward_snapshots(&self, forwarder: SnapshotForwarder) {
+        assert!(self.shared.snapshots_elsewhere.set(forwarder).is_ok(), "snapshots are forwarded in one way");
+    }
+
+    /// `Maintenance.Snapshot`. Uses the local store if there is one, or else any member's.
+    pub(crate) async fn snapshot(&self) -> Result<SnapshotPieces, Fault> {
+        match (&self.shared.snapshots, self.shared.snapshots_elsewhere.get()) {
+            (Some(snapshots), _) => snapshots.open(),
+            (None, Some(elsewhere)) => elsewhere().await,
+            (None, None) => Err(Fault::unserved("etcdserverpb.Maintenance", "Snapshot")),
+        }
+    }
+
+    /// Returns the share of send buffer memory for a new client connection.
+    #[must_use]
+    pub fn share_for_socket(&self) -> SocketShare {
+        self.fanout().share_for_socket()
+    }
+
+    /// Ends the watches on a client connection with UNAVAILABLE, so that the client resumes them on another connection.
+    /// `peer` is the client's address, which each watch call carries as an extension.
+    pub fn end_streams_of(&self, peer: SocketAddr) {
+        self.fanout().end_streams_of(peer);
+    }
+
+    /// Makes health checks report "not ready" and "not serving". Calls are still served.
+    pub fn drain(&self) {
+        self.shared.draining.store(true, Ordering::SeqCst);
+        self.shared.serving.send_replace(false);
+    }
+
+    /// Starts rejecting calls with UNAVAILABLE and the given reason, or resumes serving if `reason` is `None`. Health
+    /// checks report the same state. A node that isn't receiving current changes must not serve stale data, so its
+    /// clients have to use another node. Use [`Fanout::end_streams`] to end open streams.
+    pub fn set_unready(&self, reason: Option<&'static str>) {
+        *self.shared.unready.write() = reason;
+        self.shared.serving.send_replace(reason.is_none() && !self.shared.draining.load(Ordering::SeqCst));
+    }
+
+    /// Resets the highest position seen by clients. This happens automatically when the fanout loads a state from
+    /// another history, or from a log that has diverged from the one it followed.
+    pub fn forget_answered(&self) {
+        self.shared.answered.forget();
+    }
+
+    /// Returns the reason why calls are rejected, or `None` if the node is ready.
+    pub(crate) fn unready(&self) -> Option<&'static str> {
+        *self.shared.unready.read()
+    }
+
+    /// Subscribes to the serving status, which is true while the node is ready and not draining.
+    pub(crate) fn serving(&self) -> watch::Receiver<bool> {
+        self.shared.serving.subscribe()
+    }
+
+    pub(crate) fn config(&self) -> &GatewayConfig {
+        &self.shared.config
+    }
+
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.shared.tokens
+    }
+
+    /// Returns the forwarder for logins, which is used when this node has only placeholders for the auth secrets.
+    pub(crate) fn logins(&self) -> &OnceLock<VouchForwarder> {
+        &self.shared.logins
+    }
+
+    pub(crate) fn passwords(&self) -> &Passwords {
+        &self.shared.passwords
+    }
+
+    pub(crate) fn auth_view(&self) -> &ArcSwap<AuthView> {
+        &self.shared.auth
+    }
+
+    pub(crate) fn write_plane(&self) -> &dyn Plane {
+        &*self.shared.write_plane
+    }
+
+    /// Asks the leader, and returns the content of its response.
+    pub(crate) async fn ask_leader<T: TryFrom<Response, Error = ProposeError>>(
+        &self,
+        request: Request,
+    ) -> Result<T, ProposeError> {
+        self.write_plane().ask_leader(request).await?.try_into()
+    }
+
+    pub(crate) fn fanout(&self) -> &Fanout {
+        &self.shared.fanout
+    }
+
+    pub(crate) fn storage(&self) -> Option<&EventLog> {
+        self.shared.storage.as_ref()
+    }
+
+    pub(crate) fn hashes(&self) -> Option<&HashForwarder> {
+        self.shared.hashes.get()
+    }
+
+    pub(crate) fn tenants(&self) -> &Tenants {
+        &self.shared.tenants
+    }
+
+    pub(crate) fn calls(&self) -> &Calls {
+        &self.shared.calls
+    }
+
+    pub(crate) fn render_metrics(&self) -> String {
+        (self.shared.render_metrics)()
+    }
+
+    /// Builds a response header for `revision`.
+    pub(crate) fn header(&self, revision: Revision) -> pb::ResponseHeader {
+        let snapshot = self.shared.fanout.peek();
+        if snapshot.cells.is_some() {
+            self.shared.seen.raise(revision.0);
+        }
+        pb::ResponseHeader {
+            cluster_id: snapshot.cluster_id_or(self.shared.config.cluster_id),
+            member_id: self.shared.config.member_id,
+            revision: revision.0,
+            raft_term: self.shared.highest_term.raise(snapshot.term.0),
+        }
+    }
+
+    /// Builds a response header for the newest revision that this node knows, in any cell.
+    pub(crate) fn current_header(&self) -> pb::ResponseHeader {
+        let snapshot = self.shared.fanout.peek();
+        let elsewhere = if snapshot.cells.is_some() { self.seen().get() } else { Revision(0) };
+        self.header(snapshot.cursor.revision.max(elsewhere))
+    }
+
+    /// Completes a response header from the write plane, which only sets the revision.
+    pub(crate) fn complete(&self, header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
+        match header {
+            Some(header) if header.revision > 0 => Some(self.header(Revision(header.revision))),
+            _ => Some(self.current_header()),
+        }
+    }
+
+    /// The highest position that any response from this gateway has reflected.
+    pub(crate) fn answered(&self) -> Position {
+        self.shared.answered.position(self.fanout().peek().past)
+    }
+
+    /// Records that a response reflects the visible state, or an earlier one.
+    pub(crate) fn remember(&self) {
+        if let Some((past, position)) = self.fanout().visible() {
+            self.shared.answered.shown(past, position);
+        }
+    }
+
+    /// Waits until a read may be served. Every read must reflect all earlier responses from this gateway. A
+    /// linearizable read must also reflect every write that any node acknowledged before the read arrived.
+    pub(crate) async fn settle(&self, serializable: bool) -> Result<(), Fault> {
+        let confirmed = if serializable { Position(0) } else { self.confirmed().await? };
+        // Read `answered` last, because the fanout may have discarded its past during the barrier.
+        self.reach(confirmed.max(self.answered())).await
+    }
+
+    /// Returns the position that a linearizable read must reflect, as confirmed by the leader. The position that this
+    /// node had before asking should never be higher. If it is, either the members' disks were rolled back or this
+    /// node's log has diverged from theirs. The node then has writes that the leader lacks, and may lack some of the
+    /// leader's.
+    async fn confirmed(&self) -> Result<Position, Fault> {
+        let shown = self.fanout().peek().cursor.position;
+        let confirmed = self.shared.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);
+        if let Err(ProposeError::Timeout | ProposeError::NoLeader) = confirmed {
+            self.calls().barrier_timed_out();
+        }
+        let confirmed = confirmed?;
+        // A fanout that is loading a new state serves nothing, and the read waits for that state.
+        let is_ahead = confirmed < shown && self.fanout().is_ready();
+        // All reads share this flag, so only write it when it changes.
+        let was_ahead = self.shared.is_ahead.load(Ordering::Relaxed);
+        if was_ahead != is_ahead {
+            self.shared.is_ahead.store(is_ahead, Ordering::Relaxed);
+        }
+        if !is_ahead {
+            return Ok(confirmed);
+        }
+        if !was_ahead {
+            tracing::error!(
+                %shown,
+                %confirmed,
+                "this node has entries that the leader lacks, and answers no linearizable reads: the members' disks \
+                 were rolled back to an earlier state, or this node's"
+            );
+        }
+        let text = "tailwater: this node has entries that the leader lacks; ask another node";
+        Err(Fault::Other(Code::Unavailable, text.to_owned()))
+    }
+
+    /// Sets the forwarder that sends reads and watches to other replicas if the local fanout doesn't hold their keys.
+    ///
+    /// # Panics
+    /// If called more than once.
+    pub fn forward_with(&self, forwarder: Forwarder) {
+        forwarder.prefer(self.clone());
+        assert!(self.shared.forwarder.set(forwarder).is_ok(), "a gateway forwards in one way");
+    }
+
+    /// Believes the user names that other nodes have signed with `secret`. Only the first secret counts.
+    pub fn accept_forwarded_names(&self, secret: &ForwardingSecret) {
+        if let Some(key) = NameKey::new(secret) {
+            self.shared.name_key.get_or_init(|| key);
+        }
+    }
+
+    pub(crate) fn name_key(&self) -> Option<&NameKey> {
+        self.shared.name_key.get()
+    }
+
+    pub(crate) fn cells(&self) -> &OnceLock<WeakCells> {
+        &self.shared.cells
+    }
+
+    pub(crate) fn seen(&self) -> &Arc<Seen> {
+        &self.shared.seen
+    }
+
+    /// The term for headers. It is at least that of this node's own cell.
+    pub(crate) fn highest_term(&self) -> &HighestTerm {
+        self.shared.highest_term.raise(self.fanout().peek().term.0);
+        &self.shared.highest_term
+    }
+
+    pub(crate) fn closing(&self) -> &Closing {
+        &self.shared.closing
+    }
+
+    pub(crate) fn forwarder(&self) -> Option<&Forwarder> {
+        self.shared.forwarder.get()
+    }
+
+    /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
+    /// wait if that position belongs to another history or was discarded by a rollback.
+    pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
+        let here = self.fanout().peek().cursor;
+        if here.history != place.history || place.is_given_up(here) || self.is_visible(place.position) {
+            return Ok(());
+        }
+        if self.fanout().visible().is_none() {
+            // The next state may never reach this position, so the caller should ask another replica.
+            return Err(Fault::Stopped);
+        }
+        self.reach(place.position).await
+    }
+
+    /// Returns the highest position that any response from this gateway has reflected, with its history ID and term.
+    pub(crate) fn place(&self) -> Place {
+        let snapshot = self.fanout().peek();
+        let Cursor { history, term, .. } = snapshot.cursor;
+        Place { history, position: self.shared.answered.position(snapshot.past), term }
+    }
+
+    /// Waits until `position` is visible on this node.
+    pub(crate) async fn reach(&self, position: Position) -> Result<(), Fault> {
+        if self.is_visible(position) {
+            return Ok(());
+        }
+        // Boxed, so that the calls that needn't wait have little state.
+        let reaching =
+            Box::pin(tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position)));
+        match reaching.await {
+            Ok(reached) => Ok(reached?),
+            Err(_) => Err(Fault::Timeout),
+        }
+    }
+
+    /// Whether everything up to `position` is visible on this node.
+    pub(crate) fn is_visible(&self, position: Position) -> bool {
+        self.fanout().visible().map_or(Position(0), |(_, visible)| visible) >= position
+    }
+
+    /// Proposes a client's command and waits until it is applied. `request_bytes` is the size of the client's request.
+    pub(crate) async fn propose(
+        &self,
+        credentials: &Credentials,
+        request_bytes: usize,
+        command: Command,
+    ) -> Result<Answer, Fault> {
+        if self.raft_bytes(request_bytes) > self.shared.config.request_bytes_max {
+            return Err(Fault::RequestTooLarge);
+        }
+        check_limits(&command)?;
+        let (caller, view) = self.authorize_command(credentials, &command).await?;
+        let (past, leases, was_alone) = {
+            // The resulting position belongs to the past in which the command was proposed.
+            let snapshot = self.fanout().peek();
+            (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
+        };
+        let answer = if !view.rules.is_enabled() && leases.is_empty() {
+            self.settle_proposal(&credentials.stages, past, self.propose_for(credentials, caller, &command).await).await
+        } else {
+            Box::pin(self.propose_with_retry(credentials, caller, &command, (past, leases))).await
+        };
+        if was_alone && answer.as_ref().is_err_and(|fault| *fault == ApplyError::LeaseNotFound.into()) {
+            Box::pin(self.check_alone()).await?;
+        }
+        answer
+    }
+
+    /// Proposes a command that may be refused for a reason that passes. Users or roles may have changed without this
+    /// node knowing yet, and the cell may not have heard of one of the home's `leases`. The command then has no effect,
+    /// and is retried.
+    async fn propose_with_retry(
+        &self,
+        credentials: &Credentials,
+        mut caller: Caller,
+        command: &Command,
+        (past, leases): (u64, Vec<i64>),
+    ) -> Result<Answer, Fault> {
+        let mut proposed = self.propose_for(credentials, caller.clone(), command).await;
+        if proposed.as_ref().is_err_and(is_stale) {
+            self.settle(false).await?;
+            (caller, _) = self.authorize_command(credentials, command).await?;
+            proposed = self.propose_for(credentials, caller.clone(), command).await;
+        }
+        if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
+            self.hear_home(leases).await?;
+            proposed = self.propose_for(credentials, caller, command).await;
+        }
+        self.settle_proposal(&credentials.stages, past, proposed).await
+    }
+
+    fn propose_for<'a>(&'a self, by: &'a Credentials, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
+        self.shared.write_plane.propose(Proposal {
+            command: Cow::Borrowed(command),
+            flow: flow_of(command, by.flow(&caller.user)),
+            stages: Some(&by.stages),
+            caller: Some(caller),
+            floor: self.seen().get(),
+        })
+    }
+
+    /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
+    /// the client's permissions.
+    pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
+        let past = self.fanout().peek().past;
+        self.settle_proposal(
+            &Stages::default(),
+            past,
+            self.shared.write_plane.propose(Proposal::internal(command)).await,
+        )
+        .await
+    }
+
+    /// Returns the result of a proposal once its effect is visible on this node.
+    async fn settle_proposal(
+        &self,
+        stages: &Stages,
+        past: u64,
+        proposed: Result<Applied, ProposeError>,
+    ) -> Result<Answer, Fault> {
+        if let Err(error) = &proposed
+            && !matches!(error, ProposeError::Refused(_) | ProposeError::TooLarge)
+        {
+            self.shared.calls.proposal_failed();
+        }
+        let applied = proposed?;
+        stages.mark(Stage::Applied, Instant::now());
+        self.follow_up(stages, applied.position).await;
+        self.shared.answered.shown(past, applied.position);
+        Ok(applied.answer)
+    }
+
+    /// Waits until a write is visible on this node. A remote leader responds before the write arrives here. Responding
+    /// to the client that early would make local reads wait for the write, or for an election if the leader dies. So
+    /// the response waits instead, as in etcd, where a member responds after applying. If the leader is gone and the
+    /// wait fails, the error is ignored, because the write has taken effect.
+    async fn follow_up(&self, stages: &Stages, position: Position) {
+        if self.write_plane().status().applied < position {
+            match self.reach(position).await {
+                Ok(()) => stages.mark(Stage::Visible, Instant::now()),
+                Err(fault) => tracing::debug!(reason = fault.status().1, "answered before it is visible here"),
+            }
+        }
+    }
+
+    /// Returns the size of the raft request that etcd would build: the client's request as a field, plus a header whose
+    /// ID starts with the low 16 bits of the member ID.
+    fn raft_bytes(&self, request_bytes: usize) -> usize {
+        let id_bytes = 1 + wire::varint_len(self.shared.config.member_id << 48 | 1 << 40);
+        wire::bytes_field_len(1, request_bytes) + wire::bytes_field_len(100, id_bytes)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

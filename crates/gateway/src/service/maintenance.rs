@@ -1,0 +1,193 @@
+//! The Maintenance methods that use a member's store (Hash, HashKV and Defragment), plus Downgrade.
+
+use std::time::{Duration, Instant};
+
+use metrics::{gauge, histogram};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
+use tailwater_api::mirror::{Action, MoveRequest, MoveResponse, Outcome};
+use tailwater_api::write::{SetDowngrade, command::Command};
+use tailwater_consensus::Answer;
+use tailwater_consensus::ProposeError;
+use tailwater_consensus::plane;
+use tailwater_eventlog::{EventLog, HashError, StoreHash};
+use tailwater_model::{AlarmKind, Revision};
+
+use crate::Gateway;
+use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
+use crate::service::auth::Credentials;
+use crate::service::kv::mismatched;
+use crate::wire::status::{Code, Fault};
+
+/// Time between two questions about the defragmentation of a mirrored etcd.
+const JOB_POLL: Duration = Duration::from_millis(50);
+
+impl Gateway {
+    /// `Maintenance.HashKV`. Hashes this member's store, so that members can be compared. A node without a store asks
+    /// any member. Reads the whole store.
+    pub(crate) async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Fault> {
+        let at = Some(Revision(request.revision)).filter(|at| *at > Revision(0));
+        let hash = self.store_hash(at, "HashKV").await?;
+        // etcd reports -1 before the first compaction.
+        let compact_revision = if hash.compacted == Revision(0) { -1 } else { hash.compacted.0 };
+        Ok(pb::HashKvResponse {
+            header: Some(self.current_header()),
+            hash: hash.hash,
+            compact_revision,
+            hash_revision: hash.revision.0,
+        })
+    }
+
+    /// `Maintenance.Hash`. Equivalent to HashKV at the current revision. etcd also hashes the rest of its database,
+    /// such as member IDs, which differ between any two clusters.
+    pub(crate) async fn hash(&self, _: pb::HashRequest) -> Result<pb::HashResponse, Fault> {
+        let hash = self.store_hash(None, "Hash").await?;
+        Ok(pb::HashResponse { header: Some(self.current_header()), hash: hash.hash })
+    }
+
+    async fn store_hash(&self, at: Option<Revision>, method: &'static str) -> Result<StoreHash, Fault> {
+        self.settle(true).await?;
+        self.raise(at.unwrap_or_default().min(self.seen().get())).await?;
+        match (self.storage().cloned(), self.hashes()) {
+            (Some(storage), _) => {
+                let begin = Instant::now();
+                let hash = hash_here(storage, at).await;
+                histogram!(HASH_SECONDS).record(begin.elapsed());
+                hash
+            }
+            (None, Some(elsewhere)) => elsewhere(at).await,
+            (None, None) => Err(Fault::unserved("etcdserverpb.Maintenance", method)),
+        }
+    }
+
+    /// Lets the leader of a mirror defragment its etcd, if that is out of space. It blocks the etcd, so nothing else
+    /// justifies it.
+    async fn defragment_full_etcd(&self) -> Result<(), Fault> {
+        let is_full = self.fanout().snapshot().alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+        // Without a leader, a member can still defragment its own store.
+        if !is_full || self.storage().is_some() && self.write_plane().status().leader.0 == 0 {
+            return Ok(());
+        }
+        let job_id = rand::random_range(1..=u64::MAX);
+        let request = MoveRequest { action: Action::Defragment as i32, job_id, ..MoveRequest::default() };
+        let reason = loop {
+            let report: Box<MoveResponse> = match self.ask_leader(plane::Request::Move(request.clone())).await {
+                Err(ProposeError::Mirror { code, .. }) if code == Code::Unimplemented as i32 => return Ok(()),
+                report => report?,
+            };
+            match report.job {
+                _ if report.state.as_ref().is_none_or(|state| state.takes_writes()) => return Ok(()),
+                Some(job) if job.outcome() == Outcome::Running => tokio::time::sleep(JOB_POLL).await,
+                Some(job) if job.id == job_id && job.outcome() == Outcome::Done => return Ok(()),
+                Some(job) if job.id == job_id => break job.reasons.join(" "),
+                _ => break "The mirror's leader has an older release.".to_owned(),
+            }
+        };
+        let text = format!("tailwater: the mirrored etcd wasn't defragmented; run `etcdctl defrag` there. {reason}");
+        Err(Fault::Other(Code::FailedPrecondition, text))
+    }
+
+    /// `Maintenance.Defragment`. Reclaims disk space from this member's files without interrupting service. A node
+    /// without a store has nothing of its own to do.
+    pub(crate) async fn defragment(&self, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse, Fault> {
+        self.defragment_full_etcd().await?;
+        let Some(storage) = self.storage().cloned() else { return Ok(pb::DefragmentResponse::default()) };
+        tracing::info!("starting defragment");
+        let begin = Instant::now();
+        gauge!(DEFRAG_INFLIGHT).increment(1.0);
+        let done = tokio::task::spawn_blocking(move || {
+            let done = storage.defragment();
+            gauge!(DEFRAG_INFLIGHT).decrement(1.0);
+            done
+        });
+        match done.await {
+            Ok(Ok(())) => {
+                histogram!(DEFRAG_SECONDS).record(begin.elapsed());
+                tracing::info!(took = ?begin.elapsed(), "finished defragment");
+                Ok(pb::DefragmentResponse::default())
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to defragment");
+                Err(Fault::Other(Code::Unknown, error.to_string()))
+            }
+            Err(_) => Err(Fault::Stopped),
+        }
+    }
+
+    /// `Maintenance.Downgrade`. Prepares for switching the members to the previous version. The only preparation needed
+    /// is to announce the downgrade, which ends when the cluster version reaches the target.
+    pub(crate) async fn downgrade(
+        &self,
+        by: &Credentials,
+        request: pb::DowngradeRequest,
+    ) -> Result<pb::DowngradeResponse, Fault> {
+        let target = match DowngradeAction::try_from(request.action) {
+            Ok(DowngradeAction::Cancel) => String::new(),
+            Ok(DowngradeAction::Validate | DowngradeAction::Enable) => self.downgrade_target(&request.version).await?,
+            Err(_) => return Err(Fault::unknown_action()),
+        };
+        if request.action != DowngradeAction::Validate as i32 {
+            // Released versions reject this command from any client, even root. So check permissions here, and propose
+            // the command as the system.
+            self.require_root(by).await?;
+            match self.propose_as_system(Command::SetDowngrade(SetDowngrade { target_version: target })).await? {
+                Answer::Done => {}
+                other => mismatched("downgrade", &other),
+            }
+        }
+        let decided = self.fanout().snapshot().cluster_version.clone();
+        let version = decided.rsplit_once('.').map(|(version, _)| version.to_owned()).unwrap_or_default();
+        Ok(pb::DowngradeResponse { header: Some(self.current_header()), version })
+    }
+
+    /// Checks that the cluster may downgrade to `version`, and returns it as "major.minor.0".
+    async fn downgrade_target(&self, version: &str) -> Result<String, Fault> {
+        self.settle(false).await?;
+        let snapshot = self.fanout().snapshot();
+        let (major, minor) = major_minor(&snapshot.cluster_version).ok_or(Fault::ClusterVersionUnavailable)?;
+        let target = major_minor(version).ok_or(Fault::WrongDowngradeVersionFormat)?;
+        if Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
+            return Err(Fault::InvalidDowngradeTargetVersion);
+        }
+        if !snapshot.downgrade.is_empty() {
+            return Err(Fault::DowngradeInProcess);
+        }
+        Ok(format!("{}.{}.0", target.0, target.1))
+    }
+}
+
+/// Parses the major and minor numbers from "major.minor" or from a full version.
+pub(crate) fn major_minor(version: &str) -> Option<(u32, u32)> {
+    let (numbers, label) = version.split_once(['-', '+']).unwrap_or((version, ""));
+    let parts: Vec<&str> = numbers.split('.').collect();
+    let is_number = |part: &&str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    if !(2..=3).contains(&parts.len()) || !parts.iter().all(is_number) || parts.len() == 2 && !label.is_empty() {
+        return None;
+    }
+    Some((parts[0].parse().ok()?, parts[1].parse().ok()?))
+}
+
+async fn hash_here(storage: EventLog, at: Option<Revision>) -> Result<StoreHash, Fault> {
+    match tokio::task::spawn_blocking(move || storage.hash_kv(at)).await {
+        Ok(Ok(hash)) => Ok(hash),
+        Ok(Err(HashError::Compacted(_))) => Err(Fault::Compacted),
+        Ok(Err(HashError::Future(_))) => Err(Fault::FutureRevision),
+        Ok(Err(HashError::Storage(error))) => Err(Fault::Other(Code::Unknown, error.to_string())),
+        Err(_) => Err(Fault::Stopped),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_has_two_or_three_numbers() {
+        for (text, version) in [("3.5", (3, 5)), ("3.5.0", (3, 5)), ("3.10.7-rc.1", (3, 10))] {
+            assert_eq!(major_minor(text), Some(version), "{text}");
+        }
+        for text in ["", "3", "x", "3.x", "3.5.0.1", "3.5-rc", "3.-5", "v3.5", "3..0"] {
+            assert_eq!(major_minor(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! `KV.RangeStream`: sends a range of keys as several messages. The keys for each message are read when the transport
+//! has room for it.
+//!
+//! As in etcd 3.7, all messages are from the same revision. The header, `more` and `count` are in the last message, so
+//! merging the messages gives the `KV.Range` response. The number of keys per message is not part of the contract.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::write::Caller;
+use tailwater_consensus::{Auth, AuthError, Right};
+use tailwater_fanout::{ListChunk, ListQuery, ListStream};
+use tailwater_model::{CellTable, KeyRange, Revision};
+
+use super::{RangeChunks, RangeMessage};
+use crate::Gateway;
+use crate::service::auth::{AuthView, Credentials};
+use crate::service::body::Chunks;
+use crate::wire::checks;
+use crate::wire::status::Fault;
+
+impl Gateway {
+    /// `KV.RangeStream`.
+    pub(crate) async fn range_stream(
+        &self,
+        credentials: &Credentials,
+        request: pb::RangeRequest,
+    ) -> Result<RangeStreamCall, Fault> {
+        checks::range_stream(&request)?;
+        let start = Instant::now();
+        let call = self.begin_list(credentials, request).await;
+        self.calls().range(start.elapsed(), call.is_ok());
+        call
+    }
+
+    async fn begin_list(&self, credentials: &Credentials, request: pb::RangeRequest) -> Result<RangeStreamCall, Fault> {
+        let range = (request.key.clone(), request.range_end.clone());
+        let owners = |table: &CellTable| table.owners(&range.0, &range.1);
+        self.settle_keys(request.serializable, request.revision, owners).await?;
+        let (caller, view) = self.authorize_settled(credentials, may_read(&range)).await?;
+        let keys_only = request.keys_only;
+        let list = self.fanout().list(ListQuery {
+            range: KeyRange::from_etcd(request.key, request.range_end),
+            revision: (request.revision > 0).then_some(Revision(request.revision)),
+            limit: usize::try_from(request.limit).unwrap_or(0),
+            keys_only,
+            count_only: request.count_only,
+        })?;
+        self.check_cell(owners)?;
+        self.remember();
+        let guard = Guard { credentials: credentials.clone(), caller, range, view };
+        Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })
+    }
+}
+
+/// Returns a check for read permission on a range, given as etcd's `key` and `range_end`.
+fn may_read((key, range_end): &(Bytes, Bytes)) -> impl Fn(&Auth, &Caller) -> Result<(), AuthError> {
+    |rules, caller| rules.check_range(caller, Right::Read, key, range_end)
+}
+
+/// The client of a range stream, and the auth state that the client was last authorized against.
+struct Guard {
+    credentials: Credentials,
+    caller: Caller,
+    range: (Bytes, Bytes),
+    view: Arc<AuthView>,
+}
+
+impl Guard {
+    /// Ends the stream if the client has lost its permission. As with a watch, the token only has to be valid at the
+    /// start.
+    fn check(&mut self, gateway: &Gateway) -> Result<(), Fault> {
+        if !gateway.is_auth_at(&self.view) {
+            self.view = gateway.auth();
+            gateway.refresh_caller(&self.view, &self.credentials, &mut self.caller);
+            may_read(&self.range)(&self.view.rules, &self.caller)?;
+        }
+        Ok(())
+    }
+}
+
+/// One RangeStream RPC.
+pub(crate) struct RangeStreamCall {
+    gateway: Gateway,
+    list: ListStream,
+    keys_only: bool,
+    guard: Guard,
+    /// The message that is being sent.
+    message: Option<RangeChunks>,
+    fault: Option<Fault>,
+}
+
+impl RangeStreamCall {
+    fn begin(&self, chunk: ListChunk) -> Result<RangeChunks, Fault> {
+        let message = RangeMessage {
+            header: chunk.end.map(|end| self.gateway.header(end.header_revision)),
+            kvs: super::Kvs::new(chunk.events, self.keys_only),
+            more: chunk.end.is_some_and(|end| end.more),
+            count: chunk.end.map_or(0, |end| end.count),
+            permit: None,
+        };
+        message.into_wrapped_chunks()
+    }
+}
+
+impl Chunks for RangeStreamCall {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        loop {
+            if let Some(piece) = self.message.as_mut().and_then(RangeChunks::next_chunk) {
+                return Poll::Ready(Some(piece));
+            }
+            self.message = None;
+            if self.fault.is_some() {
+                return Poll::Ready(None);
+            }
+            let chunk = match ready!(self.list.poll_chunk(cx)) {
+                Ok(Some(chunk)) => self.guard.check(&self.gateway).and_then(|()| self.begin(chunk)),
+                Ok(None) => return Poll::Ready(None),
+                Err(error) => Err(error.into()),
+            };
+            match chunk {
+                Ok(message) => self.message = Some(message),
+                Err(fault) => self.fault = Some(fault),
+            }
+        }
+    }
+
+    fn status(&self) -> (i32, String) {
+        match &self.fault {
+            Some(fault) => (fault.status().0 as i32, fault.status().1.to_owned()),
+            None => (0, String::new()),
+        }
+    }
+}

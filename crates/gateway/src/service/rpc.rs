@@ -1,0 +1,247 @@
+//! Serves a call on this node: checks its metadata, runs its method, and builds the response.
+
+use std::net::SocketAddr;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response};
+use tailwater_api::mirror::MoveResponse;
+use tailwater_api::{etcdserverpb as pb, grpc};
+use tailwater_consensus::plane;
+use tailwater_model::MemberId;
+
+use crate::Gateway;
+use crate::service::admin::HealthWatch;
+use crate::service::auth::Credentials;
+use crate::service::body::{Answer, CallBody};
+use crate::service::lease::KeepAliveCall;
+use crate::service::snapshot::SnapshotCall;
+use crate::service::tenants::{Observation, Traced};
+use crate::service::watch::WatchCall;
+use crate::wire::call;
+use crate::wire::call::{CLIENT_VERSION, Decoded, HAS_LEADER, Input, decode, mark_as_grpc, refusal};
+use crate::wire::headers;
+use crate::wire::marks::VOUCHED;
+use crate::wire::methods::{Kind, Method};
+use crate::wire::origin::{Origin, Via};
+use crate::wire::position::{POSITION_MIN, Place};
+use crate::wire::status::{Code, Fault};
+use crate::wire::ticket;
+use crate::wire::verdict::UNREADY;
+
+impl Gateway {
+    /// Serves a call that a node has routed here. Among several cells it has a ticket.
+    pub(crate) async fn call_forwarded(
+        &self,
+        origin: Origin,
+        method: Method,
+        mut head: Parts,
+        body: Body,
+    ) -> Response<Body> {
+        let has_ticket = headers::has(&head.headers, &ticket::TICKET);
+        if has_ticket && let Err(fault) = self.accept_ticket(&mut head) {
+            return refusal(&fault);
+        }
+        let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
+        if has_ticket {
+            ticket::tell(response.headers_mut(), self.current_header().revision, self.cell_count());
+        }
+        response
+    }
+
+    /// Serves a call from the local fanout and the write plane. Its ticket has been checked, or it needs none.
+    pub(crate) async fn call_here(&self, origin: Origin, method: Method, head: &Parts, input: Input) -> Response<Body> {
+        let limit = match call::timeout(&head.headers) {
+            Ok(limit) => limit,
+            Err(reason) => return call::malformed_timeout(&reason),
+        };
+        let mut observation = Observation::start(self.clone(), method, head, origin);
+        let unready = self.unready().filter(|_| !method.is_served_unready());
+        let answer = match (self.count_client(method, &head.headers), unready, limit) {
+            (Err(fault), ..) => Err(fault),
+            (Ok(()), Some(reason), _) => Err(Fault::Other(Code::Unavailable, reason.into())),
+            (Ok(()), None, Some(limit)) if method.kind() == Kind::Unary => {
+                let answer = self.answer(method, head, input, &mut observation);
+                tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
+            }
+            (Ok(()), None, _) => self.answer(method, head, input, &mut observation).await,
+        };
+        match answer {
+            Ok(answer) => {
+                let answer = observation.answered(answer);
+                // A unary response is already complete, so don't cut it off. A stream runs until the client's deadline.
+                let limit = limit.filter(|_| method.kind() != Kind::Unary);
+                let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
+                mark_as_grpc(response.headers_mut());
+                if headers::has(&head.headers, &POSITION_MIN) {
+                    self.place().tell(response.headers_mut(), &head.headers, self.fanout().peek().cursor);
+                }
+                if method == Method::Watch && origin.via != Via::Direct {
+                    response.headers_mut().insert(VOUCHED, HeaderValue::from_static("true"));
+                }
+                response
+            }
+            Err(fault) => {
+                observation.end(Some(fault.clone()));
+                let mut response = refusal(&fault);
+                // This lets even a write go to another node, so it is only said of a call that hasn't begun.
+                if unready.is_some() {
+                    response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+                }
+                response
+            }
+        }
+    }
+
+    /// Checks the call's metadata, then runs the method.
+    async fn answer(
+        &self,
+        method: Method,
+        head: &Parts,
+        input: Input,
+        observation: &mut Observation,
+    ) -> Result<Answer, Fault> {
+        let headers = &head.headers;
+        let requires_leader = headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true");
+        if requires_leader && self.fanout().peek().leader.is_none() {
+            return Err(Fault::NoLeader);
+        }
+        // Use the membership from the tail. Reading the write plane's status would take a lock that its threads need.
+        let own = MemberId(self.config().member_id);
+        let is_learner = {
+            let snapshot = self.fanout().peek();
+            crate::service::cell::check_attached(&snapshot, method)?;
+            snapshot.members.iter().any(|member| member.id == own && member.is_learner)
+        };
+        if is_learner && !method.is_served_by_learners() {
+            return Err(Fault::NotSupportedForLearner);
+        }
+        // The client may have seen a newer state on another replica.
+        if let Some(place) = Place::asked(headers) {
+            self.reach_place(place).await?;
+        }
+        let credentials = &observation.credentials;
+        self.learn(credentials).await?;
+        self.admit(method, credentials).await?;
+        let (message, mut request) = match input {
+            Input::Unread(body) if method == Method::Watch => {
+                let peer = head.extensions.get::<SocketAddr>().copied();
+                let call = WatchCall::open(self.clone(), credentials.clone(), body, requires_leader, peer);
+                return Ok(Answer::Stream(Box::new(call.sent_with(headers))));
+            }
+            Input::Unread(body) if method == Method::LeaseKeepAlive => {
+                return Ok(Answer::Stream(Box::new(KeepAliveCall::open(self.clone(), credentials.clone(), body))));
+            }
+            Input::Unread(body) => {
+                (grpc::collect_unary(body, self.config().message_bytes_max()).await?, Decoded::Nothing)
+            }
+            Input::Read(message, request) => (message, request),
+        };
+        observation.received(message)?;
+        let (by, message) = (&observation.credentials, observation.request());
+        if matches!(request, Decoded::Nothing) {
+            request = Decoded::of(method, message)?;
+        }
+        Ok(match request {
+            Decoded::Range(range) if is_learner && !range.serializable => return Err(Fault::NotSupportedForLearner),
+            Decoded::Range(range) => Answer::Range(Box::new(self.range(by, range).await?)),
+            Decoded::Put(put) => Answer::message(&self.put(by, put).await?)?,
+            Decoded::Txn(txn) => self.txn(by, txn).await?,
+            // Rarer methods are boxed, because every call allocates and copies the largest state that it could need.
+            Decoded::Nothing => Box::pin(self.dispatch(method, head, by, message.clone())).await?,
+        })
+    }
+
+    /// Runs one of the rarer methods.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    async fn dispatch(&self, method: Method, head: &Parts, by: &Credentials, message: Bytes) -> Result<Answer, Fault> {
+        let client = || on_behalf(head, by.origin);
+        Ok(match method {
+            Method::Range | Method::Put | Method::Txn | Method::Watch | Method::LeaseKeepAlive => {
+                unreachable!("the caller serves {method:?} itself")
+            }
+            Method::RangeStream => match decode::<pb::RangeRequest>(message)? {
+                request if request.sort_target == 0 || request.count_only => {
+                    Answer::Stream(Box::new(self.range_stream(by, request).await?))
+                }
+                request => Answer::Range(Box::new(self.sorted_range_stream(by, request).await?)),
+            },
+            Method::DeleteRange => self.delete_range(by, decode(message)?).await?,
+            Method::Compact => Answer::message(&self.compact(by, decode(message)?).await?)?,
+            Method::LeaseGrant => Answer::message(&self.lease_grant(by, decode(message)?).await?)?,
+            Method::LeaseRevoke => Answer::message(&self.lease_revoke(by, decode(message)?).await?)?,
+            Method::LeaseTimeToLive => Answer::message(&self.lease_time_to_live(by, decode(message)?).await?)?,
+            Method::LeaseLeases => Answer::message(&self.lease_leases(by).await?)?,
+            Method::MemberAdd => Answer::message(&self.member_add(by, decode(message)?).await?)?,
+            Method::MemberRemove => Answer::message(&self.member_remove(by, decode(message)?).await?)?,
+            Method::MemberUpdate => Answer::message(&self.member_update(by, decode(message)?).await?)?,
+            Method::MemberList => Answer::message(&self.member_list(decode(message)?).await?)?,
+            Method::MemberPromote => Answer::message(&self.member_promote(by, decode(message)?).await?)?,
+            Method::Alarm => Answer::message(&self.alarm(by, decode(message)?).await?)?,
+            Method::Status => Answer::message(&self.status().await?)?,
+            Method::Defragment => Answer::message(&self.defragment(decode(message)?).await?)?,
+            Method::Hash => Answer::message(&self.hash(decode(message)?).await?)?,
+            Method::HashKv => Answer::message(&self.hash_kv(decode(message)?).await?)?,
+            Method::Snapshot => {
+                let _: pb::SnapshotRequest = decode(message)?;
+                Answer::Stream(Box::new(SnapshotCall::new(self.snapshot().await?)))
+            }
+            Method::MoveLeader => Answer::message(&self.move_leader(decode(message)?).await?)?,
+            Method::Downgrade => Answer::message(&self.downgrade(by, decode(message)?).await?)?,
+            Method::AuthStatus => Answer::message(&self.auth_status().await?)?,
+            Method::Authenticate => Answer::message(&self.authenticate(by, decode(message)?).await?)?,
+            Method::AuthEnable => Answer::message(&self.auth_enable(by).await?)?,
+            Method::AuthDisable => Answer::message(&self.auth_disable(by, decode(message)?).await?)?,
+            Method::UserAdd => Answer::message(&self.user_add(by, decode(message)?).await?)?,
+            Method::UserGet => Answer::message(&self.user_get(by, &decode(message)?).await?)?,
+            Method::UserList => Answer::message(&self.user_list(by).await?)?,
+            Method::UserDelete => Answer::message(&self.user_delete(by, decode(message)?).await?)?,
+            Method::UserChangePassword => Answer::message(&self.user_change_password(by, decode(message)?).await?)?,
+            Method::UserGrantRole => Answer::message(&self.user_grant_role(by, decode(message)?).await?)?,
+            Method::UserRevokeRole => Answer::message(&self.user_revoke_role(by, decode(message)?).await?)?,
+            Method::RoleAdd => Answer::message(&self.role_add(by, decode(message)?).await?)?,
+            Method::RoleGet => Answer::message(&self.role_get(by, &decode(message)?).await?)?,
+            Method::RoleList => Answer::message(&self.role_list(by).await?)?,
+            Method::RoleDelete => Answer::message(&self.role_delete(by, decode(message)?).await?)?,
+            Method::RoleGrantPermission => Answer::message(&self.role_grant_permission(by, decode(message)?).await?)?,
+            Method::RoleRevokePermission => Answer::message(&self.role_revoke_permission(by, decode(message)?).await?)?,
+            Method::Campaign => Answer::message(&self.campaign(&client(), decode(message)?).await?)?,
+            Method::Proclaim => Answer::message(&self.proclaim(&client(), decode(message)?).await?)?,
+            Method::Leader => Answer::message(&self.leader(&client(), &decode(message)?).await?)?,
+            Method::Observe => Answer::Stream(Box::new(self.observe(&client(), &decode(message)?))),
+            Method::Resign => Answer::message(&self.resign(&client(), decode(message)?).await?)?,
+            Method::Lock => Answer::message(&self.lock(&client(), decode(message)?).await?)?,
+            Method::Unlock => Answer::message(&self.unlock(&client(), decode(message)?).await?)?,
+            Method::HealthCheck => Answer::message(&self.health_check(&decode(message)?)?)?,
+            Method::HealthWatch => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),
+            Method::Move => {
+                Answer::message(&self.ask_leader::<Box<MoveResponse>>(plane::Request::Move(decode(message)?)).await?)?
+            }
+            Method::Repair => Answer::message(&self.repair(decode(message)?).await?)?,
+            Method::Consult => Answer::message(&self.consult(head, decode(message)?).await?)?,
+            Method::Steer => Answer::message(&self.steer(decode(message)?).await?)?,
+            Method::Top => Answer::message(&self.top(decode(message)?).await?)?,
+            Method::Usage => Answer::message(&self.usage(by, decode(message)?).await?)?,
+            Method::Quotas => Answer::message(&self.quotas(decode(message)?).await?)?,
+            Method::Report => Answer::message(&self.report(by, decode(message)?).await?)?,
+        })
+    }
+
+    fn count_client(&self, method: Method, headers: &HeaderMap) -> Result<(), Fault> {
+        let version = match headers::find(headers, &CLIENT_VERSION) {
+            None => "unknown",
+            Some(value) => std::str::from_utf8(value.as_bytes()).map_err(|_| Fault::InvalidClientApiVersion)?,
+        };
+        self.calls().client(method.kind() == Kind::Unary, version);
+        Ok(())
+    }
+}
+
+/// Returns the head for the calls that an election or a lock makes on its client's behalf.
+fn on_behalf(head: &Parts, origin: Origin) -> Parts {
+    let mut head = head.clone();
+    head.extensions.insert(origin);
+    head.extensions.remove::<Traced>();
+    head
+}

@@ -1,0 +1,335 @@
+//! `Maintenance.Snapshot`: exports a member's store at one revision, as a file that etcd's tools can read.
+//!
+//! A thread reads the store twice, first to compute sizes and then to write, and produces messages as the client
+//! consumes them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore`](mod@restore) does
+//! the reverse: it builds a store from one of our snapshots or one of etcd's.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use tailwater_api::cells::Table;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::tenants::Quota;
+use tailwater_consensus::{StoredState, quotas_in};
+use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
+use tailwater_model::{Background, EventKind};
+use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::metrics::SNAPSHOT_SECONDS;
+use crate::service::body::{Chunks, framed};
+use crate::wire::status::{Code, Fault};
+
+mod facts;
+mod merged;
+mod restore;
+
+use facts::{check_names, facts};
+pub(crate) use merged::merge;
+pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
+
+/// Request header of `Maintenance.Snapshot`: the name of a cell to leave out. It may be repeated.
+pub const WITHOUT_CELL: &str = "tailwater-without-cell";
+/// Snapshot bytes per message, as in etcd.
+const PIECE_BYTES: usize = 32 << 10;
+/// Maximum number of messages queued between the thread and the client's connection.
+const PIECES_MAX: usize = 4;
+/// Maximum number of concurrent snapshots.
+const SNAPSHOTS_MAX: usize = 4;
+/// A snapshot is aborted if its client reads nothing for this long.
+const STALL_MAX: Duration = Duration::from_secs(300);
+/// Maximum attempts per snapshot. If the store's state is replaced, or its compacted history is cleaned up (folded),
+/// before anything has been sent, the snapshot restarts.
+const ATTEMPTS_MAX: usize = 3;
+/// The schema version recorded in the file. etcd 3.5 and later can read it.
+const STORAGE_VERSION: &str = "3.6.0";
+
+/// The stream of messages that make up a snapshot.
+pub type SnapshotPieces = mpsc::Receiver<Result<pb::SnapshotResponse, Fault>>;
+
+/// Takes snapshots of a store. Clones share the concurrency limit.
+#[derive(Clone)]
+pub struct Snapshots {
+    log: EventLog,
+    slots: Arc<Semaphore>,
+}
+
+/// Why a snapshot ends early.
+enum Ended {
+    /// The client has disconnected or stopped reading.
+    Gone,
+    /// During the snapshot, the store's state was replaced or its compacted history was cleaned up (folded). A retry
+    /// may succeed.
+    Moved(CopyError),
+    /// An error to report to the client.
+    Failed(Fault),
+}
+
+impl Snapshots {
+    /// Takes snapshots of this store.
+    #[must_use]
+    pub fn new(log: EventLog) -> Self {
+        Self { log, slots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
+    }
+
+    /// Starts a snapshot of the current state. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// Fails if too many snapshots are in progress.
+    pub fn open(&self) -> Result<SnapshotPieces, Fault> {
+        let slot = Arc::clone(&self.slots).try_acquire_owned();
+        let slot =
+            slot.map_err(|_| Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()))?;
+        let log = self.log.clone();
+        SnapshotThread::start(move |thread| {
+            let _slot = slot;
+            let mut attempts = 1;
+            loop {
+                match Planned::of_store(&log) {
+                    Err(Ended::Moved(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                    planned => return thread.send(&planned?),
+                }
+            }
+        })
+    }
+}
+
+struct SnapshotThread {
+    pieces: mpsc::Sender<Result<pb::SnapshotResponse, Fault>>,
+    runtime: Handle,
+}
+
+impl SnapshotThread {
+    /// Runs `send` on a new thread. It returns the size of the snapshot.
+    fn start(send: impl FnOnce(&Self) -> Result<u64, Ended> + Send + 'static) -> Result<SnapshotPieces, Fault> {
+        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+        let thread = Self { pieces, runtime: Handle::current() };
+        let spawned = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
+            Background::Transfer.lower_this_thread();
+            thread.run(send);
+        });
+        spawned.map_err(|error| Fault::Other(Code::ResourceExhausted, format!("no thread for a snapshot: {error}")))?;
+        Ok(receiver)
+    }
+
+    fn run(self, send: impl FnOnce(&Self) -> Result<u64, Ended>) {
+        tracing::info!("sending database snapshot to client");
+        let begin = Instant::now();
+        let fault = match send(&self) {
+            Ok(bytes) => {
+                metrics::histogram!(SNAPSHOT_SECONDS).record(begin.elapsed());
+                return tracing::info!(bytes, took = ?begin.elapsed(), "sent database snapshot to client");
+            }
+            Err(Ended::Gone) => return tracing::warn!("client stopped reading database snapshot"),
+            Err(Ended::Moved(error)) => unknown(error),
+            Err(Ended::Failed(fault)) => fault,
+        };
+        tracing::warn!(reason = fault.status().1, "failed to send database snapshot");
+        // The client may already have disconnected.
+        let _ = self.runtime.block_on(self.pieces.send_timeout(Err(fault), STALL_MAX));
+    }
+
+    fn send(&self, planned: &Planned<impl Rows>) -> Result<u64, Ended> {
+        let sink = Pieces { thread: self, buffer: BytesMut::new(), left: planned.plan.database_bytes() };
+        let mut sink = planned.write(sink)?;
+        sink.send().map_err(|_| Ended::Gone)?;
+        Ok(planned.plan.snapshot_bytes())
+    }
+
+    /// Queues a message for the client, blocking while the queue is full.
+    fn hand_over(&self, piece: pb::SnapshotResponse) -> Result<(), Ended> {
+        let sent = self.runtime.block_on(self.pieces.send_timeout(Ok(piece), STALL_MAX));
+        sent.map_err(|_| Ended::Gone)
+    }
+}
+
+/// A change of a key, as a snapshot stores it.
+#[derive(Clone, Copy)]
+enum Row<'a> {
+    /// The encoded `KeyValue`.
+    Put(&'a [u8]),
+    /// The key.
+    Delete(&'a [u8]),
+}
+
+/// The history in a snapshot.
+trait Rows {
+    /// Passes each row to `each`, in order. Every call yields the same rows.
+    fn each(&self, each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended>;
+
+    /// Returns the table, if the rows come from several cells.
+    fn table(&self) -> Option<Table> {
+        None
+    }
+}
+
+/// A snapshot after its first pass, which computes the sizes.
+struct Planned<R> {
+    rows: R,
+    revision: i64,
+    facts: Facts,
+    leases: Vec<Lease>,
+    quotas: Vec<Quota>,
+    plan: SnapshotPlan,
+}
+
+impl Planned<Backup> {
+    fn of_store(log: &EventLog) -> Result<Self, Ended> {
+        let backup = log.backup(&BackupConfig::default())?;
+        let numbers = *backup.numbers();
+        let stored = StoredState::from_rows(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
+        let (facts, leases) = facts(&stored, &numbers);
+        check_names(&facts.auth).map_err(Ended::Failed)?;
+        let quotas = quotas_in(backup.state().iter().map(|(key, value)| (key, value)));
+        Self::new(backup, numbers.revision.0, facts, leases, quotas.map_err(|error| Ended::Failed(unknown(error)))?)
+    }
+}
+
+impl<R: Rows> Planned<R> {
+    fn new(rows: R, revision: i64, facts: Facts, leases: Vec<Lease>, quotas: Vec<Quota>) -> Result<Self, Ended> {
+        let mut planner = SnapshotPlanner::new(&facts)?;
+        rows.each(|at, row| match row {
+            Row::Put(key_value) => planner.put(at, key_value.len()),
+            Row::Delete(key) => planner.delete(at, key.len()),
+        })?;
+        planner.end_history(revision)?;
+        for lease in &leases {
+            planner.lease(lease)?;
+        }
+        planner.quotas(&quotas);
+        rows.table().iter().for_each(|table| planner.cells(table));
+        let plan = planner.finish()?;
+        Ok(Self { rows, revision, facts, leases, quotas, plan })
+    }
+
+    /// Runs the second pass, which writes the file.
+    fn write<W: Write>(&self, sink: W) -> Result<W, Ended> {
+        let mut writer = SnapshotWriter::new(sink, self.plan, &self.facts)?;
+        self.rows.each(|at, row| match row {
+            Row::Put(key_value) => writer.put(at, key_value),
+            Row::Delete(key) => writer.delete(at, key),
+        })?;
+        writer.end_history(self.revision)?;
+        for lease in &self.leases {
+            writer.lease(lease)?;
+        }
+        writer.quotas(&self.quotas);
+        self.rows.table().iter().for_each(|table| writer.cells(table));
+        Ok(writer.finish()?)
+    }
+}
+
+impl Rows for Backup {
+    fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
+        let mut events = self.events().map_err(CopyError::from)?;
+        while let Some(event) = events.next()? {
+            let at = RowRevision { main: event.revision().0, sub: i64::from(event.sub()) };
+            match event.kind() {
+                EventKind::Put => each(at, Row::Put(&event.key_value()))?,
+                EventKind::Delete => each(at, Row::Delete(event.key()))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A sink that splits a snapshot into messages. The trailer gets a separate message.
+struct Pieces<'a> {
+    thread: &'a SnapshotThread,
+    buffer: BytesMut,
+    /// Number of database bytes not yet sent.
+    left: u64,
+}
+
+impl Pieces<'_> {
+    fn send(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let blob = self.buffer.split().freeze();
+        self.left = self.left.saturating_sub(blob.len() as u64);
+        let piece = pb::SnapshotResponse {
+            header: None,
+            remaining_bytes: self.left,
+            blob,
+            version: STORAGE_VERSION.to_owned(),
+        };
+        self.thread.hand_over(piece).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // Stop at the end of the message or of the database, whichever comes first.
+        let end = PIECE_BYTES.min(usize::try_from(self.left).unwrap_or(PIECE_BYTES));
+        let room = end.saturating_sub(self.buffer.len());
+        let taken = if self.left == 0 { bytes.len() } else { bytes.len().min(room) };
+        self.buffer.extend_from_slice(&bytes[..taken]);
+        if self.left > 0 && self.buffer.len() == end {
+            self.send()?;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl From<WriteError> for Ended {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Sink(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::Gone,
+            error => Self::Failed(unknown(error)),
+        }
+    }
+}
+
+impl From<CopyError> for Ended {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::Moved(_) => Self::Moved(error),
+            CopyError::Storage(error) => Self::Failed(unknown(error)),
+        }
+    }
+}
+
+fn unknown(error: impl std::fmt::Display) -> Fault {
+    Fault::Other(Code::Unknown, format!("tailwater: {error}"))
+}
+
+/// The response stream of a Snapshot RPC.
+pub(crate) struct SnapshotCall {
+    pieces: SnapshotPieces,
+    fault: Option<Fault>,
+}
+
+impl SnapshotCall {
+    pub(crate) fn new(pieces: SnapshotPieces) -> Self {
+        Self { pieces, fault: None }
+    }
+}
+
+impl Chunks for SnapshotCall {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        Poll::Ready(match ready!(self.pieces.poll_recv(cx)) {
+            Some(Ok(piece)) => Some(framed(&piece)),
+            Some(Err(fault)) => {
+                self.fault = Some(fault);
+                None
+            }
+            None => None,
+        })
+    }
+
+    fn status(&self) -> (i32, String) {
+        match &self.fault {
+            Some(fault) => (fault.status().0 as i32, fault.status().1.to_owned()),
+            None => (0, String::new()),
+        }
+    }
+}

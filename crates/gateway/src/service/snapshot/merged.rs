@@ -1,0 +1,157 @@
+//! One snapshot of several cells. Each cell's snapshot goes to a temporary file, and their histories are merged up to a
+//! revision that all of them have reached. Users, members and leases are the home's, unless that is left out.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use tailwater_api::cells::Table;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_model::{CellTable, Slot, Slots};
+use tailwater_snapshot::{
+    Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError,
+};
+
+use super::{Ended, Planned, Row, Rows, SnapshotPieces, SnapshotThread, unknown};
+use crate::wire::answers::Answers;
+use crate::wire::status::{Code, Fault};
+
+/// The snapshots of several cells.
+struct Merged {
+    table: Arc<CellTable>,
+    files: Vec<SnapshotReader<File>>,
+    /// The cell of each file, in the order of the table.
+    slots: Vec<Slot>,
+    /// Later rows are left out.
+    revision: i64,
+}
+
+/// The next row of one cell.
+struct Head {
+    at: RowRevision,
+    is_put: bool,
+    bytes: Vec<u8>,
+    lease: i64,
+}
+
+/// Merges the responses to `Maintenance.Snapshot` of the cells in `slots`. Must be called inside a tokio runtime.
+///
+/// # Errors
+/// Fails if no thread can be started.
+pub(crate) fn merge(table: Arc<CellTable>, slots: Slots, parts: Vec<Answers>) -> Result<SnapshotPieces, Fault> {
+    SnapshotThread::start(move |thread| {
+        let downloaded = thread.runtime.block_on(async {
+            tokio::select! {
+                files = try_join_all(parts.into_iter().map(download)) => files.map_err(Ended::Failed),
+                () = thread.pieces.closed() => Err(Ended::Gone),
+            }
+        });
+        thread.send(&plan(table, slots.iter().collect(), downloaded?)?)
+    })
+}
+
+async fn download(mut answers: Answers) -> Result<SnapshotReader<File>, Fault> {
+    let no_room = |error| unknown(format!("a snapshot of several cells needs room in $TMPDIR or /tmp: {error}"));
+    let mut file = tempfile::tempfile().map_err(no_room)?;
+    while let Some(piece) = answers.decoded::<pb::SnapshotResponse>().await? {
+        file.write_all(&piece.blob).map_err(no_room)?;
+    }
+    let reader = SnapshotReader::open(file, Limits::default()).map_err(unknown)?;
+    reader.verify_trailer().map_err(unknown)?;
+    Ok(reader)
+}
+
+fn plan(table: Arc<CellTable>, slots: Vec<Slot>, files: Vec<SnapshotReader<File>>) -> Result<Planned<Merged>, Ended> {
+    let mut facts = files[0].facts()?;
+    let (mut revision, mut compacted) = (i64::MAX, None);
+    let mut quotas = Vec::new();
+    for (slot, file) in slots.iter().zip(&files) {
+        quotas.extend(file.quotas()?.into_iter().filter(|it| table.owners_of_quota(&it.prefix).sole() == Some(*slot)));
+        let own = file.facts()?;
+        (revision, compacted) = (revision.min(Shape::of(file, &own)?.revision), compacted.max(own.compacted()));
+    }
+    if compacted > Some(revision) {
+        let text = "tailwater: a compaction has passed the snapshot's revision; try again";
+        return Err(Ended::Failed(Fault::Other(Code::Unavailable, text.to_owned())));
+    }
+    (facts.scheduled_compaction, facts.finished_compaction) = (compacted, compacted);
+    let merged = Merged { table, files, slots, revision };
+    let leases = merged.leases()?;
+    Planned::new(merged, revision, facts, leases, quotas)
+}
+
+impl Merged {
+    /// Returns the home's leases in the file's order. A lease may have ended before a cell has deleted its keys. Such a
+    /// lease is included with the shortest TTL, or its keys would stay forever.
+    fn leases(&self) -> Result<Vec<Lease>, Ended> {
+        let mut leases = BTreeMap::new();
+        // Without the home, the other cells' copies are all that is left.
+        for file in if self.slots[0] == Slot::HOME { &self.files[..1] } else { &self.files } {
+            let mut held = file.leases()?;
+            while let Some(lease) = held.next()? {
+                leases.insert(lease.id.to_be_bytes(), lease);
+            }
+        }
+        self.each_head(|head| {
+            if head.lease != 0 {
+                leases.entry(head.lease.to_be_bytes()).or_insert(Lease { id: head.lease, ttl: 1, remaining_ttl: 0 });
+            }
+            Ok(())
+        })?;
+        Ok(leases.into_values().collect())
+    }
+
+    fn each_head(&self, mut each: impl FnMut(&Head) -> Result<(), WriteError>) -> Result<(), Ended> {
+        let mut histories = self.files.iter().map(SnapshotReader::history).collect::<Result<Vec<_>, _>>()?;
+        let first = self.slots.iter().zip(&mut histories).map(|(slot, history)| self.next(*slot, history));
+        let mut heads = first.collect::<Result<Vec<_>, _>>()?;
+        let mut last = None::<RowRevision>;
+        while let Some((_, slot)) =
+            heads.iter().zip(0..).filter_map(|(head, slot)| Some((head.as_ref()?.at, slot))).min()
+        {
+            let next = self.next(self.slots[slot], &mut histories[slot])?;
+            let mut head = std::mem::replace(&mut heads[slot], next).expect("the lowest head exists");
+            // Cells may have used the same revisions before they joined.
+            head.at = last.map_or(head.at, |last| head.at.max(RowRevision { sub: last.sub + 1, ..last }));
+            last = Some(head.at);
+            each(&head)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a cell's next row. Skips keys that the cell had before it joined, and that are now another cell's.
+    fn next(&self, slot: Slot, history: &mut History<'_, File>) -> Result<Option<Head>, SnapshotError> {
+        while let Some((at, change)) = history.next()?.filter(|(at, _)| at.main <= self.revision) {
+            match change {
+                Change::Put { key_value, encoded } if self.table.owner(&key_value.key) == slot => {
+                    return Ok(Some(Head { at, is_put: true, bytes: encoded.to_vec(), lease: key_value.lease }));
+                }
+                Change::Delete { key } if self.table.owner(&key) == slot => {
+                    return Ok(Some(Head { at, is_put: false, bytes: key, lease: 0 }));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Rows for Merged {
+    fn table(&self) -> Option<Table> {
+        let mut table = self.table.without_secret();
+        self.table.all().iter().for_each(|slot| table.cells[slot.0].is_left_out = !self.slots.contains(&slot));
+        Some(table)
+    }
+
+    fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
+        self.each_head(|head| each(head.at, if head.is_put { Row::Put(&head.bytes) } else { Row::Delete(&head.bytes) }))
+    }
+}
+
+impl From<SnapshotError> for Ended {
+    fn from(error: SnapshotError) -> Self {
+        Self::Failed(unknown(error))
+    }
+}

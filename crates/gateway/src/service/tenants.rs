@@ -1,0 +1,91 @@
+//! Keeps clients from hurting each other, and shows who does what. This file has the `Tenants` service.
+//!
+//! Everything happens on the node that serves a call, because only a replica can tell the user from a token. A node that
+//! forwards a call passes on the client's address.
+
+mod activity;
+mod audit;
+mod lists;
+mod names;
+mod observation;
+mod record;
+mod request_log;
+mod turns;
+mod watches;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use tailwater_api::tenants::{
+    Activity, LeaderRequest, LeaderResponse, NodeActivity, QuotasRequest, QuotasResponse, TopRequest, TopResponse,
+    UsageRequest, UsageResponse, WatchLimits, leader_request::Request,
+};
+use tailwater_consensus::{Right, plane};
+use tailwater_model::KeyRange;
+
+pub use self::audit::{AuditLevel, Auditor};
+pub(crate) use self::observation::Observation;
+pub use self::record::{CallRecord, Traced};
+pub(crate) use self::turns::Turns;
+pub(crate) use self::watches::WatchCount;
+use crate::Gateway;
+use crate::service::auth::Credentials;
+use crate::wire::origin::Via;
+use crate::wire::status::Fault;
+
+/// What a node knows about its clients.
+#[derive(Default)]
+pub(crate) struct Tenants {
+    activity: activity::Counts,
+    log: request_log::RequestLog,
+    lists: lists::Lists,
+    watches: watches::Watches,
+    auditor: OnceLock<Arc<dyn Auditor>>,
+}
+
+impl Gateway {
+    /// Tells the leader what clients have done since the last call, and learns the limits on watches. `connections` has a
+    /// row for each address. Call this every [`REPORT_INTERVAL`](tailwater_model::activity::REPORT_INTERVAL).
+    pub async fn report_activity(&self, connections: Vec<Activity>) {
+        let Tenants { activity, lists, watches, .. } = self.tenants();
+        let report = activity.take(self.config().member_id, [connections, lists.rows(), watches.rows()].concat());
+        if report.clients.is_empty() {
+            return;
+        }
+        match self.ask_about_tenants(Request::Report(report)).await {
+            Ok(response) => response.limits.into_iter().for_each(|limits| watches.set_limits(limits)),
+            Err(fault) => tracing::debug!(reason = fault.status().1, "the leader didn't take the report of clients"),
+        }
+    }
+
+    /// `Tenants.Top`.
+    pub(crate) async fn top(&self, request: TopRequest) -> Result<TopResponse, Fault> {
+        Ok(self.ask_about_tenants(Request::Top(request)).await?.top.unwrap_or_default())
+    }
+
+    /// `Tenants.Quotas`.
+    pub(crate) async fn quotas(&self, request: QuotasRequest) -> Result<QuotasResponse, Fault> {
+        Ok(self.ask_about_tenants(Request::Quotas(request)).await?.quotas.unwrap_or_default())
+    }
+
+    /// `Tenants.Usage`.
+    pub(crate) async fn usage(&self, by: &Credentials, request: UsageRequest) -> Result<UsageResponse, Fault> {
+        let (key, end) = KeyRange::prefixed(request.prefix.clone()).to_etcd();
+        let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
+        self.settle(false).await?;
+        self.authorize_settled(by, |rules, caller| rules.check_range(caller, Right::Read, &key, &end)).await?;
+        Ok(self.ask_about_tenants(Request::Usage(request)).await?.usage.unwrap_or_default())
+    }
+
+    /// `Tenants.Report`.
+    pub(crate) async fn report(&self, by: &Credentials, report: NodeActivity) -> Result<WatchLimits, Fault> {
+        if by.origin.via != Via::Node {
+            return Err(crate::service::cell::only_for_nodes());
+        }
+        Ok(self.ask_about_tenants(Request::Report(report)).await?.limits.unwrap_or_default())
+    }
+
+    async fn ask_about_tenants(&self, request: Request) -> Result<Box<LeaderResponse>, Fault> {
+        Ok(self.ask_leader(plane::Request::Tenants(LeaderRequest { request: Some(request) }.into())).await?)
+    }
+}

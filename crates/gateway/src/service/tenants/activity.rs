@@ -1,0 +1,75 @@
+//! Counts what each client does on this node, for `tailwater top`. A busy node counts a sample of its small calls.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tailwater_api::tenants::{Activity, NodeActivity};
+use tailwater_model::KeyRange;
+use tailwater_model::activity::Ranking;
+use tailwater_model::usage::segment_end;
+
+use super::names::row;
+use super::{AuditLevel, CallRecord};
+
+/// This many small calls of each report are all counted. Of the others, one stands for `SAMPLE`, which is a prime so
+/// that it doesn't fall in step with a loop.
+const EXACT_CALLS: u64 = 100;
+const SAMPLE: u64 = 127;
+/// The length of each ranking in a report.
+const REPORTED_ROWS: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Counts {
+    small_calls: AtomicU64,
+    /// Clients, prefixes and keys.
+    rankings: Mutex<[Ranking; 3]>,
+}
+
+impl Counts {
+    /// Returns how many calls the next small one stands for, which may be 0.
+    #[inline]
+    pub(super) fn sample(&self) -> u64 {
+        match self.small_calls.fetch_add(1, Ordering::Relaxed) {
+            ..EXACT_CALLS => 1,
+            number if number.is_multiple_of(SAMPLE) => SAMPLE,
+            _ => 0,
+        }
+    }
+
+    /// Counts `calls` like this one, and what was sent to them.
+    pub(super) fn add(&self, call: &CallRecord, calls: u64, bytes_out: u64) {
+        let (range, times) = (call.keys.first(), |is: bool| calls * u64::from(is));
+        let is_one_key = matches!(range, Some(KeyRange::Key(_)));
+        let counted = |row: Activity| Activity {
+            calls,
+            writes: times(call.level == Some(AuditLevel::Writes)),
+            lists: times(call.is_list()),
+            logins: times(call.is_login()),
+            refused: times(call.is_refused()),
+            bytes_in: calls * call.request_bytes,
+            bytes_out,
+            ..row
+        };
+        let [clients, prefixes, keys] = &mut *self.rankings.lock();
+        // A failed login counts for the name that it tried.
+        let tried = call.fields.first().filter(|_| call.is_login() && call.fault.is_some());
+        clients.add(counted(row(tried.map_or(call.client(), |(_, name)| name).as_bytes(), Some(call.remote.ip()))));
+        let Some(key) = range.map(KeyRange::start) else { return };
+        let end = (0..2).fold(0, |end, _| segment_end(key, end).unwrap_or(end));
+        if end > 0 {
+            prefixes.add(counted(row(&key[..end], None)));
+        }
+        if is_one_key {
+            keys.add(counted(row(key, None)));
+        }
+    }
+
+    /// Returns the counts together with what clients hold `now`, and begins again.
+    pub(super) fn take(&self, node_id: u64, now: Vec<Activity>) -> NodeActivity {
+        self.small_calls.store(0, Ordering::Relaxed);
+        let mut rankings = std::mem::take(&mut *self.rankings.lock());
+        now.into_iter().for_each(|row| rankings[0].add(row));
+        let [clients, prefixes, keys] = rankings.map(|ranking| ranking.busiest(REPORTED_ROWS));
+        NodeActivity { node_id, clients, prefixes, keys }
+    }
+}

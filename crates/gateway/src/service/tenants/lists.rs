@@ -1,0 +1,158 @@
+//! Shares the memory for large lists. When it is full, lists wait and take turns, and responses that nobody reads are
+//! ended. Only the connection that holds the most is refused at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tailwater_api::tenants::Activity;
+use tailwater_fanout::{RangeAnswer, RangeQuery, ReadError};
+use tailwater_model::fair::Flow;
+use tailwater_model::readable;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Turns, names};
+use crate::Gateway;
+use crate::service::auth::Credentials;
+use crate::service::body::{Answer, Chunks};
+use crate::wire::status::Code;
+
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// A response that hasn't moved for this long may be ended.
+const STALL_MAX: Duration = Duration::from_secs(2);
+/// The list whose turn it is looks for freed memory this often, and tries again at least every `LOOKS_MAX` looks.
+const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const LOOKS_MAX: usize = 100;
+const ENDED: &str = "tailwater: this response went unread while other lists needed its memory";
+
+#[derive(Default)]
+pub(super) struct Lists {
+    turns: Turns,
+    /// The responses that hold memory, by their address.
+    held: Mutex<BTreeMap<usize, Arc<Held>>>,
+}
+
+struct Held {
+    flow: Flow,
+    /// The client, with the bytes of this response.
+    row: Activity,
+    /// The rest of the response, and when the client last took a part. `None` once it was ended.
+    rest: Mutex<Option<(Answer, Instant)>>,
+}
+
+struct Sending(Gateway, Arc<Held>);
+
+impl Lists {
+    pub(super) fn rows(&self) -> Vec<Activity> {
+        self.held.lock().values().map(|held| held.row.clone()).collect()
+    }
+
+    /// Among the responses that `is_fit`, returns one of the largest connection of the largest client.
+    fn of_largest_holder(&self, is_fit: impl Fn(&Held) -> bool) -> Option<Arc<Held>> {
+        let (all, mut bytes) = (self.held.lock(), BTreeMap::<Flow, u64>::new());
+        for held in all.values() {
+            for holder in [held.flow.client(), held.flow] {
+                *bytes.entry(holder).or_default() += held.row.unread_bytes;
+            }
+        }
+        all.values()
+            .filter(|held| is_fit(held))
+            .max_by_key(|held| (bytes[&held.flow.client()], bytes[&held.flow]))
+            .cloned()
+    }
+
+    fn end_a_stalled_response(&self) {
+        let now = Instant::now();
+        let is_stalled = |held: &Held| held.rest.lock().as_ref().is_some_and(|(_, moved)| now - *moved >= STALL_MAX);
+        let Some(held) = self.of_largest_holder(is_stalled) else { return };
+        self.held.lock().remove(&Arc::as_ptr(&held).addr());
+        *held.rest.lock() = None;
+        let Activity { name, address, unread_bytes, .. } = &held.row;
+        tracing::warn!(
+            remote = address,
+            user = readable(name),
+            unread_bytes,
+            "ended a list whose client has stopped reading"
+        );
+    }
+}
+
+impl Gateway {
+    /// Reads a range, and waits for list memory if necessary. `beside` is what the same response holds already.
+    pub(crate) async fn range_in_turn(
+        &self,
+        by: &Credentials,
+        query: impl Fn() -> RangeQuery,
+        beside: usize,
+    ) -> Result<RangeAnswer, ReadError> {
+        let read = || self.fanout().range_beside(query(), beside);
+        match read().await {
+            Err(ReadError::TooManyRequests) => {}
+            // Freed memory belongs to those that wait.
+            Ok(answer) if answer.permit.bytes() > 0 && beside == 0 && self.tenants().lists.turns.are_taken() => {}
+            answer => return answer,
+        }
+        Box::pin(self.await_list_memory(by, read)).await
+    }
+
+    /// Repeats `attempt` in this client's turn, until it gets its memory.
+    pub(crate) async fn await_list_memory<T, F: Future<Output = Result<T, ReadError>>>(
+        &self,
+        by: &Credentials,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ReadError> {
+        let (lists, flow, deadline) = (&self.tenants().lists, by.flow(&self.user_of(by)), Instant::now() + WAIT_MAX);
+        if lists.of_largest_holder(|_| true).is_none_or(|largest| largest.flow != flow) {
+            // Without a turn in time, a list that fits is still served.
+            let _turn = timeout_at(deadline, lists.turns.take(flow)).await;
+            loop {
+                let held = self.fanout().list_bytes();
+                match attempt().await {
+                    Err(ReadError::TooManyRequests) if Instant::now() >= deadline => break,
+                    Err(ReadError::TooManyRequests) => {}
+                    result => return result,
+                }
+                for _ in 0..LOOKS_MAX {
+                    lists.end_a_stalled_response();
+                    if self.fanout().list_bytes() < held || Instant::now() >= deadline {
+                        break;
+                    }
+                    sleep(LOOK_INTERVAL).await;
+                }
+            }
+        }
+        self.fanout().count_refused_list();
+        Err(ReadError::TooManyRequests)
+    }
+
+    /// Makes a response that holds list memory known, so that it can be ended.
+    pub(super) fn hold(&self, by: &Credentials, answer: Answer) -> Answer {
+        let user = self.user_of(by);
+        let row = names::row(by.name(&user).as_bytes(), Some(by.origin.ip()));
+        let row = Activity { unread_bytes: answer.list_bytes() as u64, ..row };
+        let held = Arc::new(Held { flow: by.flow(&user), row, rest: Mutex::new(Some((answer, Instant::now()))) });
+        self.tenants().lists.held.lock().insert(Arc::as_ptr(&held).addr(), held.clone());
+        Answer::Stream(Box::new(Sending(self.clone(), held)))
+    }
+}
+
+impl Chunks for Sending {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let Some((answer, moved)) = &mut *self.1.rest.lock() else { return Poll::Ready(None) };
+        *moved = Instant::now();
+        answer.poll_chunk(cx).map(Result::ok)
+    }
+
+    fn status(&self) -> (i32, String) {
+        if self.1.rest.lock().is_some() { (0, String::new()) } else { (Code::ResourceExhausted as i32, ENDED.into()) }
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        self.0.tenants().lists.held.lock().remove(&Arc::as_ptr(&self.1).addr());
+    }
+}

@@ -1,0 +1,42 @@
+//! The name under which a client is counted, and takes its turns.
+
+use std::net::IpAddr;
+
+use tailwater_api::tenants::Activity;
+use tailwater_model::fair::Flow;
+
+use crate::Gateway;
+use crate::service::auth::Credentials;
+
+/// Longer names are cut in `top` and in the log of requests.
+pub(super) const NAME_BYTES_MAX: usize = 256;
+
+/// Returns an empty row for `top`.
+pub(super) fn row(name: &[u8], ip: Option<IpAddr>) -> Activity {
+    let (name, address) = (name[..name.len().min(NAME_BYTES_MAX)].to_vec(), ip.map(|ip| ip.to_string()));
+    Activity { name: name.into(), address: address.unwrap_or_default(), ..Activity::default() }
+}
+
+impl Credentials {
+    /// The user, else the name in the certificate, else empty.
+    pub(super) fn name<'a>(&'a self, user: &'a str) -> &'a str {
+        if user.is_empty() { self.common_name().unwrap_or_default() } else { user }
+    }
+
+    /// The flow of this connection. A client without a name is known by its address.
+    pub(crate) fn flow(&self, user: &str) -> Flow {
+        let ip = self.origin.folded_ip();
+        let connection = ip ^ u32::from(self.origin.peer.port()) << 16;
+        match self.name(user) {
+            "" => Flow::new(&ip.to_be_bytes(), connection),
+            name => Flow::new(name.as_bytes(), connection),
+        }
+    }
+}
+
+impl Gateway {
+    /// The authenticated user; empty if there is none.
+    pub(super) fn user_of(&self, credentials: &Credentials) -> String {
+        self.identify(&self.auth(), credentials).unwrap_or_default().user
+    }
+}

@@ -1,0 +1,263 @@
+//! Describes a call for logs, traces and `top`. A description never has a value, a password or a token.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderValue;
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
+use tailwater_api::errors;
+use tailwater_api::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
+use tailwater_model::{KeyRange, readable};
+
+use super::AuditLevel;
+use crate::service::auth::Credentials;
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault, code_name};
+
+/// The fields of requests that are shown, besides numbers and flags. Any other text may be a secret.
+const SHOWN_TEXTS: [&str; 11] =
+    ["name", "user", "role", "key", "range_end", "prefix", "start", "end", "peerURLs", "peer_urls", "version"];
+const TEXT_BYTES_MAX: usize = 1024;
+const FIELDS_MAX: usize = 32;
+
+static TYPES: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it"));
+
+/// Who made a call, what it asked for, and how it ended.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CallRecord {
+    /// The gRPC path.
+    pub method: &'static str,
+    /// The lowest level at which the call is audited.
+    pub level: Option<AuditLevel>,
+    /// The client's address.
+    pub remote: SocketAddr,
+    /// The authenticated user; empty if there is none.
+    pub user: String,
+    /// The common name of the client's certificate; empty if there is none.
+    pub certificate: String,
+    /// The keys that were read or written. For a txn whose branch is unknown, those of both.
+    pub keys: Vec<KeyRange>,
+    /// The keys that a txn has only compared, beside those that it writes.
+    pub compared: Vec<KeyRange>,
+    /// Other fields of the request, as readable text.
+    pub fields: Vec<(String, String)>,
+    /// The error, if the call has failed.
+    pub fault: Option<Fault>,
+    /// The revision in the response, or 0.
+    pub revision: i64,
+    /// The size of the request.
+    pub request_bytes: u64,
+    /// The size of the response.
+    pub response_bytes: u64,
+    /// Each stage, with the time from the call's start to the stage's end.
+    pub stages: Vec<(&'static str, Duration)>,
+    /// The `traceparent` header, if the node has an audit log.
+    pub traceparent: Option<HeaderValue>,
+}
+
+/// As an extension of a request, this gets the description when the call ends.
+#[derive(Clone, Debug, Default)]
+pub struct Traced(pub Arc<OnceLock<CallRecord>>);
+
+/// The start of any of etcd's responses.
+#[derive(prost::Message)]
+struct Headed {
+    #[prost(message, optional, tag = "1")]
+    header: Option<pb::ResponseHeader>,
+}
+
+impl CallRecord {
+    pub(super) fn new(method: Method, by: &Credentials, user: String, request_bytes: usize) -> Self {
+        Self {
+            method: method.path(),
+            level: AuditLevel::of(method, request_bytes),
+            remote: (by.origin.ip(), by.origin.peer.port()).into(),
+            user,
+            certificate: by.common_name().unwrap_or_default().to_owned(),
+            keys: Vec::new(),
+            compared: Vec::new(),
+            fields: Vec::new(),
+            fault: None,
+            revision: 0,
+            request_bytes: request_bytes as u64,
+            response_bytes: 0,
+            stages: Vec::new(),
+            traceparent: None,
+        }
+    }
+
+    /// The user, else the name in the certificate, else empty.
+    #[must_use]
+    pub fn client(&self) -> &str {
+        if self.user.is_empty() { &self.certificate } else { &self.user }
+    }
+
+    /// The name of the gRPC status code.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        code_name(self.fault.as_ref().map_or(0, |fault| fault.status().0 as i32))
+    }
+
+    /// Whether the client's credentials or rights weren't enough.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| {
+            let is_unknown = matches!(fault, Fault::NoPasswordUser | Fault::AuthOldRevision);
+            is_unknown
+                || matches!(
+                    fault.status(),
+                    (Code::PermissionDenied | Code::Unauthenticated, _) | (_, errors::USER_EMPTY | errors::AUTH_FAILED)
+                )
+        })
+    }
+
+    /// Whether the call was denied, or has met a limit.
+    pub(super) fn is_refused(&self) -> bool {
+        let is_limit = |fault: &Fault| {
+            matches!(fault, Fault::TooManyRequests | Fault::RequestTooLarge)
+                || fault.status().0 == Code::ResourceExhausted
+        };
+        self.is_denied() || self.fault.as_ref().is_some_and(is_limit)
+    }
+
+    /// Whether the call has read a range of keys.
+    pub(super) fn is_list(&self) -> bool {
+        let reads_keys = [Method::Range, Method::RangeStream, Method::Txn].iter().any(|it| it.path() == self.method);
+        let is_range = self.keys.first().is_some_and(|range| !matches!(range, KeyRange::Key(_)));
+        self.level == Some(AuditLevel::All) && reads_keys && is_range
+    }
+
+    pub(super) fn is_login(&self) -> bool {
+        self.method == Method::Authenticate.path()
+    }
+
+    /// Adds what a request and the start of its response say. Returns `None` if the request is malformed.
+    pub(super) fn read(&mut self, method: Method, request: Bytes, response: Option<Bytes>) -> Option<()> {
+        if method.is_of_etcd() {
+            self.revision =
+                response.clone().and_then(|start| begun::<Headed>(start).header).map_or(0, |it| it.revision);
+        }
+        match method {
+            Method::Range | Method::RangeStream => {
+                let range = pb::RangeRequest::decode(request).ok()?;
+                let numbers = [("limit", range.limit), ("revision", range.revision)].into_iter().filter(|it| it.1 != 0);
+                self.fields.extend(numbers.map(|(name, number)| (name.into(), number.to_string())));
+                self.add_keys(Request::RequestRange(range), None);
+            }
+            Method::Put => self.add_keys(Request::RequestPut(pb::PutRequest::decode(request).ok()?), None),
+            Method::DeleteRange => {
+                self.add_keys(Request::RequestDeleteRange(pb::DeleteRangeRequest::decode(request).ok()?), None)
+            }
+            Method::Txn => {
+                let txn = pb::TxnRequest::decode(request).ok()?;
+                let response = response.map(begun::<pb::TxnResponse>);
+                self.level = if crate::service::txn::is_read_only(&txn) { Some(AuditLevel::All) } else { self.level };
+                self.fields.extend(response.as_ref().map(|it| ("succeeded".into(), it.succeeded.to_string())));
+                self.add_keys(Request::RequestTxn(txn), response.as_ref());
+                self.keys.dedup();
+            }
+            // Most nodes never need the descriptors.
+            _ if self.level.is_none() || request.is_empty() => {}
+            _ => {
+                let input = TYPES
+                    .get_service_by_name(method.service())?
+                    .methods()
+                    .find(|it| it.name() == method.name())?
+                    .input();
+                let message = DynamicMessage::decode(input, request).ok()?;
+                self.add_fields("", &message);
+                if self.is_login() && response.is_some() {
+                    message.get_field_by_name("name")?.as_str()?.clone_into(&mut self.user);
+                } else if method == Method::LeaseGrant && !message.has_field_by_name("ID") {
+                    self.fields.push(("ID".into(), format!("{:x}", begun::<pb::LeaseGrantResponse>(response?).id)));
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Keeps only the start of the first key, so that a call with a slow client doesn't keep its request in memory.
+    pub(super) fn shorten(&mut self) {
+        let cut = |key: Bytes| Bytes::copy_from_slice(&key[..key.len().min(TEXT_BYTES_MAX)]);
+        let first = self.keys.first().map(KeyRange::to_etcd);
+        self.compared.clear();
+        self.keys = first.map(|(key, end)| KeyRange::from_etcd(cut(key), cut(end))).into_iter().collect();
+    }
+
+    fn add_keys(&mut self, request: Request, response: Option<&pb::TxnResponse>) {
+        let txn = match request {
+            Request::RequestRange(range) => return self.keys.push(KeyRange::from_etcd(range.key, range.range_end)),
+            Request::RequestPut(put) => {
+                let has_lease = put.lease != 0 && self.fields.len() < FIELDS_MAX;
+                self.fields.extend(has_lease.then(|| ("lease".into(), format!("{:x}", put.lease))));
+                return self.keys.push(KeyRange::Key(put.key));
+            }
+            Request::RequestDeleteRange(delete) => {
+                return self.keys.push(KeyRange::from_etcd(delete.key, delete.range_end));
+            }
+            Request::RequestTxn(txn) => txn,
+        };
+        let branches = [(true, txn.success), (false, txn.failure)].into_iter();
+        let ran = branches.filter(|(succeeded, _)| response.is_none_or(|it| it.succeeded == *succeeded));
+        for (at, operation) in ran.flat_map(|(_, operations)| operations).enumerate() {
+            let nested = match response.and_then(|it| it.responses.get(at)?.response.as_ref()) {
+                Some(Response::ResponseTxn(nested)) => Some(nested),
+                _ => None,
+            };
+            operation.request.into_iter().for_each(|request| self.add_keys(request, nested));
+        }
+        // A comparison reads its key, and may be all that a txn does.
+        let compared = txn.compare.into_iter().map(|it| KeyRange::from_etcd(it.key, it.range_end));
+        if self.level == Some(AuditLevel::All) || self.keys.is_empty() {
+            self.keys.extend(compared);
+        } else {
+            self.compared.extend(compared.filter(|range| self.keys.first() != Some(range)));
+        }
+    }
+
+    /// An enum's default has a meaning too, such as the right to read.
+    fn add_fields(&mut self, path: &str, message: &DynamicMessage) {
+        for field in message.descriptor().fields().filter(|it| message.has_field(it) || it.kind().as_enum().is_some()) {
+            self.add_field(path, &field, &message.get_field(&field));
+        }
+    }
+
+    fn add_field(&mut self, path: &str, field: &FieldDescriptor, value: &Value) {
+        let (name, is_shown) = (format!("{path}{}", field.name()), SHOWN_TEXTS.contains(&field.name()));
+        let text = |bytes: &[u8]| readable(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]);
+        let text = match value {
+            _ if self.fields.len() >= FIELDS_MAX => return,
+            Value::Message(inner) => return self.add_fields(&format!("{name}."), inner),
+            Value::List(values) => {
+                return values.iter().take(FIELDS_MAX).for_each(|value| self.add_field(path, field, value));
+            }
+            Value::String(string) if is_shown => text(string.as_bytes()),
+            Value::Bytes(bytes) if is_shown => text(bytes),
+            Value::EnumNumber(number) => field
+                .kind()
+                .as_enum()
+                .and_then(|it| it.get_value(*number))
+                .map_or(number.to_string(), |it| it.name().into()),
+            // Tools show the IDs of members and leases in hexadecimal.
+            Value::U64(id) if name.ends_with("ID") => format!("{id:x}"),
+            Value::I64(id) if name == "ID" || name.ends_with("lease") => format!("{id:x}"),
+            Value::U64(number) => number.to_string(),
+            Value::I64(number) => number.to_string(),
+            Value::Bool(flag) => flag.to_string(),
+            _ => return,
+        };
+        self.fields.push((name, text));
+    }
+}
+
+/// Decodes as much as the start of a message has.
+fn begun<M: prost::Message + Default>(start: Bytes) -> M {
+    let mut message = M::default();
+    message.merge(start).ok();
+    message
+}

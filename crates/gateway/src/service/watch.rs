@@ -1,0 +1,330 @@
+//! The Watch RPC. A single response body both reads the requests and produces the responses.
+//!
+//! The body only reads a request when the transport has room for a response. So a client that sends without receiving
+//! only stalls itself, and streams don't need their own tasks or queues.
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use prost::Message;
+use tailwater_api::cells::WatchFloor;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_create_request::FilterType;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_api::grpc::{FrameError, RequestStream};
+use tailwater_api::write::Caller;
+use tailwater_consensus::{Auth, Right};
+use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
+use tailwater_model::{KeyRange, Revision};
+use tokio::time::{Interval, MissedTickBehavior};
+
+use crate::Gateway;
+use crate::service::auth::{AuthView, Credentials};
+use crate::service::body::Chunks;
+use crate::service::tenants::WatchCount;
+use crate::wire::headers;
+use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
+use crate::wire::methods::Method;
+use crate::wire::origin::Via;
+use crate::wire::position::POSITION_MIN;
+use crate::wire::status::Fault;
+use crate::wire::ticket::TICKET;
+
+/// Maximum number of requests read per poll, so that a flood of requests can't delay events.
+const REQUESTS_PER_TURN: usize = 64;
+/// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
+const LEADERLESS_TICKS_MAX: u32 = 3;
+/// Delay before another attempt to raise the cell to a progress request's floor.
+const RAISE_PAUSE: Duration = Duration::from_millis(50);
+
+/// One watch RPC.
+pub(crate) struct WatchCall {
+    gateway: Gateway,
+    credentials: Credentials,
+    /// The auth state that all watchers were last checked against.
+    view: Arc<AuthView>,
+    /// The user that the stream's watchers were authorized for. The token only has to be valid when a watcher is
+    /// created.
+    caller: Option<Caller>,
+    requests: RequestStream<axum::body::Body>,
+    /// Whether the client has closed its side. Its watches continue, as in etcd.
+    half_closed: bool,
+    control: WatchControl,
+    count: WatchCount,
+    stream: Pin<Box<WatchStream>>,
+    /// A create request that is waiting for this node to reach the highest position that clients have seen.
+    waiting: Option<Waiting>,
+    /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
+    has_floors: bool,
+    /// The highest watch ID that may get progress of its own before the stream ends. A gateway that doesn't mark its
+    /// swaps would pass a placeholder's progress on, ahead of the shared events.
+    last_told_id: i64,
+    /// A progress request that is waiting for the cell to reach its floor, and the floor of the next one.
+    raising: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    progress_floor: Option<Revision>,
+    /// Whether a progress request has said that the stream is about to end.
+    is_ending: bool,
+    leader: Option<LeaderWatch>,
+    /// The error with which the server is ending the stream.
+    fault: Option<Fault>,
+}
+
+struct Waiting {
+    reached: Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>,
+    create: CreateWatch,
+    replaces: Option<i64>,
+}
+
+/// Tracks how long there has been no leader, for streams with the `hasleader` metadata.
+struct LeaderWatch {
+    interval: Interval,
+    leaderless_ticks: u32,
+}
+
+impl WatchCall {
+    /// Opens the stream.
+    pub(crate) fn open(
+        gateway: Gateway,
+        credentials: Credentials,
+        body: axum::body::Body,
+        requires_leader: bool,
+        peer: Option<SocketAddr>,
+    ) -> Self {
+        let (control, stream) = gateway.fanout().open_stream_for(peer);
+        // A node only watches for itself to share the events. If that watch breaks, its watchers resume where it was.
+        if credentials.origin.via == Via::Node {
+            control.follow_compactions();
+        }
+        let leader = requires_leader.then(|| {
+            let mut interval = tokio::time::interval(gateway.config().election_timeout);
+            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            LeaderWatch { interval, leaderless_ticks: 0 }
+        });
+        Self {
+            requests: RequestStream::new(body, gateway.config().message_bytes_max()),
+            view: gateway.auth(),
+            count: WatchCount::new(gateway.clone(), &credentials),
+            gateway,
+            credentials,
+            caller: None,
+            half_closed: false,
+            control,
+            stream: Box::pin(stream),
+            waiting: None,
+            has_floors: false,
+            last_told_id: i64::MAX,
+            raising: None,
+            progress_floor: None,
+            is_ending: false,
+            leader,
+            fault: None,
+        }
+    }
+
+    /// Notes what the call's headers say about its sender.
+    pub(crate) fn sent_with(self, sent: &HeaderMap) -> Self {
+        let last_told_id = if headers::has(sent, &POSITION_MIN) { FIRST_SWAPPED - 1 } else { i64::MAX };
+        Self { has_floors: headers::has(sent, &TICKET), last_told_id, ..self }
+    }
+
+    /// Reads and handles the available requests.
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
+        for _ in 0..REQUESTS_PER_TURN {
+            if let Some(waiting) = &mut self.waiting {
+                match waiting.reached.as_mut().poll(cx) {
+                    Poll::Pending => return Ok(()),
+                    Poll::Ready(reached) => reached?,
+                }
+                if let Some(waiting) = self.waiting.take() {
+                    self.begin(waiting.create, waiting.replaces)?;
+                }
+            }
+            if self.half_closed {
+                return Ok(());
+            }
+            match self.requests.poll_message(cx) {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(Ok(None)) => self.half_closed = true,
+                Poll::Ready(Ok(Some(message))) => self.request(message)?,
+                Poll::Ready(Err(FrameError::Transport(_))) => return Err(Fault::WatchCanceled),
+                Poll::Ready(Err(error)) => return Err(error.into()),
+            }
+        }
+        cx.waker().wake_by_ref();
+        Ok(())
+    }
+
+    fn request(&mut self, message: Bytes) -> Result<(), Fault> {
+        self.gateway.calls().received(Method::Watch, message.len());
+        let floor = if self.has_floors { WatchFloor::decode(&message[..]).map_or(0, |told| told.floor) } else { 0 };
+        let marks = WatchMarks::of(&message);
+        self.is_ending |= marks.is_last;
+        if marks.replaces.is_some() {
+            self.last_told_id = i64::MAX;
+        }
+        let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => self.create(request, Revision(floor), marks.replaces)?,
+            Some(RequestUnion::CancelRequest(request)) => self.control.cancel(request.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) if floor == 0 => self.progress(),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.progress_floor = self.progress_floor.max(Some(Revision(floor)))
+            }
+            // Possibly a request type from a newer client. etcd ignores these too.
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn progress(&self) {
+        if self.is_ending { self.control.last_progress(self.last_told_id) } else { self.control.progress() }
+    }
+
+    /// Answers progress requests once the cell has reached their floor. The routing node waits for the answer, so this
+    /// tries until the cell has a leader.
+    fn poll_floors(&mut self, cx: &mut Context<'_>) {
+        loop {
+            if let Some(raising) = &mut self.raising {
+                let Poll::Ready(()) = raising.as_mut().poll(cx) else { return };
+                self.raising = None;
+                self.progress();
+            }
+            let Some(floor) = self.progress_floor.take() else { return };
+            let gateway = self.gateway.clone();
+            self.raising = Some(Box::pin(async move {
+                while gateway.raise(floor).await.is_err() {
+                    tokio::time::sleep(RAISE_PAUSE).await;
+                }
+            }));
+        }
+    }
+
+    fn create(&mut self, request: pb::WatchCreateRequest, floor: Revision, replaces: Option<i64>) -> Result<(), Fault> {
+        let create = decode_create(request);
+        let answered = self.gateway.answered();
+        if self.gateway.is_visible(answered) && floor == Revision(0) {
+            return self.begin(create, replaces);
+        }
+        let gateway = self.gateway.clone();
+        let reached = Box::pin(async move {
+            gateway.reach(answered).await?;
+            gateway.raise(floor).await
+        });
+        self.waiting = Some(Waiting { reached, create, replaces });
+        Ok(())
+    }
+
+    /// Starts a watcher if the client currently has permission to read its range.
+    fn begin(&mut self, create: CreateWatch, replaces: Option<i64>) -> Result<(), Fault> {
+        self.recheck();
+        let (key, range_end) = create.range.to_etcd();
+        self.gateway.check_cell(|table| table.owners(&key, &range_end))?;
+        if replaces.is_some_and(|watch_id| self.may_swap(watch_id, &create.range)) {
+            self.control.create(create, None);
+            return Ok(());
+        }
+        let may = |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &key, &range_end);
+        let authorized =
+            self.gateway.authorize_here(&self.credentials, may).map(|(caller, _)| &*self.caller.insert(caller));
+        self.count.set(self.control.watchers());
+        let denied = self.count.admit(&self.credentials, &create, authorized)?;
+        self.control.create(create, denied);
+        Ok(())
+    }
+
+    /// Whether a gateway may replace a watcher without a valid token. The watcher must still run, so that its user may
+    /// still read the range. The new one belongs to the same user, since a stream has only one.
+    fn may_swap(&self, watch_id: i64, range: &KeyRange) -> bool {
+        self.credentials.origin.via != Via::Direct && self.control.is_watching(watch_id, range)
+    }
+
+    /// Cancels watchers that have lost read permission, before they receive more events. Uses the auth state that is
+    /// currently visible on this node. etcd lets such watchers continue.
+    fn recheck(&mut self) {
+        if self.gateway.is_auth_at(&self.view) {
+            return;
+        }
+        self.view = self.gateway.auth();
+        let Some(caller) = &mut self.caller else { return };
+        let rules = &self.view.rules;
+        self.gateway.refresh_caller(&self.view, &self.credentials, caller);
+        self.control.deny(&|range| {
+            let (key, range_end) = range.to_etcd();
+            let checked = rules.check_range(caller, Right::Read, &key, &range_end);
+            checked.err().map(|error| Fault::from(error).in_band())
+        });
+    }
+
+    fn poll_leader(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
+        let Some(leader) = &mut self.leader else { return Ok(()) };
+        while leader.interval.poll_tick(cx).is_ready() {
+            let is_known = self.gateway.fanout().snapshot().leader.is_some();
+            leader.leaderless_ticks = if is_known { 0 } else { leader.leaderless_ticks + 1 };
+            if leader.leaderless_ticks >= LEADERLESS_TICKS_MAX {
+                self.control.end_without_leader();
+                return Err(Fault::NoLeader);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Chunks for WatchCall {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if let Err(fault) = self.poll_requests(cx).and_then(|()| self.poll_leader(cx)) {
+            self.fault = Some(fault);
+            return Poll::Ready(None);
+        }
+        self.poll_floors(cx);
+        self.recheck();
+        self.count.set(self.control.watchers());
+        self.stream.as_mut().poll_next(cx)
+    }
+
+    fn status(&self) -> (i32, String) {
+        match &self.fault {
+            Some(fault) => (fault.status().0 as i32, fault.status().1.to_owned()),
+            None => self.stream.status(),
+        }
+    }
+}
+
+/// Converts a create request from its wire form. An empty key means the lowest possible key.
+pub(crate) fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
+    let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
+    let has = |kind: FilterType| request.filters.contains(&(kind as i32));
+    CreateWatch {
+        range: KeyRange::from_etcd(key, request.range_end),
+        start: Revision(request.start_revision),
+        progress_notify: request.progress_notify,
+        filter: WatchFilter { no_put: has(FilterType::Noput), no_delete: has(FilterType::Nodelete) },
+        prev_kv: request.prev_kv,
+        watch_id: request.watch_id,
+        fragment: request.fragment,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_create_request_is_decoded_as_etcd_reads_it() {
+        let create = decode_create(pb::WatchCreateRequest {
+            range_end: vec![0].into(),
+            filters: vec![FilterType::Nodelete as i32, 9],
+            start_revision: -4,
+            watch_id: 3,
+            ..Default::default()
+        });
+        assert_eq!(create.range, KeyRange::From(vec![0].into()));
+        assert_eq!(create.filter, WatchFilter { no_put: false, no_delete: true });
+        assert_eq!((create.start, create.watch_id), (Revision(-4), 3));
+    }
+}

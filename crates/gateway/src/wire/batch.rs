@@ -1,0 +1,99 @@
+//! Many small calls on one stream, from a gateway to a replica. That spares both sides an HTTP/2 stream for each call.
+//!
+//! The replica serves each call as if it had arrived by itself, with its own credentials. So the stream grants nothing,
+//! and needs no protection. An older replica answers UNIMPLEMENTED, and gets a stream for each call.
+//!
+//! # Format
+//!
+//! In both directions, each call begins with a gRPC message, its *head*: the call's ID (u32), a kind (u8), and headers.
+//! A header is a name and a value, each after its length (u16). Numbers are big endian. The call's own gRPC message
+//! follows, unless the kind says otherwise. Answers come in any order. The version is in [`PATH`].
+//!
+//! | direction | kind | meaning |
+//! |---|---|---|
+//! | request | 0 to 3 | an index into [`METHODS`]; 128 is added for a read |
+//! | answer | 0 | success |
+//! | answer | 1 | the headers hold an error; no message follows |
+//! | answer | 2 | the read's answer is too large, so send it again by itself; no message follows |
+
+pub(crate) mod fuzzing;
+mod serve;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use tailwater_api::grpc;
+
+use crate::wire::methods::Method;
+pub use serve::serve_batch;
+
+/// The path of a stream of batched calls.
+pub const PATH: &str = "/tailwater.batch.v1.Batch/Calls";
+pub(crate) const METHODS: [Method; 4] = [Method::Range, Method::Put, Method::Txn, Method::DeleteRange];
+pub(crate) const READ: u8 = 128;
+pub(crate) const SUCCESS: u8 = 0;
+pub(crate) const FAILURE: u8 = 1;
+pub(crate) const TOO_LARGE: u8 = 2;
+/// The limit for a request, a head and a read's answer. A stalled call on its own stream holds as much.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// The limit for unanswered calls on one stream.
+pub(crate) const CALLS_MAX: usize = 1024;
+/// Each header counts 32 bytes towards the limit of HTTP/2, so no client can send more.
+const HEADERS_MAX: usize = MESSAGE_BYTES_MAX / 32;
+
+/// The names in nearly every call. Any other name is allocated.
+static USUAL: [HeaderName; 12] = [
+    crate::wire::position::POSITION_MIN,
+    crate::wire::position::POSITION,
+    crate::wire::position::TERM,
+    crate::wire::identity::PROXIED,
+    crate::wire::origin::REMOTE,
+    crate::wire::call::TIMEOUT,
+    crate::wire::call::CLIENT_VERSION,
+    crate::wire::ticket::TICKET,
+    crate::wire::ticket::REVISION,
+    crate::wire::ticket::CELLS,
+    crate::wire::forwarded::CLIENT,
+    crate::wire::forwarded::SIGNATURE,
+];
+
+/// Returns the kind of a request, if calls of this method can be batched.
+pub(crate) fn kind_of(method: Method, is_read: bool) -> Option<u8> {
+    let (index, _) = (0..).zip(METHODS).find(|(_, known)| *known == method)?;
+    Some(if is_read { index | READ } else { index })
+}
+
+/// Appends a head with its gRPC prefix. Leaves out the headers that are the same in every call.
+pub(crate) fn put_head(out: &mut Vec<u8>, id: u32, kind: u8, headers: &HeaderMap) {
+    let begin = out.len();
+    grpc::put_prefix(out, 0);
+    out.put_u32(id);
+    out.put_u8(kind);
+    for (name, value) in headers.iter().filter(|(name, _)| **name != header::CONTENT_TYPE && **name != header::TE) {
+        for text in [name.as_str().as_bytes(), value.as_bytes()] {
+            // Only an error's text can be longer.
+            let len = u16::try_from(text.len()).unwrap_or(u16::MAX);
+            out.put_u16(len);
+            out.extend_from_slice(&text[..len.into()]);
+        }
+    }
+    let len = out.len() - begin - grpc::PREFIX_BYTES;
+    grpc::put_prefix(&mut &mut out[begin..], len);
+}
+
+/// Returns the ID, kind and headers, or `None` if the head is malformed.
+pub(crate) fn parse_head(head: &Bytes) -> Option<(u32, u8, HeaderMap)> {
+    let mut rest = &head[..];
+    let (id, kind, mut headers) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()?, HeaderMap::with_capacity(7));
+    crate::wire::call::mark_as_grpc(&mut headers);
+    while !rest.is_empty() && headers.len() <= HEADERS_MAX {
+        let mut text = || rest.try_get_u16().ok().and_then(|len| rest.split_off(..len.into()));
+        let (name, value) = (text()?, text()?);
+        let usual = USUAL.iter().find(|usual| usual.as_str().as_bytes() == name).cloned();
+        let name = usual.or_else(|| HeaderName::from_lowercase(name).ok())?;
+        headers.try_append(name, HeaderValue::from_maybe_shared(head.slice_ref(value)).ok()?).ok()?;
+    }
+    rest.is_empty().then_some((id, kind, headers))
+}
+
+#[cfg(test)]
+mod tests;

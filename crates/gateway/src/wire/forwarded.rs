@@ -1,0 +1,104 @@
+//! Passes the user of a client's certificate on to a replica, which only sees the forwarding node's certificate.
+//!
+//! Clients and nodes may share an authority, so that certificate proves nothing. Between cells, the ticket proves that a
+//! node wrote the name. Within a cell, the node signs the name with the replica's [`ForwardingSecret`]. An older replica
+//! ignores both headers, and [`PROXIED`] makes the call anonymous there.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use ring::hmac;
+use tailwater_model::ForwardingSecret;
+
+use crate::wire::headers;
+use crate::wire::identity::{PROXIED, PeerIdentity};
+use crate::wire::ticket::TICKET;
+
+/// The common name of the client's certificate, in base64.
+pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
+/// The HMAC of [`CLIENT`], in base64.
+pub(crate) const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-client-signature");
+
+/// Signs and verifies names for one replica.
+pub(crate) struct NameKey {
+    pub(crate) secret: ForwardingSecret,
+    key: hmac::Key,
+    /// As the value of [`PROXIED`], this shows that a node has written the client's address, and the marks on a
+    /// watch's requests. It names no user.
+    pub(crate) proof: HeaderValue,
+}
+
+impl NameKey {
+    pub(crate) fn new(secret: &ForwardingSecret) -> Option<Self> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
+        // No signed name has a space, because names are in base64.
+        let proof = HeaderValue::try_from(BASE64.encode(&hmac::sign(&key, b"a node").as_ref()[..12])).ok()?;
+        (!secret.0.is_empty()).then(|| Self { secret: secret.clone(), key, proof })
+    }
+
+    pub(crate) fn is_from_node(&self, headers: &HeaderMap) -> bool {
+        // One comparison of numbers takes the same time wherever they differ.
+        let number = |value: &HeaderValue| value.as_bytes().try_into().ok().map(u128::from_ne_bytes);
+        headers::find(headers, &PROXIED).and_then(number).is_some_and(|shown| Some(shown) == number(&self.proof))
+    }
+
+    /// Signs the name in headers that have been through [`name_client`].
+    pub(crate) fn sign(&self, headers: &mut HeaderMap) {
+        if needs_signature(headers) {
+            let signature = BASE64.encode(hmac::sign(&self.key, headers[CLIENT].as_bytes()));
+            headers.insert(SIGNATURE, HeaderValue::try_from(signature).expect("base64 is a header's value"));
+        }
+    }
+
+    pub(crate) fn has_signed(&self, headers: &HeaderMap) -> bool {
+        let signature = headers.get(SIGNATURE).and_then(|text| BASE64.decode(text).ok());
+        let both = headers.get(CLIENT).zip(signature);
+        both.is_some_and(|(name, signature)| hmac::verify(&self.key, name.as_bytes(), &signature).is_ok())
+    }
+}
+
+/// Whether a call names a client, and has no ticket to prove that.
+pub(crate) fn needs_signature(headers: &HeaderMap) -> bool {
+    headers::has(headers, &CLIENT) && !headers::has(headers, &TICKET)
+}
+
+/// Names the client's certificate in a call's headers, in place of anything that the client has claimed. Every call must
+/// pass here before it is forwarded.
+pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
+    headers::take(headers, &SIGNATURE);
+    match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
+        Some(Ok(name)) => headers.insert(CLIENT, name),
+        _ => headers::take(headers, &CLIENT),
+    };
+}
+
+/// Makes a call look as if it came from the client that it names. The name must be known to come from a node.
+pub(crate) fn believe_name(head: &mut Parts) {
+    let name = headers::find(&head.headers, &CLIENT).and_then(|name| String::from_utf8(BASE64.decode(name).ok()?).ok());
+    if let Some(name) = name {
+        head.extensions.insert(PeerIdentity { common_name: Some(name.into()) });
+        head.headers.remove(PROXIED);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_holds_for_one_name_at_one_replica() {
+        let key = |secret: &'static str| NameKey::new(&ForwardingSecret(secret.into()));
+        assert!(key("").is_none());
+        let (one, other, mut headers) = (key("one").expect("a key"), key("other").expect("a key"), HeaderMap::new());
+        name_client(&mut headers, Some("alice"));
+        assert!(!one.has_signed(&headers));
+        one.sign(&mut headers);
+        assert!(one.has_signed(&headers) && !other.has_signed(&headers));
+        headers.insert(CLIENT, HeaderValue::from_static("cm9vdA"));
+        assert!(!one.has_signed(&headers));
+        name_client(&mut headers, None);
+        one.sign(&mut headers);
+        assert!(headers.is_empty());
+    }
+}

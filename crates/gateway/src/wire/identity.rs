@@ -1,0 +1,25 @@
+//! How a call says who its client is.
+
+use std::sync::Arc;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::wire::headers;
+
+/// The header that marks calls of etcd's JSON gateway.
+pub(crate) const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
+
+/// The identity of a connection's client. Attached to each request as an extension.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerIdentity {
+    /// The common name of the verified client certificate. `None` if there is no certificate, or if certificates don't
+    /// identify users (`--client-cert-auth` is off).
+    pub common_name: Option<Arc<str>>,
+}
+
+/// Returns the value of the header that carries the token.
+pub(crate) fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers::find(headers, &TOKEN).or_else(|| headers::find(headers, &AUTHORIZATION))
+}

@@ -1,0 +1,52 @@
+//! What nodes add to the Watch RPC among themselves. Earlier releases ignore all of it.
+
+use http::HeaderName;
+
+/// The IDs of the watches that a gateway swaps for a client's own begin here. Its other IDs are lower.
+pub(crate) const FIRST_SWAPPED: i64 = 1 << 48;
+
+/// Response header: the replica knows that a node has opened this stream, and so lets a swap outlive the token.
+pub(crate) const VOUCHED: HeaderName = HeaderName::from_static("tailwater-vouched");
+
+/// Says that a node sends progress before it ends a watch stream. The node sets it on a watch's request for itself,
+/// and on the response for a gateway, which then does the same for that stream.
+pub const PROGRESS_ON_CLOSE: HeaderName = HeaderName::from_static("tailwater-progress-on-close");
+
+/// The request for progress that a node adds to a watch stream that it is about to end, with its gRPC prefix.
+pub const LAST_PROGRESS_REQUEST: &[u8] = &[0, 0, 0, 0, 5, 0x1a, 0, 0xb0, 0x06, 1];
+
+/// Fields that a node appends to a `WatchRequest`. Field 100 is the floor of cells.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct WatchMarks {
+    /// For a create request: the ID of the watch on this stream that the new one takes over from.
+    #[prost(int64, optional, tag = "101")]
+    pub(crate) replaces: Option<i64>,
+    /// For a progress request: the stream is about to end, so each watcher that can have progress should get it.
+    #[prost(bool, tag = "102")]
+    pub(crate) is_last: bool,
+}
+
+impl WatchMarks {
+    /// Reads the marks of an encoded request. A client may use these numbers otherwise, which counts as no mark.
+    pub(crate) fn of(request: &[u8]) -> Self {
+        prost::Message::decode(request).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+
+    use super::*;
+    use crate::wire::call::with_prefix;
+
+    #[test]
+    fn the_last_progress_request_is_an_ordinary_one_with_a_mark() {
+        let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        let marks = WatchMarks { replaces: None, is_last: true };
+        let message = [pb::WatchRequest { request_union }.encode_to_vec(), marks.encode_to_vec()].concat();
+        assert_eq!(with_prefix(&message), LAST_PROGRESS_REQUEST);
+        assert_eq!(WatchMarks::of(&message), marks);
+    }
+}

@@ -1,0 +1,299 @@
+//! What each method is like. No match here has a wildcard, so a new method doesn't compile until it has every property.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use super::Method::{self, *};
+
+/// The callers that a method accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Any client.
+    Anybody,
+    /// Clients that have logged in. The method itself then checks the permissions that depend on the request.
+    Known,
+    /// Users with the root role.
+    Root,
+    /// The method does its own checks, depending on the request.
+    Own,
+}
+
+/// The kind of call that a method counts as in an audit log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audited {
+    AsAdmin,
+    /// An empty request only asks, and counts as a read.
+    AsAdminUnlessEmpty,
+    AsWrite,
+    AsRead,
+    Never,
+}
+
+/// The place of the `ResponseHeader` in a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HeaderAt {
+    /// The first field.
+    First,
+    /// The first field of the first field.
+    Nested,
+    Nowhere,
+}
+
+impl Method {
+    /// The permissions that the method requires before its request is read.
+    pub(crate) fn access(self) -> Access {
+        match self {
+            Range | RangeStream | Put | DeleteRange | Txn | Watch | Usage => Access::Own,
+            // Each request on the stream is checked.
+            LeaseKeepAlive => Access::Own,
+            // Malformed URLs are rejected before permissions are checked.
+            MemberAdd | MemberUpdate => Access::Own,
+            // Users may read their own entry and their own roles.
+            UserGet | RoleGet => Access::Own,
+            // These call other methods, with the same credentials.
+            Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock => Access::Own,
+            // These need the proof or ticket of a node.
+            Report | Consult => Access::Own,
+            LeaseGrant | LeaseRevoke | LeaseTimeToLive | LeaseLeases | MemberList | Status => Access::Known,
+            // This applies to listing alarms. Raising and disarming them requires root.
+            Alarm => Access::Known,
+            AuthStatus | Authenticate | HealthCheck | HealthWatch => Access::Anybody,
+            Compact | MemberRemove | MemberPromote | Defragment | Hash | HashKv | Snapshot | MoveLeader | Downgrade
+            | AuthEnable | AuthDisable | UserAdd | UserList | UserDelete | UserChangePassword | UserGrantRole
+            | UserRevokeRole | RoleAdd | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Move
+            | Repair | Steer | Top | Quotas => Access::Root,
+        }
+    }
+
+    /// What the method is to an audit log.
+    pub(crate) fn audited(self) -> Audited {
+        match self {
+            Put | Txn | DeleteRange | LeaseGrant | LeaseRevoke | Campaign | Proclaim | Resign | Lock | Unlock => {
+                Audited::AsWrite
+            }
+            Range | RangeStream | LeaseTimeToLive | LeaseLeases | Leader | Observe | MemberList | AuthStatus | Top
+            | Usage => Audited::AsRead,
+            Alarm | Quotas | Steer | Repair | Move => Audited::AsAdminUnlessEmpty,
+            // The creation of each watcher is audited by itself.
+            Watch => Audited::Never,
+            LeaseKeepAlive | Status | Consult | Report | HealthCheck | HealthWatch => Audited::Never,
+            Compact | MemberAdd | MemberRemove | MemberUpdate | MemberPromote | Defragment | Hash | HashKv
+            | Snapshot | MoveLeader | Downgrade | AuthEnable | AuthDisable | Authenticate | UserAdd | UserGet
+            | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
+            | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => Audited::AsAdmin,
+        }
+    }
+
+    /// Whether a call may be sent again although it may have been served. For a txn, that depends on the request.
+    pub(crate) fn is_repeatable(self) -> bool {
+        match self {
+            Range | RangeStream | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKv | Snapshot
+            | AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList | Leader | Observe | Consult
+            | Top | Usage | HealthCheck | HealthWatch => true,
+            Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive | MemberAdd
+            | MemberRemove | MemberUpdate | MemberPromote | Alarm | Defragment | MoveLeader | Downgrade
+            | AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole
+            | RoleAdd | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Resign
+            | Lock | Unlock | Move | Repair | Steer | Quotas | Report => false,
+        }
+    }
+
+    /// Whether the method is frequent, so that `top` only samples its small calls.
+    pub(crate) fn is_frequent(self) -> bool {
+        match self {
+            Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
+            | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => true,
+            MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Alarm | Status | Defragment
+            | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthEnable | AuthDisable | AuthStatus
+            | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
+            | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
+            | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | HealthCheck
+            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+        }
+    }
+
+    /// Whether a fanout that holds only some keys forwards calls that ask for others.
+    pub(crate) fn is_routed_by_keys(self) -> bool {
+        match self {
+            Range | RangeStream | Txn | Watch => true,
+            Put | DeleteRange | Compact | LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases
+            | MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Alarm | Status | Defragment
+            | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthEnable | AuthDisable | AuthStatus
+            | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
+            | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
+            | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | HealthCheck
+            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+        }
+    }
+
+    /// Whether a gateway prefers the leader for all calls. The leader answers these anyway, and an older fanout would refuse.
+    pub(crate) fn is_for_leader(self) -> bool {
+        match self {
+            Top | Usage | Quotas | Report => true,
+            Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
+            | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList
+            | MemberPromote | Alarm | Status | Defragment | Hash | HashKv | Snapshot | MoveLeader | Downgrade
+            | AuthEnable | AuthDisable | AuthStatus | Authenticate | UserAdd | UserGet | UserList | UserDelete
+            | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete
+            | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock
+            | Unlock | HealthCheck | HealthWatch | Move | Repair | Consult | Steer => false,
+        }
+    }
+
+    /// Whether a learner serves the method, as in etcd. It only serves a range request if that is serializable.
+    pub(crate) fn is_served_by_learners(self) -> bool {
+        match self {
+            Range | Status | Snapshot | HealthCheck | HealthWatch => true,
+            RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive
+            | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote
+            | Alarm | Defragment | Hash | HashKv | MoveLeader | Downgrade | AuthEnable | AuthDisable | AuthStatus
+            | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
+            | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
+            | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | Move
+            | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+        }
+    }
+
+    /// Whether a node serves the method before it is ready. These report its status, not its data.
+    pub(crate) fn is_served_unready(self) -> bool {
+        match self {
+            Status | HealthCheck | HealthWatch => true,
+            Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
+            | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList
+            | MemberPromote | Alarm | Defragment | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthEnable
+            | AuthDisable | AuthStatus | Authenticate | UserAdd | UserGet | UserList | UserDelete
+            | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete
+            | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock
+            | Unlock | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+        }
+    }
+
+    /// Whether a detached cell serves the method. An operator needs these to save its data and to repair it.
+    pub(crate) fn is_served_detached(self) -> bool {
+        match self {
+            MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Alarm | Status | Defragment
+            | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthStatus | Authenticate | HealthCheck
+            | HealthWatch | Repair => true,
+            Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
+            | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | AuthEnable | AuthDisable | UserAdd | UserGet
+            | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
+            | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Leader
+            | Observe | Resign | Lock | Unlock | Move | Consult | Steer | Top | Usage | Quotas | Report => false,
+        }
+    }
+
+    /// Where the method's responses have etcd's header.
+    pub(crate) fn header_at(self) -> HeaderAt {
+        match self {
+            RangeStream => HeaderAt::Nested,
+            Snapshot | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => {
+                HeaderAt::Nowhere
+            }
+            Range | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive
+            | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote
+            | Alarm | Status | Defragment | Hash | HashKv | MoveLeader | Downgrade | AuthEnable | AuthDisable
+            | AuthStatus | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword
+            | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
+            | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock => HeaderAt::First,
+        }
+    }
+
+    /// The method's paths in the JSON API, relative to `/v3/`. They follow the `google.api.http` options in etcd's proto files.
+    pub(crate) fn json_paths(self) -> &'static [&'static str] {
+        match self {
+            Range => &["kv/range"],
+            Put => &["kv/put"],
+            DeleteRange => &["kv/deleterange"],
+            Txn => &["kv/txn"],
+            Compact => &["kv/compaction"],
+            Watch => &["watch"],
+            LeaseGrant => &["lease/grant"],
+            LeaseRevoke => &["lease/revoke", "kv/lease/revoke"],
+            LeaseKeepAlive => &["lease/keepalive"],
+            LeaseTimeToLive => &["lease/timetolive", "kv/lease/timetolive"],
+            LeaseLeases => &["lease/leases", "kv/lease/leases"],
+            MemberAdd => &["cluster/member/add"],
+            MemberRemove => &["cluster/member/remove"],
+            MemberUpdate => &["cluster/member/update"],
+            MemberList => &["cluster/member/list"],
+            MemberPromote => &["cluster/member/promote"],
+            Alarm => &["maintenance/alarm"],
+            Status => &["maintenance/status"],
+            Defragment => &["maintenance/defragment"],
+            Hash => &["maintenance/hash"],
+            HashKv => &["maintenance/hashkv"],
+            Snapshot => &["maintenance/snapshot"],
+            MoveLeader => &["maintenance/transfer-leadership"],
+            Downgrade => &["maintenance/downgrade"],
+            AuthEnable => &["auth/enable"],
+            AuthDisable => &["auth/disable"],
+            AuthStatus => &["auth/status"],
+            Authenticate => &["auth/authenticate"],
+            UserAdd => &["auth/user/add"],
+            UserGet => &["auth/user/get"],
+            UserList => &["auth/user/list"],
+            UserDelete => &["auth/user/delete"],
+            UserChangePassword => &["auth/user/changepw"],
+            UserGrantRole => &["auth/user/grant"],
+            UserRevokeRole => &["auth/user/revoke"],
+            RoleAdd => &["auth/role/add"],
+            RoleGet => &["auth/role/get"],
+            RoleList => &["auth/role/list"],
+            RoleDelete => &["auth/role/delete"],
+            RoleGrantPermission => &["auth/role/grant"],
+            RoleRevokePermission => &["auth/role/revoke"],
+            Campaign => &["election/campaign"],
+            Proclaim => &["election/proclaim"],
+            Leader => &["election/leader"],
+            Observe => &["election/observe"],
+            Resign => &["election/resign"],
+            Lock => &["lock/lock"],
+            Unlock => &["lock/unlock"],
+            Top => &["tailwater/top"],
+            Usage => &["tailwater/usage"],
+            RangeStream | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Quotas | Report => &[],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(is_wanted: impl Fn(Method) -> bool) -> String {
+        let wanted = Method::ALL.iter().copied().filter(|method| is_wanted(*method));
+        wanted.map(Method::name).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn these_methods_require_root() {
+        let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
+                        AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Repair Steer Top Quotas";
+        assert_eq!(names(|method| method.access() == Access::Root), expected);
+    }
+
+    #[test]
+    fn no_write_is_repeatable() {
+        let may_write = |method: Method| matches!(method.audited(), Audited::AsWrite | Audited::AsAdminUnlessEmpty);
+        assert_eq!(names(|method| method.is_repeatable() && may_write(method)), "");
+    }
+
+    #[test]
+    fn every_method_of_etcd_has_a_json_path_unless_etcd_omits_it() {
+        assert_eq!(names(|method| method.is_of_etcd() && method.json_paths().is_empty()), "RangeStream Check Watch");
+    }
+
+    #[test]
+    fn headers_are_where_the_proto_files_have_them() {
+        let types =
+            prost_reflect::DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
+        let first = |message: prost_reflect::MessageDescriptor| message.get_field(1)?.kind().as_message().cloned();
+        for method in Method::ALL.iter().filter(|method| method.header_at() != HeaderAt::Nowhere) {
+            let service = types.get_service_by_name(method.service()).expect("a service");
+            let response = service.methods().find(|it| it.name() == method.name()).expect("a method").output();
+            let header =
+                if method.header_at() == HeaderAt::Nested { first(response).and_then(first) } else { first(response) };
+            assert_eq!(header.expect("a message").name(), "ResponseHeader", "{method:?}");
+        }
+    }
+}

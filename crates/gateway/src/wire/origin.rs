@@ -1,0 +1,85 @@
+//! Where a call comes from. A forwarding node names the client's address in a header, which a replica believes only with
+//! the proof of [`NameKey`](crate::wire::forwarded::NameKey).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+use tailwater_model::fair::Flow;
+
+use crate::wire::headers;
+
+/// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls.
+pub(crate) const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    /// The client's end of its connection.
+    pub(crate) peer: SocketAddr,
+    pub(crate) via: Via,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Via {
+    Direct,
+    Forwarded,
+    /// A node asks for itself.
+    Node,
+}
+
+impl Default for Origin {
+    fn default() -> Self {
+        Self { peer: (Ipv4Addr::UNSPECIFIED, 0).into(), via: Via::Direct }
+    }
+}
+
+impl Origin {
+    /// Reads headers that are known to come from a node.
+    pub(crate) fn named(headers: &HeaderMap) -> Self {
+        let Some(text) = headers::find(headers, &REMOTE) else { return Self { via: Via::Node, ..Self::default() } };
+        let mut bytes = [0; 18];
+        BASE64.decode_slice(text, &mut bytes).ok();
+        let [ip @ .., high, low] = bytes;
+        Self { peer: (Ipv6Addr::from(ip), u16::from_be_bytes([high, low])).into(), via: Via::Forwarded }
+    }
+
+    pub(crate) fn ip(self) -> IpAddr {
+        self.peer.ip().to_canonical()
+    }
+
+    /// The flow of one address among all that use a name.
+    pub(crate) fn login_flow(self, name: &str) -> Flow {
+        Flow::new(name.as_bytes(), self.folded_ip())
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "it is a hash")]
+    pub(crate) fn folded_ip(self) -> u32 {
+        match self.ip() {
+            IpAddr::V4(ip) => ip.to_bits(),
+            IpAddr::V6(ip) => [96, 64, 32, 0]
+                .iter()
+                .fold(0_u32, |all, at| all.wrapping_mul(0x0100_0193) ^ (ip.to_bits() >> at) as u32),
+        }
+    }
+}
+
+/// Returns the client's address from a request's extensions.
+pub(crate) fn peer_of(extensions: &Extensions) -> SocketAddr {
+    let on_behalf = extensions.get::<Origin>().map(|origin| origin.peer);
+    on_behalf.or_else(|| extensions.get().copied()).unwrap_or(Origin::default().peer)
+}
+
+/// Names the client's address, in place of anything that the client has claimed. Every call must pass here before it is
+/// routed or forwarded.
+pub(crate) fn name_peer(headers: &mut HeaderMap, peer: SocketAddr) {
+    let ip = match peer.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+        IpAddr::V6(ip) => ip,
+    };
+    let (mut bytes, mut text) = ([0; 18], [0; 24]);
+    bytes[..16].copy_from_slice(&ip.octets());
+    bytes[16..].copy_from_slice(&peer.port().to_be_bytes());
+    BASE64.encode_slice(bytes, &mut text).expect("it fits");
+    headers.insert(REMOTE, HeaderValue::from_bytes(&text).expect("base64 is a header's value"));
+}

@@ -1,0 +1,100 @@
+//! What the head of a response says about a forwarded call: who has answered, and whether the call had an effect.
+//!
+//! Released nodes say some of this only by the text of an error. No other code looks at those texts.
+
+use http::{HeaderName, Response, StatusCode, header};
+use tailwater_api::errors::{BAD_SIGNATURE, ETCD_PREFIX, OTHER_CELL, OWN_PREFIX, STOPPED};
+
+use crate::wire::answers::status_of;
+use crate::wire::call::is_grpc;
+use crate::wire::headers;
+use crate::wire::status::Code;
+
+/// Marks the refusal of a node that is not ready.
+pub(crate) const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The answer for the client: a success, or an error that any node would give.
+    Final,
+    /// The node doesn't know the method. The call had no effect.
+    Unimplemented,
+    /// The node is not ready. The call had no effect.
+    Unready,
+    /// The node has restarted, and the caller will soon learn its new secret. The call had no effect.
+    BadSignature,
+    /// The call was routed by another table than the cell's. It had no effect.
+    OtherCell,
+    /// This node is unavailable, but another may not be. The call may have had an effect.
+    Elsewhere,
+    /// A proxy has answered for a node that it can't reach, or has lost. The call may have had an effect.
+    LostByProxy,
+    /// A proxy has failed just this call, for example because of its size. The call may have had an effect.
+    FailedByProxy(StatusCode),
+}
+
+impl Verdict {
+    pub(crate) fn of<B>(response: &Response<B>) -> Self {
+        let (status, all) = (response.status(), response.headers());
+        if !headers::has(all, &tailwater_api::grpc::STATUS) {
+            return match status.as_u16() {
+                200 if is_grpc(all) || !all.contains_key(header::CONTENT_TYPE) => Self::Final,
+                // gRPC maps these to UNAVAILABLE.
+                429 | 502..=504 => Self::LostByProxy,
+                _ => Self::FailedByProxy(status),
+            };
+        }
+        let Some(Err(fault)) = status_of(all) else { return Self::Final };
+        match fault.status() {
+            _ if headers::has(all, &UNREADY) => Self::Unready,
+            (Code::Unimplemented, _) => Self::Unimplemented,
+            (Code::Unavailable, BAD_SIGNATURE) => Self::BadSignature,
+            (Code::Unavailable, OTHER_CELL) => Self::OtherCell,
+            (Code::Unavailable, text) if text == STOPPED || text.starts_with(OWN_PREFIX) => Self::Elsewhere,
+            (Code::Unavailable, text) if !text.starts_with(ETCD_PREFIX) => Self::LostByProxy,
+            _ => Self::Final,
+        }
+    }
+
+    /// Whether another replica may answer what this one has refused.
+    pub(crate) fn is_about_the_replica(self) -> bool {
+        matches!(self, Self::Unready | Self::BadSignature | Self::OtherCell | Self::Elsewhere)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+    use crate::wire::call::refusal;
+    use crate::wire::status::Fault;
+
+    #[test]
+    fn only_a_node_can_prove_that_a_call_had_no_effect() {
+        let of = |code, text: &str| Verdict::of(&refusal(&Fault::Other(code, text.to_owned())));
+        assert_eq!(of(Code::Unavailable, "tailwater: the state is being transferred"), Verdict::Elsewhere);
+        assert_eq!(of(Code::Unavailable, STOPPED), Verdict::Elsewhere);
+        assert_eq!(of(Code::Unavailable, BAD_SIGNATURE), Verdict::BadSignature);
+        assert_eq!(of(Code::Unavailable, OTHER_CELL), Verdict::OtherCell);
+        assert_eq!(of(Code::Unavailable, "etcdserver: no leader"), Verdict::Final);
+        assert_eq!(of(Code::ResourceExhausted, "etcdserver: too many requests"), Verdict::Final);
+        assert_eq!(of(Code::Unimplemented, "unknown service a.B"), Verdict::Unimplemented);
+        assert_eq!(of(Code::Unavailable, "no healthy upstream"), Verdict::LostByProxy);
+        assert_eq!(of(Code::Unavailable, ""), Verdict::LostByProxy);
+        let mut unready = refusal(&Fault::Stopped);
+        unready.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+        assert_eq!(Verdict::of(&unready), Verdict::Unready);
+    }
+
+    #[test]
+    fn a_web_page_is_never_an_answer() {
+        let page = |status: u16| {
+            let page = Response::builder().status(status).header(header::CONTENT_TYPE, "text/html");
+            Verdict::of(&page.body(()).expect("a valid response"))
+        };
+        assert_eq!([429, 502, 503, 504].map(page), [Verdict::LostByProxy; 4]);
+        assert_eq!(page(413), Verdict::FailedByProxy(StatusCode::PAYLOAD_TOO_LARGE));
+        assert_eq!(page(200), Verdict::FailedByProxy(StatusCode::OK));
+    }
+}
