@@ -13,6 +13,7 @@ mod archives;
 mod certificates;
 mod commands;
 mod connections;
+mod forwarding;
 mod frames;
 mod json;
 mod messages;
@@ -51,6 +52,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tail", check: nodes::tail, seeds: nodes::tail_seeds },
     Target { name: "nodes", check: nodes::others, seeds: nodes::other_seeds },
     Target { name: "watch_heads", check: nodes::watch_heads, seeds: nodes::watch_head_seeds },
+    Target { name: "batches", check: forwarding::batches, seeds: forwarding::batch_seeds },
+    Target { name: "edited_frames", check: forwarding::edited_frames, seeds: forwarding::edited_frame_seeds },
     // Data on disk.
     Target { name: "snapshots", check: snapshots::check, seeds: snapshots::seeds },
     Target { name: "rows", check: rows::check, seeds: rows::seeds },
