@@ -1,25 +1,29 @@
 //! Worlds of two to four cells behind one endpoint.
 //!
 //! Real: members with raft, the apply machine, the event log and a fanout, and all of the gateway, down to the encoded
-//! gRPC messages. Every member routes calls, and so do two gateways without a store. Simulated: the network, and the
+//! gRPC messages, with batches and shared watches. Every member routes calls, and so do two gateways without a store.
+//! Simulated: the network, and the
 //! search for leaders and replicas.
 //!
-//! A world has three acts. In the *storm*, nodes crash, pause, lag and are cut off, and the last cell may only be added
-//! then. Next one cell stays away, and whatever doesn't touch it must go on. At last it returns, and the oracle compares
+//! A world has three acts. In the *storm*, nodes crash, pause, lag and are cut off, links lose answers, streams end,
+//! and the last cell may only be added then. Next one cell stays away, and whatever doesn't touch it must go on. At last it returns, and the oracle compares
 //! all answers with what the cells have applied.
 
 mod accidents;
 mod bugs;
 mod clients;
+mod crowd;
 mod faults;
 mod informer;
 mod layout;
 mod leases;
+mod links;
 mod network;
 mod nodes;
 mod oracle;
 mod plane;
 mod probes;
+mod tokens;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -54,8 +58,12 @@ pub struct CellsReport {
     pub events: u64,
     /// Keys that were attached to a lease outside the home.
     pub leased: u64,
-    /// Crashes, pauses, lags and cuts.
+    /// Crashes, pauses, lags, cuts, lost answers and ended streams.
     pub faults: u64,
+    /// Watchers that a gateway has swapped to or from a shared watch.
+    pub swaps: u64,
+    /// Calls that a replica has served from a batch.
+    pub batched: u64,
     /// A checksum of the final history.
     pub history: u64,
 }
@@ -76,6 +84,9 @@ struct World {
     away: Mutex<Option<usize>>,
     /// What a planted bug remembers of the home's words.
     memory: Mutex<bugs::Memory>,
+    links: links::Links,
+    /// The newest token, once auth is enabled.
+    token: Mutex<Option<String>>,
     oracle: Mutex<Oracle>,
 }
 
@@ -113,6 +124,8 @@ fn run_world(
             added: Mutex::new(1),
             away: Mutex::default(),
             memory: Mutex::default(),
+            links: links::Links::default(),
+            token: Mutex::default(),
             oracle: Mutex::default(),
         });
         world
@@ -130,7 +143,12 @@ async fn play(world: &Arc<World>) {
     if !layout::add_cells(world, at_first).await {
         return;
     }
+    if at_first == world.layout.cells && world.chance(500) {
+        tokens::enable_auth(world).await;
+    }
+    world.links.start_faults(world);
     clients::start(world);
+    crowd::start(world);
     informer::start(world);
     leases::start(world);
     let storm = async {
@@ -152,6 +170,7 @@ async fn play(world: &Arc<World>) {
     faults::heal(world);
     sleep(CALM_FOR).await;
     probes::run(world).await;
+    crowd::probe_quiet_watchers(world).await;
     leases::settle(world).await;
     informer::settle(world).await;
 }

@@ -41,6 +41,10 @@ impl Arguments {
     }
 }
 
+fn cells_bugs() -> impl Iterator<Item = CellsBug> {
+    CellsBug::ALL.into_iter().chain(CellsBug::OF_GATEWAYS)
+}
+
 fn arguments() -> Option<Arguments> {
     let mut all = std::env::args().skip(1);
     let seeds = all.next()?;
@@ -68,7 +72,7 @@ fn arguments() -> Option<Arguments> {
     let is_known = match arguments.kind {
         Kind::Plain => arguments.bug(Bug::ALL).is_some(),
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
-        Kind::Cells => arguments.bug(CellsBug::ALL).is_some(),
+        Kind::Cells => arguments.bug(cells_bugs()).is_some(),
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
         Kind::Archive | Kind::ArchiveAccidents => false,
     };
@@ -102,7 +106,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
     }
     if matches!(arguments.kind, Kind::Cells | Kind::CellAccidents) {
         let report = match arguments.kind {
-            Kind::Cells => run_cells(seed, arguments.bug(CellsBug::ALL), sink)?,
+            Kind::Cells => run_cells(seed, arguments.bug(cells_bugs()), sink)?,
             _ => run_cell_accidents(seed, arguments.bug(CellsBug::OF_ACCIDENTS), sink)?,
         };
         let CellsReport { writes, lists, events, leased, faults, .. } = report;
@@ -111,6 +115,8 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (lists, "lists"),
             (events, "events watched"),
             (leased, "leased keys"),
+            (report.batched, "batched calls"),
+            (report.swaps, "swaps"),
             (faults, "faults"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });

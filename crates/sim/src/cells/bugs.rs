@@ -12,7 +12,7 @@ use tailwater_model::{CELLS_MAX, Revision};
 use tokio::time::sleep;
 
 use super::World;
-use super::network::{PUT, RANGE, TXN, WATCH};
+use super::network::{FIRST_SWAPPED, PUT, RANGE, TXN, WATCH};
 
 const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
 const CHECK: &str = "/grpc.health.v1.Health/Check";
@@ -57,6 +57,12 @@ pub enum CellsBug {
     LeasesForgotten,
     /// A new home doesn't learn the other cells' users.
     UsersForgotten,
+    /// A gateway takes a proxy's error for a replica that knows no batches, and sends their calls again.
+    SentTwice,
+    /// A gateway forgets how far a quiet shared watch has come.
+    QuietForgotten,
+    /// A swap needs a valid token.
+    SwapNeedsToken,
 }
 
 impl CellsBug {
@@ -64,7 +70,10 @@ impl CellsBug {
     pub const OF_ACCIDENTS: [Self; 5] =
         [Self::NoPoint, Self::WordAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
 
-    /// Every planted bug.
+    /// The bugs of batches and shared watches.
+    pub const OF_GATEWAYS: [Self; 3] = [Self::SentTwice, Self::QuietForgotten, Self::SwapNeedsToken];
+
+    /// The bugs of the protocol between cells.
     pub const ALL: [Self; 12] = [
         Self::Floor,
         Self::Early,
@@ -132,6 +141,12 @@ impl World {
         // The floor is a field that etcd's message doesn't know.
         let without_floor: pb::WatchRequest = decode(message.clone());
         match (self.bug, &without_floor.request_union) {
+            // A swap has no floor, but its mark is such a field too.
+            (Some(CellsBug::SwapNeedsToken), Some(RequestUnion::CreateRequest(create)))
+                if create.watch_id >= FIRST_SWAPPED =>
+            {
+                encode(&without_floor)
+            }
             (Some(CellsBug::Create), Some(RequestUnion::CreateRequest(_)))
             | (Some(CellsBug::Idle), Some(RequestUnion::ProgressRequest(_))) => encode(&without_floor),
             _ => message,
@@ -160,6 +175,11 @@ impl World {
             return vec![encode(&response), encode(&rest)];
         }
         vec![encode(&response)]
+    }
+
+    /// In the storm, clients would wait for this progress, and that would hide the bug behind another failure.
+    pub(super) fn drops_from_shared_watch(&self, response: &pb::WatchResponse) -> bool {
+        self.has(CellsBug::QuietForgotten) && !self.is_stormy() && response.watch_id == -1 && !response.created
     }
 
     pub(super) fn spoil_word(&self, request: &LeaderRequest, word: &mut Word) {

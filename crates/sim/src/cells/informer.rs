@@ -59,7 +59,14 @@ impl World {
     /// Returns the index of a new watcher.
     pub(super) fn add_watcher(&self, groups: &Groups, from: i64) -> usize {
         let watched = &mut self.oracle.lock().watched;
-        watched.push(Watched { groups: groups.clone(), from, to: from, events: Vec::new(), is_current: true });
+        watched.push(Watched {
+            groups: groups.clone(),
+            from,
+            to: from,
+            events: Vec::new(),
+            header: 0,
+            is_current: true,
+        });
         watched.len() - 1
     }
 
@@ -79,7 +86,11 @@ impl World {
     /// Moves a watcher's cursor as etcd's client does. Returns the cursor.
     pub(super) fn received(&self, at: usize, response: pb::WatchResponse) -> i64 {
         let mut oracle = self.oracle.lock();
-        let Watched { to, events, .. } = &mut oracle.watched[at];
+        let Watched { to, events, header, .. } = &mut oracle.watched[at];
+        let earlier_header = *header;
+        if !response.events.is_empty() {
+            *header = revision(response.header);
+        }
         let (before, first) = (*to, response.events.first().map(revision_of));
         if !response.created {
             *to = response.events.last().map_or(revision(response.header).max(*to), revision_of);
@@ -89,6 +100,9 @@ impl World {
         drop(oracle);
         self.judge(check(first.is_none_or(|first| first > before), Guarantee::Atomic, || {
             format!("a watcher at {before} has got an event at {first:?}")
+        }));
+        self.judge(check(first.is_none_or(|first| first > earlier_header), Guarantee::Resumable, || {
+            format!("an event at {first:?} has followed the header {earlier_header}")
         }));
         to
     }

@@ -14,11 +14,14 @@ use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::grpc::{self, FrameDecoder, RequestStream};
+use tailwater_gateway::{BATCH_PATH, PROGRESS_ON_CLOSE, PeerIdentity, serve_batch};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::World;
+use super::links::StreamEnd;
 use super::nodes::Door;
+use super::tokens::ROOT;
 
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -29,6 +32,17 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// A watch stream drops further requests while this many wait. Only progress requests ever do.
 const REQUESTS_MAX: usize = 64;
 const UNAVAILABLE: i32 = 14;
+/// The request header with a client's address. The stream of a shared watch has none.
+const REMOTE: &str = "tailwater-remote";
+/// The IDs of swapped watches begin here.
+pub(super) const FIRST_SWAPPED: i64 = 1 << 48;
+
+/// The start of any of etcd's responses.
+#[derive(Message)]
+struct Headed {
+    #[prost(message, optional, tag = "1")]
+    header: Option<pb::ResponseHeader>,
+}
 
 /// A client's watch stream.
 pub(super) struct WatchStream {
@@ -61,20 +75,49 @@ impl World {
         request: &impl Message,
     ) -> Result<A, String> {
         let calling = async {
+            let earlier = self.term_so_far(node);
             let (head, body) =
                 self.serve(node, call_of(path, framed(&request.encode_to_vec()).into()), false).await.into_parts();
             let text = head.headers.get("grpc-message").map(|text| grpc::percent_decode(text.as_bytes()));
             let answer = RequestStream::new(body, usize::MAX).message().await.ok().flatten();
-            Ok(A::decode(answer.ok_or(text.unwrap_or_default())?).expect("a node sends whole messages"))
+            let answer = answer.ok_or(text.unwrap_or_default())?;
+            if path.starts_with("/etcdserverpb.") {
+                let header = Headed::decode(answer.clone()).expect("a node sends whole messages").header;
+                self.told_term(earlier, header.unwrap_or_default().raft_term);
+            }
+            Ok(A::decode(answer).expect("a node sends whole messages"))
         };
         timeout(PATIENCE, calling).await.unwrap_or_else(|_| Err("no answer".to_owned()))
     }
 
     /// Opens a client's stream, and asks for one watcher.
     pub(super) async fn watch(self: &Arc<Self>, node: usize, create: pb::WatchCreateRequest) -> Option<WatchStream> {
+        self.open_watch(node, create, None).await
+    }
+
+    /// Like [`World::watch`], with the newest token if auth is enabled.
+    pub(super) async fn watch_with_token(
+        self: &Arc<Self>,
+        node: usize,
+        create: pb::WatchCreateRequest,
+    ) -> Option<WatchStream> {
+        let token = self.token.lock().clone();
+        self.open_watch(node, create, token).await
+    }
+
+    async fn open_watch(
+        self: &Arc<Self>,
+        node: usize,
+        create: pb::WatchCreateRequest,
+        token: Option<String>,
+    ) -> Option<WatchStream> {
         let (requests, mut queued) = mpsc::channel(REQUESTS_MAX);
         let body = Body::from_stream(stream::poll_fn(move |cx| queued.poll_recv(cx)).map(Ok::<Bytes, Infallible>));
-        let response = timeout(PATIENCE, self.serve(node, call_of(WATCH, body), false)).await.ok()?;
+        let mut call = call_of(WATCH, body);
+        if let Some(token) = token {
+            call.headers_mut().insert("token", token.try_into().expect("a token is text"));
+        }
+        let response = timeout(PATIENCE, self.serve(node, call, false)).await.ok()?;
         let stream = WatchStream { requests, responses: RequestStream::new(response.into_body(), usize::MAX) };
         stream.send(RequestUnion::CreateRequest(create));
         Some(stream)
@@ -82,7 +125,15 @@ impl World {
 
     /// Passes on a call that one node routes to another.
     pub(super) fn forward(self: &Arc<Self>, node: usize, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-        self.serve(node, request, true)
+        let lost = self.lose_answer(request.uri().path());
+        let answer = self.serve(node, request, true);
+        let Some(lost) = lost else { return answer };
+        let noticed_after = self.millis(0, 30);
+        Box::pin(async move {
+            let discarding = async { answer.await.into_body().collect().await.is_ok() };
+            let _has_ended = timeout(noticed_after, discarding).await;
+            lost
+        })
     }
 
     fn serve(
@@ -110,6 +161,7 @@ impl World {
 }
 
 /// A call inside the process that serves it.
+#[derive(Clone)]
 struct Serving {
     world: Arc<World>,
     node: usize,
@@ -121,21 +173,54 @@ struct Serving {
 impl Serving {
     async fn run(self, request: Request<Body>, reply: oneshot::Sender<Response<Body>>) {
         self.world.delay().await;
-        let (mut head, mut body) = request.into_parts();
+        let (head, mut body) = request.into_parts();
+        let path = head.uri.path().to_owned();
+        let is_shared = self.is_routed && path == WATCH && !head.headers.contains_key(REMOTE);
+        let mut end = None;
+        if self.is_routed {
+            let planned;
+            (planned, body) = self.world.plan_end(&path, is_shared, body);
+            end = Some(planned);
+        }
+        let response = if path == BATCH_PATH { self.serve_batch(body) } else { self.answer(head, body).await };
+        let (mut head, body) = response.into_parts();
+        if end.as_ref().is_some_and(StreamEnd::has_progress) {
+            head.headers.insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
+        }
+        let (frames, mut sent) = mpsc::channel(2);
+        let sent = stream::poll_fn(move |cx| sent.poll_recv(cx)).map(Ok::<_, Infallible>);
+        drop(reply.send(Response::from_parts(head, Body::new(StreamBody::new(sent)))));
+        let ending = async {
+            match end {
+                Some(end) => end.wait(&self.world).await,
+                None => std::future::pending().await,
+            }
+        };
+        // Dropping the body ends the call once the caller is gone.
+        let is_over = select(Box::pin(frames.closed()), Box::pin(ending));
+        select(is_over, Box::pin(self.send(&path, is_shared, body, &frames))).await;
+    }
+
+    fn serve_batch(&self, requests: Body) -> Response<Body> {
+        let serving = self.clone();
+        serve_batch(requests, move |call| {
+            serving.world.oracle.lock().report.batched += 1;
+            let (serving, (head, body)) = (serving.clone(), call.into_parts());
+            Box::pin(async move { serving.answer(head, body).await })
+        })
+    }
+
+    async fn answer(&self, mut head: Parts, mut body: Body) -> Response<Body> {
         if self.is_routed && self.world.bug.is_some() {
             body = self.spoiled(&mut head, body).await;
         }
         let (path, request) = (head.uri.path().to_owned(), Request::from_parts(head, body));
-        let (mut head, body) = match &self.door {
-            Door::Member(gateway, _) => Box::pin(gateway.serve(request)).await.into_parts(),
-            Door::Gateway(forwarder) => Box::pin(forwarder.call(request)).await.into_parts(),
+        let mut response = match &self.door {
+            Door::Member(gateway, _) => Box::pin(gateway.serve(request)).await,
+            Door::Gateway(forwarder) => Box::pin(forwarder.call(request)).await,
         };
-        self.world.spoil_response_head(self.node, &path, &mut head.headers);
-        let (frames, mut sent) = mpsc::channel(2);
-        let sent = stream::poll_fn(move |cx| sent.poll_recv(cx)).map(Ok::<_, Infallible>);
-        drop(reply.send(Response::from_parts(head, Body::new(StreamBody::new(sent)))));
-        // Dropping the body ends the call once the caller is gone.
-        select(Box::pin(frames.closed()), Box::pin(self.send(&path, body, &frames))).await;
+        self.world.spoil_response_head(self.node, &path, response.headers_mut());
+        response
     }
 
     async fn spoiled(&self, head: &mut Parts, body: Body) -> Body {
@@ -152,7 +237,13 @@ impl Serving {
     }
 
     /// Copies the response, so that nothing outside the process holds its memory.
-    async fn send(&self, path: &str, mut body: Body, frames: &mpsc::Sender<Frame<Bytes>>) -> Option<()> {
+    async fn send(
+        &self,
+        path: &str,
+        is_shared: bool,
+        mut body: Body,
+        frames: &mpsc::Sender<Frame<Bytes>>,
+    ) -> Option<()> {
         let mut decoder = FrameDecoder::new(usize::MAX);
         loop {
             match body.frame().await?.ok()?.into_data() {
@@ -160,10 +251,18 @@ impl Serving {
                 Err(trailers) => return frames.send(trailers).await.ok(),
             }
             while let Some(message) = decoder.next_message().expect("a node frames its messages") {
+                if path == WATCH && self.is_routed {
+                    let response = pb::WatchResponse::decode(message.clone()).expect("a node sends whole messages");
+                    self.world.oracle.lock().report.swaps +=
+                        u64::from(response.created && response.watch_id >= FIRST_SWAPPED);
+                    if is_shared && self.world.drops_from_shared_watch(&response) {
+                        continue;
+                    }
+                }
                 let messages =
                     if self.is_routed { self.world.spoil_response(self.node, path, message) } else { vec![message] };
                 for message in messages {
-                    if path == WATCH {
+                    if path == WATCH || path == BATCH_PATH {
                         self.world.delay().await;
                     }
                     frames.send(Frame::data(framed(&message))).await.ok()?;
@@ -174,11 +273,12 @@ impl Serving {
 }
 
 fn call_of(path: &'static str, body: Body) -> Request<Body> {
-    let call = Request::post(path).version(http::Version::HTTP_2);
+    let call =
+        Request::post(path).version(http::Version::HTTP_2).extension(PeerIdentity { common_name: Some(ROOT.into()) });
     call.header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")).body(body).expect("a valid path")
 }
 
-fn framed(message: &[u8]) -> Bytes {
+pub(super) fn framed(message: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
     grpc::put_prefix(&mut out, message.len());
     out.put_slice(message);

@@ -12,8 +12,10 @@ use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
-use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, Cells, Forwarder, Gateway, GatewayConfig};
-use tailwater_model::{Cursor, Member as Listed, MemberId, Source as _};
+use tailwater_gateway::{
+    AccessControl, AuthConfig, AutoCompaction, Cells, Forwarder, Gateway, GatewayConfig, TokenConfig,
+};
+use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -93,6 +95,11 @@ impl World {
     pub(super) fn any_node(&self) -> usize {
         let is_added = |node: &usize| self.nodes.lock()[*node].cell < *self.added.lock();
         std::iter::repeat_with(|| self.index(self.node_count())).find(is_added).expect("there is no end")
+    }
+
+    /// Returns one of the two gateways without a store, which are the last nodes.
+    pub(super) fn any_gateway(&self) -> usize {
+        self.node_count() - 1 - self.index(2)
     }
 
     pub(super) fn members(&self, cell: usize) -> Vec<usize> {
@@ -199,7 +206,7 @@ pub(super) fn crash(world: &World, node: usize) {
 
 async fn run_gateway(world: Arc<World>, node: usize, cell: usize) {
     let forwarder = Forwarder::new(MESSAGE_BYTES_MAX, None);
-    connect(&world, &forwarder, cell);
+    connect(&world, node, &forwarder, cell);
     let cells = Cells::over(&forwarder, cluster_id(cell));
     let mut unopened = Some(Door::Gateway(forwarder));
     loop {
@@ -228,19 +235,26 @@ fn open(world: &Arc<World>, node: usize, door: Door, cells: Cells) {
             let now = others.borrow_and_update().clone();
             connected.retain(|id| now.iter().any(|(cell, _)| cell.cluster_id == *id));
             for (cell, forwarder) in now.iter().filter(|(cell, _)| connected.insert(cell.cluster_id)) {
-                connect(&known, forwarder, usize::try_from(cell.cluster_id).expect("a small ID") - 1);
+                connect(&known, node, forwarder, usize::try_from(cell.cluster_id).expect("a small ID") - 1);
             }
             let Ok(()) = others.changed().await else { return };
         }
     });
 }
 
-fn connect(world: &Arc<World>, forwarder: &Forwarder, cell: usize) {
+fn connect(world: &Arc<World>, node: usize, forwarder: &Forwarder, cell: usize) {
     for member in world.members(cell) {
-        let world = Arc::downgrade(world);
-        let serve = move |request| world.upgrade().expect("the world outlives its tasks").forward(member, request);
-        forwarder.add_served(member as u64 + 1, serve);
+        let weak = Arc::downgrade(world);
+        let world = move || weak.upgrade().expect("the world outlives its tasks");
+        let same_world = world.clone();
+        let serve = move |request| world().forward(member, request);
+        let spawn = move |task| same_world().spawn_in(node, task);
+        forwarder.add_simulated(member as u64 + 1, &secret_of(member), serve, spawn);
     }
+}
+
+fn secret_of(member: usize) -> ForwardingSecret {
+    ForwardingSecret(format!("secret {member}").into())
 }
 
 struct Threads {
@@ -324,6 +338,7 @@ impl Threads {
             let plane = Arc::new(SimPlane::new(&self.world, self.node, self.cell));
             let config = gateway_config(self.node, self.cell);
             let gateway = Gateway::with_plane(plane, fanout.clone(), None, config, Box::new(String::new));
+            gateway.accept_forwarded_names(&secret_of(self.node));
             let cells = Cells::beside(&gateway, None);
             open(&self.world, self.node, Door::Member(gateway, fanout.clone()), cells);
         }
@@ -345,6 +360,6 @@ fn gateway_config(node: usize, cell: usize) -> GatewayConfig {
         json_gateway: false,
         extensive_metrics: false,
         auto_compaction: AutoCompaction::Off,
-        auth: AuthConfig::default(),
+        auth: AuthConfig { token: TokenConfig::Simple(super::tokens::TTL), ..AuthConfig::default() },
     }
 }

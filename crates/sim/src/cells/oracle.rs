@@ -5,6 +5,9 @@
 //! | `Linearizable` | A write is above, and a read not below, all that its node has told, and all that any node has told of its cells. A list at R is what the history says of R. |
 //! | `Unique` | No revision is used by two cells. |
 //! | `Durable` | An acknowledged write is in the history, at its revision. |
+//! | `AtMostOnce` | No write is in the history twice, whether it was acknowledged or not. |
+//! | `Resumable` | No event is at or below the header of an earlier response with events. A quiet watcher isn't cancelled. |
+//! | `Ordered` | The term in a node's headers never falls. |
 //! | `Reliable` | Over all its resumptions, a watcher gets exactly the history's events up to its cursor. So responses hold whole revisions, and no progress is too high. |
 //! | `Lease` | A key ends with its lease, in any cell, and not before. |
 //! | `Live` | A cell that is away holds up only what touches it. |
@@ -32,6 +35,7 @@ pub(super) struct Oracle {
     /// The highest revision that any node has told of each cell, and that each node has told of any.
     told_of: BTreeMap<usize, i64>,
     told_by: BTreeMap<Run, i64>,
+    terms: BTreeMap<Run, u64>,
     writes: Vec<(i64, Bytes)>,
     lists: Vec<(i64, Groups, Vec<KeyValue>)>,
     pub(super) watched: Vec<Watched>,
@@ -46,6 +50,8 @@ pub(super) struct Watched {
     pub(super) from: i64,
     pub(super) to: i64,
     pub(super) events: Vec<Event>,
+    /// The highest header of a response with events.
+    pub(super) header: i64,
     /// False once its informer has listed again.
     pub(super) is_current: bool,
 }
@@ -111,6 +117,22 @@ impl World {
         self.oracle.lock().writes.extend(written.map(|value| (revision, value)));
     }
 
+    /// Returns a node's run, and the highest term in its answers so far.
+    pub(super) fn term_so_far(&self, node: usize) -> (Run, u64) {
+        let run = (node, self.nodes.lock()[node].run);
+        (run, self.oracle.lock().terms.get(&run).copied().unwrap_or(0))
+    }
+
+    /// Judges the term of an answer, by what [`World::term_so_far`] said before the call.
+    pub(super) fn told_term(&self, (run, earlier): (Run, u64), term: u64) {
+        self.judge(check(term >= earlier, Guarantee::Ordered, || {
+            format!("node {} has told the term {term} after {earlier}", run.0)
+        }));
+        let mut oracle = self.oracle.lock();
+        let highest = oracle.terms.entry(run).or_default();
+        *highest = term.max(*highest);
+    }
+
     pub(super) fn listed(&self, revision: i64, groups: &Groups, kvs: Vec<KeyValue>) {
         self.oracle.lock().lists.push((revision, groups.clone(), kvs));
     }
@@ -148,6 +170,14 @@ impl Oracle {
     }
 
     fn check(&self) -> Checked {
+        let mut first_at = BTreeMap::new();
+        let kvs = self.truth.values().flat_map(|(_, events)| events).filter_map(|event| event.kv.as_ref());
+        for kv in kvs.filter(|kv| !kv.value.is_empty()) {
+            let first = *first_at.entry(&kv.value).or_insert(kv.mod_revision);
+            check(first == kv.mod_revision, Guarantee::AtMostOnce, || {
+                format!("one write was applied at {first} and at {}", kv.mod_revision)
+            })?;
+        }
         for (revision, value) in &self.writes {
             let events = self.truth.get(revision).into_iter().flat_map(|(_, events)| events);
             let is_kept = events.filter_map(|event| event.kv.as_ref()).any(|kv| kv.value == value);

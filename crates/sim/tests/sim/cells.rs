@@ -19,12 +19,16 @@ fn the_same_seed_gives_the_same_history() {
 fn all_guarantees_hold() {
     let first = seed();
     let (mut writes, mut events, mut leased) = (0, 0, 0);
+    let (mut batched, mut swaps) = (0, 0);
     for seed in (1..=15).chain(first..first + 5) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
         (writes, events, leased) = (writes + report.writes, events + report.events, leased + report.leased);
+        batched += report.batched;
+        swaps += report.swaps;
     }
     assert!(writes > 1000 && events > 1000 && leased > 20, "the clients no longer get through");
+    assert!(batched > 500 && swaps > 100, "only {batched} calls in batches, and {swaps} swaps");
 }
 
 /// Returns a seed that finds `bug`.
@@ -35,7 +39,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 1,
+        CellsBug::Page => 6,
         CellsBug::Create => 3,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
@@ -43,16 +47,26 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Grant => 1,
         CellsBug::Gateways => 1,
         CellsBug::NoPoint => 2,
-        CellsBug::WordAfterRollback => 2,
+        CellsBug::WordAfterRollback => 11,
         CellsBug::NoClaim => 2,
-        CellsBug::LeasesForgotten => 1,
-        CellsBug::UsersForgotten => 1,
+        CellsBug::LeasesForgotten => 2,
+        CellsBug::UsersForgotten => 2,
+        CellsBug::SentTwice => 2,
+        CellsBug::QuietForgotten => 1,
+        CellsBug::SwapNeedsToken => 3,
     }
 }
 
 #[test]
 fn planted_bugs_are_found() {
     assert_found(&CellsBug::ALL, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
+        run_cells(seed, Some(bug), None).unwrap().violation
+    });
+}
+
+#[test]
+fn planted_bugs_of_batches_and_shared_watches_are_found() {
+    assert_found(&CellsBug::OF_GATEWAYS, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
         run_cells(seed, Some(bug), None).unwrap().violation
     });
 }

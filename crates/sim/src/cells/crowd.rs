@@ -1,0 +1,130 @@
+//! Equal watchers at one gateway, which shares their watches. Some of them pause until they fall behind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tokio::time::{sleep, timeout};
+
+use super::layout::{self, GROUPS};
+use super::network::WatchStream;
+use super::oracle::revision_of;
+use super::{World, tokens};
+use crate::violation::{Guarantee, broken};
+
+/// A shared watch keeps its events for less than this.
+const LONG_PAUSE: Duration = Duration::from_millis(6500);
+/// The time for a few messages in a calm.
+const MOMENT: Duration = Duration::from_millis(100);
+/// With up to three replicas, several of this many share a watch.
+const QUIET_WATCHERS: usize = 7;
+
+pub(super) fn start(world: &Arc<World>) {
+    let node = world.any_gateway();
+    let group = world.any_open_group();
+    let progress_notify = world.chance(300);
+    for _ in 0..3 + world.index(4) {
+        world.executor.spawn(None, watch_in_crowd(world.clone(), node, group, progress_notify));
+    }
+}
+
+async fn watch_in_crowd(world: Arc<World>, node: usize, group: usize, progress_notify: bool) {
+    let asks = world.chance(400);
+    let mut pauses = world.chance(300);
+    loop {
+        sleep(world.millis(0, 300)).await;
+        let Ok(from) = world.list(node, &(group..=group)).await else { continue };
+        let at = world.add_watcher(&(group..=group), from);
+        loop {
+            let create = pb::WatchCreateRequest { progress_notify, ..world.resumption(at) };
+            if let Some(mut stream) = world.watch_with_token(node, create).await
+                && read(&world, at, &mut stream, asks, &mut pauses).await.is_some_and(|end| end.compact_revision > 0)
+            {
+                break;
+            }
+            sleep(world.millis(10, 200)).await;
+        }
+        world.oracle.lock().watched[at].is_current = false;
+    }
+}
+
+/// Reads until the stream ends, or the watcher is cancelled. Returns the response that cancels it.
+async fn read(
+    world: &World,
+    at: usize,
+    stream: &mut WatchStream,
+    asks: bool,
+    pauses: &mut bool,
+) -> Option<pb::WatchResponse> {
+    loop {
+        let Ok(response) = timeout(world.millis(20, 200), stream.next()).await else {
+            if asks && world.is_stormy() {
+                stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            }
+            continue;
+        };
+        let response = response?;
+        if response.canceled {
+            if response.created {
+                world.renew_token();
+            } else if response.compact_revision == 0 {
+                world.judge(broken(
+                    Guarantee::Reliable,
+                    format!("watcher {at} is cancelled: {}", response.cancel_reason),
+                ));
+            }
+            return Some(response);
+        }
+        let cursor = world.received(at, response);
+        world.trace(|| format!("watcher {at} of the crowd is at {cursor}"));
+        if *pauses && world.is_stormy() && world.chance(100) {
+            *pauses = false;
+            sleep(LONG_PAUSE).await;
+        }
+    }
+}
+
+/// Checks in a calm that quiet watchers outlive their last event's revision, their token and their shared watch.
+pub(super) async fn probe_quiet_watchers(world: &Arc<World>) {
+    if let Err(text) = quiet_watchers(world).await {
+        world.judge(broken(Guarantee::Resumable, format!("a quiet watcher at a gateway: {text}")));
+    }
+}
+
+async fn quiet_watchers(world: &Arc<World>) -> Result<(), String> {
+    let (node, group) = (world.any_gateway(), world.index(GROUPS));
+    let key: Bytes = layout::key(group, "quiet");
+    let mut streams = Vec::new();
+    world.renew_token();
+    for _ in 0..QUIET_WATCHERS {
+        let create = pb::WatchCreateRequest { key: key.clone(), ..Default::default() };
+        let mut stream = world.watch_with_token(node, create).await.ok_or("there is no stream")?;
+        stream.next().await.filter(|created| !created.canceled).ok_or("it isn't created")?;
+        streams.push(stream);
+    }
+    // A watcher begins to share when it gets an event.
+    for _ in 0..2 {
+        sleep(MOMENT).await;
+        expect_event(&mut streams, world.put(node, group, "quiet", 0).await?).await?;
+    }
+    world.put(node, group, 0, 0).await?;
+    let compaction = pb::CompactionRequest { revision: world.put(node, group, 0, 0).await?, physical: false };
+    world.call::<()>(node, "/etcdserverpb.KV/Compact", &compaction).await?;
+    // A shared watch resumes by itself only while its token is valid.
+    sleep(tokens::TTL + MOMENT).await;
+    world.links.end_shared_streams();
+    sleep(MOMENT).await;
+    expect_event(&mut streams, world.put(node, group, "quiet", 0).await?).await
+}
+
+async fn expect_event(streams: &mut [WatchStream], revision: i64) -> Result<(), String> {
+    for stream in streams {
+        let response = timeout(3 * MOMENT, stream.next()).await.map_err(|_| "it gets no event")?;
+        let response = response.ok_or("its stream has ended")?;
+        if !response.events.iter().map(revision_of).eq([revision]) {
+            return Err(format!("in place of the event at {revision}, it gets {response:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! What goes wrong on the links between nodes: a proxy loses an answer, or one stream ends while the others go on.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::{Response, StatusCode};
+use parking_lot::Mutex;
+use tailwater_api::grpc::{self, RequestStream};
+use tailwater_gateway::{BATCH_PATH, Code, LAST_PROGRESS_REQUEST};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
+
+use super::network::{WATCH, framed};
+use super::{CellsBug, World};
+
+/// How long a stream goes on after its last progress was asked for.
+const PROGRESS_TIME: Duration = Duration::from_millis(30);
+
+#[derive(Default)]
+pub(super) struct Links {
+    /// In the storm, how many of a thousand calls lose their answer, and how many streams end early.
+    lost_per_mille: AtomicU32,
+    ended_per_mille: AtomicU32,
+    /// Ends the streams of shared watches.
+    shared: Mutex<Vec<Arc<Notify>>>,
+}
+
+/// The early end of one stream between nodes.
+pub(super) struct StreamEnd {
+    after: Option<Duration>,
+    now: Arc<Notify>,
+    /// Set if the replica sends progress on close.
+    closing: Option<oneshot::Sender<()>>,
+}
+
+impl Links {
+    pub(super) fn start_faults(&self, world: &World) {
+        self.lost_per_mille.store([0, 5, 20][world.index(3)], Ordering::Relaxed);
+        self.ended_per_mille.store([0, 200, 600][world.index(3)], Ordering::Relaxed);
+    }
+
+    /// Ends the stream of every shared watch, and no other.
+    pub(super) fn end_shared_streams(&self) {
+        for stream in self.shared.lock().drain(..) {
+            stream.notify_one();
+        }
+    }
+}
+
+impl World {
+    /// Returns a proxy's answer, if it loses the replica's answer to this call.
+    pub(super) fn lose_answer(&self, path: &str) -> Option<Response<Body>> {
+        // A stream of batches carries many calls, so there are few of them.
+        let per_mille = self.links.lost_per_mille.load(Ordering::Relaxed) * if path == BATCH_PATH { 10 } else { 1 };
+        if !self.is_stormy() || !self.chance(per_mille) {
+            return None;
+        }
+        self.oracle.lock().report.faults += 1;
+        self.trace(|| format!("a proxy loses the answer to {path}"));
+        let mut answer = Response::new(Body::empty());
+        if self.has(CellsBug::SentTwice) && path == BATCH_PATH {
+            *answer.headers_mut() = grpc::trailers(Code::Unimplemented as i32, "unknown service");
+        } else if self.chance(500) {
+            *answer.headers_mut() = grpc::trailers(Code::Unavailable as i32, "upstream connect error");
+        } else {
+            *answer.status_mut() = StatusCode::BAD_GATEWAY;
+        }
+        Some(answer)
+    }
+
+    /// Chooses how a call between nodes may end early. Returns its requests, with those that the replica adds itself.
+    pub(super) fn plan_end(&self, path: &str, is_shared: bool, requests: Body) -> (StreamEnd, Body) {
+        let is_stream = path == WATCH || path == BATCH_PATH;
+        let ends = is_stream && self.is_stormy() && self.chance(self.links.ended_per_mille.load(Ordering::Relaxed));
+        let mut end = StreamEnd { after: ends.then(|| self.millis(20, 2000)), now: Arc::default(), closing: None };
+        if is_shared {
+            self.links.shared.lock().push(end.now.clone());
+        }
+        if path != WATCH {
+            return (end, requests);
+        }
+        let (closing, is_closing) = oneshot::channel();
+        end.closing = (ends && self.chance(500)).then_some(closing);
+        let added = stream::once(is_closing).filter_map(async |told| told.ok().map(|()| LAST_PROGRESS_REQUEST.into()));
+        let mut requests = RequestStream::new(requests, usize::MAX);
+        let whole = stream::poll_fn(move |cx| requests.poll_message(cx).map(|it| Some(framed(&it.ok()??))));
+        (end, Body::from_stream(stream::select(whole, added).map(Ok::<Bytes, Infallible>)))
+    }
+}
+
+impl StreamEnd {
+    pub(super) fn has_progress(&self) -> bool {
+        self.closing.is_some()
+    }
+
+    /// Returns when the stream must end.
+    pub(super) async fn wait(self, world: &World) {
+        if let Some(after) = self.after {
+            sleep(after).await;
+        }
+        if self.after.is_none() || !world.is_stormy() {
+            return self.now.notified().await;
+        }
+        world.oracle.lock().report.faults += 1;
+        if self.closing.is_some_and(|closing| closing.send(()).is_ok()) {
+            sleep(PROGRESS_TIME).await;
+        }
+    }
+}

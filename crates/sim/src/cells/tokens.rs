@@ -1,0 +1,50 @@
+//! Auth, in some worlds. Most clients have root's certificate. The crowd uses tokens, which expire within the world.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::authpb::UserAddOptions;
+use tailwater_api::etcdserverpb as pb;
+
+use super::World;
+use super::nodes::Door;
+use crate::violation::{Guarantee, broken};
+
+pub(super) const ROOT: &str = "root";
+/// A token expires after this long without use.
+pub(super) const TTL: Duration = Duration::from_millis(800);
+
+pub(super) async fn enable_auth(world: &Arc<World>) {
+    let options = Some(UserAddOptions { no_password: true });
+    let user = pb::AuthUserAddRequest { name: ROOT.into(), options, ..Default::default() };
+    let grant = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
+    change(world, "/etcdserverpb.Auth/UserAdd", &user).await;
+    change(world, "/etcdserverpb.Auth/UserGrantRole", &grant).await;
+    change(world, "/etcdserverpb.Auth/AuthEnable", &()).await;
+    world.trace(|| "auth is enabled".to_owned());
+    *world.token.lock() = Some(String::new());
+    world.renew_token();
+}
+
+async fn change(world: &Arc<World>, path: &'static str, request: &impl prost::Message) {
+    // A cell that doesn't confirm the change hears of it later.
+    if let Err(text) = world.call::<()>(0, path, request).await
+        && !text.contains("the change is made")
+    {
+        world.judge(broken(Guarantee::Live, format!("{path} has failed: {text}")));
+    }
+}
+
+impl World {
+    /// Gets a new token for all who use one, if a member of the home can issue it now.
+    pub(super) fn renew_token(&self) {
+        let Some(old) = self.token.lock().clone() else { return };
+        let member = self.any_member(0);
+        let Some((Door::Member(gateway, _), _)) = self.nodes.lock()[member].door.clone() else { return };
+        // A token has the real time in it. Whether two are equal must not depend on that.
+        let new = std::iter::repeat_with(|| gateway.issue_token(ROOT)).find(|new| new.as_ref() != Some(&old));
+        if let Some(new) = new.flatten() {
+            *self.token.lock() = Some(new);
+        }
+    }
+}
