@@ -12,6 +12,7 @@ mod differential;
 mod flow;
 mod freshness;
 mod fuzz;
+mod gateway;
 mod informer;
 mod manual;
 mod mirror;

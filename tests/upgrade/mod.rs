@@ -6,6 +6,7 @@
 //! `build.sh` builds the released programs from this repository's history. `make test-all` runs that script.
 
 mod cells;
+mod gateways;
 mod load;
 
 use std::path::PathBuf;
