@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use futures_util::future::{BoxFuture, select};
+use futures_util::future::{BoxFuture, Either, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, Request, Response, header, request::Parts};
 use http_body::Frame;
@@ -201,13 +201,30 @@ impl Serving {
         select(is_over, Box::pin(self.send(&path, is_shared, body, &frames))).await;
     }
 
+    /// Each call gets its own task. Within one task, calls would go on in the random order in which tokio wakes them.
     fn serve_batch(&self, requests: Body) -> Response<Body> {
         let serving = self.clone();
         serve_batch(requests, move |call| {
             serving.world.oracle.lock().report.batched += 1;
-            let (serving, (head, body)) = (serving.clone(), call.into_parts());
-            Box::pin(async move { serving.answer(head, body).await })
+            let (reply, answer) = oneshot::channel();
+            serving.world.spawn_in(serving.node, serving.clone().run_batched(call, reply));
+            Box::pin(async move {
+                match answer.await {
+                    Ok(response) => response,
+                    // The node has crashed, which ends the batch too.
+                    Err(_) => std::future::pending().await,
+                }
+            })
         })
+    }
+
+    async fn run_batched(self, call: Request<Body>, mut reply: oneshot::Sender<Response<Body>>) {
+        let (head, body) = call.into_parts();
+        let response = match select(Box::pin(reply.closed()), Box::pin(self.answer(head, body))).await {
+            Either::Left(_) => return,
+            Either::Right((response, _)) => response,
+        };
+        drop(reply.send(response));
     }
 
     async fn answer(&self, mut head: Parts, mut body: Body) -> Response<Body> {
