@@ -74,7 +74,7 @@ test-deploy: quick prepare-tests ## What is in deploy/: chart, manifests, rules,
 test-chart: quick prepare-tests ## The Helm chart on a real Kubernetes node; needs micromamba, and root or TEST_KUBECONFIG. ONLY=Recovery: some tests.
 	@$(ROCKSDB) TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/chart/run.sh $(ONLY)
 
-test-kubernetes: build reference ## A real Kubernetes API server on tailwater and on etcd; FULL=1: 50,000 objects, 20 rounds of faults; OLDER=1: an older minor.
+test-kubernetes: build reference ## A real Kubernetes API server on tailwater and on etcd, then the tests of Kubernetes' storage library; FULL=1: 50,000 objects, 20 rounds of faults; OLDER=1: an older minor.
 	@TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/run.sh
 
 test-kubeadm: quick reference ## The guide for moving a kubeadm cluster, on real nodes; needs root and KUBERNETES_DIR (docs/internals/testing.md).

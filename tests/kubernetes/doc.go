@@ -8,5 +8,8 @@
 // The API servers only know the fanouts' URLs. On etcd, members take that role, and fanout faults hit a follower.
 // Expected keys and revisions are read directly from the store, and counts come from the API servers' metrics.
 //
+// storage.sh runs the tests of Kubernetes' own storage library. It compiles testserver.go, check_test.go,
+// process_test.go and store_test.go into that library, so these files must not use the rest of this package.
+//
 // run.sh documents the environment variables, including SHORT, FULL, OLDER and RUN.
 package kubernetes

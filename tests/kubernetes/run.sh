@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs a real Kubernetes API server on tailwater and then, with the same assertions, on etcd.
+# Then it runs storage.sh, unless SHORT, OLDER or RUN is set.
 #   TAILWATER_BIN  server binary to start
 #   ETCD_BIN       a real etcd, to check the tests themselves; without it only tailwater is run
 #   MIRROR         the absolute path of an etcd; every tailwater is then a mirror of such an etcd
@@ -57,6 +58,15 @@ for store in "${stores[@]}"; do
         failed=1
     fi
 done
+if [[ ${SHORT:-} != 1 && ${OLDER:-} != 1 && -z ${RUN:-} ]]; then
+    started=$SECONDS
+    if TAILWATER_BIN=$tailwater TARGET_DIR=$(dirname "$build") "$here/storage.sh"; then
+        summary+=("passed: Kubernetes' storage library ($((SECONDS - started)) s)")
+    else
+        summary+=("FAILED: Kubernetes' storage library")
+        failed=1
+    fi
+fi
 printf '\n'
 printf '%s\n' "${summary[@]}"
 exit "$failed"

@@ -28,6 +28,13 @@ type store struct {
 // startStore starts a cell and its fanouts, and waits until all nodes are ready.
 func startStore(t testing.TB, members, fanouts int, flags ...string) *store {
 	t.Helper()
+	// The value that kubeadm sets.
+	return startStoreWithProgress(t, 5*time.Second, members, fanouts, flags...)
+}
+
+// startStoreWithProgress is like startStore, with the given time between progress notifications.
+func startStoreWithProgress(t testing.TB, interval time.Duration, members, fanouts int, flags ...string) *store {
+	t.Helper()
 	program, place := storeProgram(t), directory(t)
 	s := &store{}
 	var peers, initial []string
@@ -38,8 +45,7 @@ func startStore(t testing.TB, members, fanouts int, flags ...string) *store {
 	add := func(name string, args ...string) *node {
 		url := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 		args = append([]string{"--name=" + name, "--listen-client-urls=" + url, "--advertise-client-urls=" + url,
-			// The value that kubeadm sets.
-			"--watch-progress-notify-interval=5s"}, args...)
+			fmt.Sprintf("--watch-progress-notify-interval=%dms", interval.Milliseconds())}, args...)
 		if !onEtcd() {
 			args = append([]string{"serve"}, args...)
 		}
