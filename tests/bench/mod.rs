@@ -49,6 +49,10 @@ async fn passes(endpoint: &str, arguments: &[&str]) -> anyhow::Result<serde_json
     Ok(report)
 }
 
+fn figure(report: &serde_json::Value, name: &str) -> anyhow::Result<f64> {
+    report["figures"][name].as_f64().with_context(|| format!("{name} is missing: {report}"))
+}
+
 /// Returns Tailwater, plus etcd if it is installed.
 fn kinds(test: &str) -> Vec<Kind> {
     let mut kinds = vec![Kind::Tailwater];
@@ -76,6 +80,7 @@ async fn every_workload_runs_and_is_valid() -> anyhow::Result<()> {
         &["list", "--key-space=700", "--total=20", "--how=paged", "--page=100", "--no-load"],
         &["list", "--key-space=700", "--total=20", "--how=keys-only", "--no-load"],
         &["list", "--key-space=700", "--total=20", "--how=count-only", "--no-load"],
+        &["consistent-read", "--clients=4", "--resources=2", "--conns=2", "--total=20"],
         &["watch", "--streams=20", "--watch-conns=2", "--ranges=4", "--watches-per-stream=2", "--total=200"],
         &["stalled", "--streams=20", "--watch-conns=2", "--rate=200", "--seconds=1"],
         &["lagging", "--revisions=2000", "--rate=200", "--seconds=1"],
@@ -102,6 +107,35 @@ async fn every_workload_runs_and_is_valid() -> anyhow::Result<()> {
     }
     let server = Server::start(Kind::Tailwater, &Options::default()).await?;
     passes(server.url(), &["list", "--key-space=700", "--total=20", "--how=stream"]).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn consistent_reads_ask_for_progress_only_beside_puts_and_at_most_every_100_ms() -> anyhow::Result<()> {
+    for kind in kinds("consistent_reads_ask_for_progress_only_beside_puts_and_at_most_every_100_ms") {
+        let server = Server::start(kind, &Options::default()).await?;
+        let quiet = passes(server.url(), &["consistent-read", "--puts=0", "--total=5"]).await?;
+        anyhow::ensure!(figure(&quiet, "progress requests/s")? <= 0.0, "{kind:?}: {quiet}");
+        let busy = passes(server.url(), &["consistent-read", "--seconds=2", "--validate"]).await?;
+        let seconds = busy["seconds"].as_f64().context("a report has a duration")?;
+        let requests = (figure(&busy, "progress requests/s")? * seconds).round();
+        anyhow::ensure!(requests >= 1.0 && requests <= 1.0 + seconds * 10.0, "{kind:?}: {busy}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn kubernetes_1_38_has_gets_and_no_previous_values() -> anyhow::Result<()> {
+    // The only events are those of 20 pods, which are created and then updated.
+    let kube = ["kube", "--nodes=1", "--pods=20", "--prefixes=3", "--total=40", "--validate"];
+    let mut bytes_per_event = Vec::new();
+    for (version, has_gets) in [("--kubernetes=1.37", false), ("--kubernetes=1.38", true)] {
+        let server = Server::start(Kind::Tailwater, &Options::default()).await?;
+        let report = passes(server.url(), &[&kube[..], &[version]].concat()).await?;
+        anyhow::ensure!(figure(&report, "get p50 ms").is_ok() == has_gets, "{version}: {report}");
+        bytes_per_event.push(figure(&report, "watch MB/s")? * 1e6 / figure(&report, "events/s")?);
+    }
+    anyhow::ensure!(bytes_per_event[0] > bytes_per_event[1], "{bytes_per_event:?}");
     Ok(())
 }
 

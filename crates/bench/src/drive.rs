@@ -36,6 +36,11 @@ pub(crate) struct Pace {
 pub(crate) trait Client: Send + 'static {
     /// Sends the request with this unique number. Returns the number of key and value bytes transferred.
     fn request(&mut self, number: u64) -> impl Future<Output = anyhow::Result<u64>> + Send;
+
+    /// Returns how long the client waits after a response in a closed loop. The pause doesn't count as latency.
+    fn pause(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The measurements of a run. Times are in microseconds.
@@ -172,8 +177,9 @@ async fn one<C: Client>(
                 }
             }
         }
-        if failed && pace.rate == 0 {
-            tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+        let pause = if failed { PAUSE_AFTER_FAILURE } else { client.pause() };
+        if pace.rate == 0 && !pause.is_zero() {
+            tokio::time::sleep(pause).await;
         }
         free = Instant::now();
     }

@@ -1,5 +1,6 @@
 //! Checks a server's responses during a benchmark. Events must arrive once, in order, atomically and with the correct
-//! previous version. Reads and puts must be linearizable, as judged by their revisions.
+//! previous version. Progress must never go back or pass an event that is still to come. Reads and puts must be
+//! linearizable, as judged by their revisions.
 //!
 //! Every write carries a unique number in its value. Each event is recorded when it first reaches any watcher of its
 //! range. That record is compared with what the other watchers receive, and with the responses that the writers get.
@@ -258,6 +259,13 @@ impl Validator {
             violations.add(|| format!("a watch was cancelled: {}", response.cancel_reason));
         }
         let before = group.watchers[id.watcher].revision;
+        let is_progress = response.events.is_empty() && !response.created && !response.canceled;
+        if let Some(header) = response.header.as_ref().filter(|_| is_progress) {
+            if header.revision < before {
+                violations.add(|| format!("progress: revision {} comes after revision {before}", header.revision));
+            }
+            group.watchers[id.watcher].revision = before.max(header.revision);
+        }
         for event in &response.events {
             let Some(seen) = seen(event) else {
                 violations.add(|| "an event without a key or a mark".to_owned());

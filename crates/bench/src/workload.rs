@@ -1,5 +1,7 @@
 //! `tailwater bench`: generates load on any etcd v3 endpoint.
 
+mod cache;
+mod consistent;
 mod kube;
 mod migrate;
 mod reads;
@@ -12,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 
 use crate::connection::{Access, Connection};
 use crate::drive::Pace;
@@ -82,6 +84,8 @@ enum Workload {
     Range(reads::Range),
     /// List a prefix: in one response, in pages, or as a stream.
     List(reads::List),
+    /// Kubernetes' consistent read: get the revision, then wait until a watch has reached it.
+    ConsistentRead(consistent::ConsistentRead),
     /// Run watchers and writers, and measure event throughput and latency.
     Watch(watches::Watch),
     /// Measure how unread watch streams affect writers.
@@ -122,6 +126,7 @@ pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
         Workload::Keepalive(keepalive) => keepalive.run(&common).await?,
         Workload::Range(range) => range.run(&common).await?,
         Workload::List(list) => list.run(&common).await?,
+        Workload::ConsistentRead(read) => read.run(&common).await?,
         Workload::Watch(watch) => watch.run(&common).await?,
         Workload::Stalled(stalled) => stalled.run(&common).await?,
         Workload::Lagging(lagging) => lagging.run(&common).await?,
@@ -204,6 +209,18 @@ async fn measured<C: crate::drive::Client>(
 ) -> anyhow::Result<crate::drive::Measured> {
     let progress = common.progress(unit);
     crate::drive::drive(clients, common.pace(), &progress.done).await
+}
+
+/// Counts each background task that has ended as a failure. Such tasks only end if they fail.
+fn count_ended(report: &mut Report, tasks: &mut JoinSet<anyhow::Result<()>>) {
+    while let Some(ended) = tasks.try_join_next() {
+        report.failed += 1;
+        let error = ended.map_or_else(
+            |error| error.to_string(),
+            |ended| format!("{:#}", ended.err().unwrap_or_else(|| anyhow::anyhow!("ended"))),
+        );
+        report.first_error.get_or_insert(error);
+    }
 }
 
 /// Waits until the watchers catch up or events stop arriving, then adds the validator's results to the report.

@@ -106,7 +106,9 @@ async fn with_nodes(program: &Program, data: &Path, pin: bool, nodes: u64) -> an
     const SECONDS: u64 = 15;
     const LIMIT_MS: f64 = 1000.0;
     let mut running = Running::start(program, data, pin, &[]).await?;
-    let report = load(&format!("kube --nodes={nodes} --seconds={SECONDS}"), &running.endpoint).await?;
+    // The published results are for this version.
+    let line = format!("kube --kubernetes=1.37 --nodes={nodes} --seconds={SECONDS}");
+    let report = load(&line, &running.endpoint).await?;
     let used = running.usage()?;
     running.stop().await?;
     let lag = report.figures.get("watch lag p99 ms").copied().unwrap_or(f64::INFINITY);

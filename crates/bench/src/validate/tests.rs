@@ -162,3 +162,19 @@ fn put_must_advance_the_revision_even_without_watchers() {
         assert_eq!(validator.finish().0, violations);
     }
 }
+
+#[test]
+fn progress_that_goes_back_or_passes_an_event_is_detected() {
+    // The two events have the revisions 2 and 3.
+    let violations = |revision| {
+        let world = World::new();
+        let header = Some(pb::ResponseHeader { revision, ..Default::default() });
+        world.receive(0, vec![event(1)]);
+        world.validator.received(world.watchers[0], &pb::WatchResponse { header, ..Default::default() });
+        world.receive(0, vec![event(2)]);
+        world.receive(1, vec![event(1), event(2)]);
+        world.acknowledge(1..=2);
+        world.validator.finish().0
+    };
+    assert_eq!([1, 2, 3].map(violations), [1, 0, 1]);
+}

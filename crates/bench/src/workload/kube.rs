@@ -2,8 +2,11 @@
 //!
 //! Rates and sizes follow those of Kubernetes. Each node renews a lease every 10 s and reports its status every 5
 //! minutes. Pods are created, bound, updated and deleted. Each pod generates events, and up to 1000 events share an
-//! etcd lease. Each API server watches about 60 prefixes with previous versions and progress notifications, and runs
-//! paged lists on its own schedule. Every 5 minutes, one API server compacts the history that is older than 5 minutes.
+//! etcd lease. Each API server watches about 60 prefixes with progress notifications, and runs paged lists on its own
+//! schedule. Every 5 minutes, one API server compacts the history that is older than 5 minutes.
+//!
+//! Up to Kubernetes 1.37, the watches ask for previous versions. From 1.38 on they don't, and the model adds gets of
+//! pods, which wait for the API server's watch cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,19 +14,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tailwater_api::etcdserverpb as pb;
 use tokio::task::{JoinHandle, JoinSet};
 
+use super::cache::{Cache, Feed, range_of};
 use super::writes::compare_and_put;
-use super::{Common, conclude};
+use super::{Common, conclude, count_ended};
 use crate::connection::Connection;
 use crate::drive::{Client, Measured, Pace, drive};
 use crate::load::{Kv, histogram, kv, micros};
-use crate::messages::Messages;
-use crate::report::Report;
+use crate::report::{Percentiles, Report};
 use crate::validate::{Mark, Validator, WatcherId};
 
 /// Interval between a node's lease renewals.
@@ -32,6 +35,8 @@ const RENEWAL_SECONDS: u64 = 10;
 const STATUS_SECONDS: u64 = 300;
 /// Writes in a pod's lifecycle: create, bind, start, three status updates, terminate, delete.
 const POD_STEPS: u64 = 8;
+/// Gets in a pod's lifecycle: a kubelet reads the pod before it reports the start and each status update.
+const GETS_PER_POD: u64 = 4;
 /// Number of Kubernetes events in a pod's lifecycle.
 const EVENTS_PER_POD: u64 = 5;
 const EVENT_TTL_SECONDS: i64 = 3600;
@@ -50,6 +55,8 @@ const CLIENTS_PER_SERVER: usize = 128;
 
 /// The prefixes that receive writes. Each API server watches these, plus idle prefixes up to `--prefixes`.
 const WRITTEN: [&str; 4] = ["leases", "minions", "pods", "events"];
+/// The index of pods in `WRITTEN`.
+const PODS: usize = 2;
 
 /// A model of Kubernetes.
 #[derive(Args, Clone, Debug)]
@@ -69,6 +76,19 @@ pub(super) struct Kube {
     /// Number of pods that exist at a time.
     #[arg(long, default_value_t = 1000)]
     pods: u64,
+    /// Version of the API servers. 1.37 watches with prev_kv; 1.38 doesn't, and its gets wait for watch progress.
+    #[arg(long, value_enum, value_name = "VERSION", default_value_t = Version::V1_38)]
+    #[expect(clippy::doc_markdown, reason = "the comment is the flag's help")]
+    kubernetes: Version,
+}
+
+/// A minor version of Kubernetes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Version {
+    #[value(name = "1.37")]
+    V1_37,
+    #[value(name = "1.38")]
+    V1_38,
 }
 
 /// The kind of object that is written.
@@ -216,11 +236,24 @@ impl Client for Writer {
     }
 }
 
-/// Returns the key range of the prefix with index `number`. Prefixes that receive writes come first, then the idle
-/// prefixes.
-fn prefix(number: usize) -> (Bytes, Bytes) {
-    let name = WRITTEN.get(number).map_or_else(|| format!("quiet-{number:03}"), |name| (*name).to_owned());
-    (format!("/registry/{name}/").into(), format!("/registry/{name}0").into())
+/// Gets pods from one API server's watch cache.
+struct Getter {
+    cache: Arc<Cache>,
+    kv: Kv,
+    validator: Option<Arc<Validator>>,
+}
+
+impl Client for Getter {
+    async fn request(&mut self, _: u64) -> anyhow::Result<u64> {
+        self.cache.read(&mut self.kv, self.validator.as_deref()).await?;
+        Ok(0)
+    }
+}
+
+/// Returns the prefix with index `number`, without its final slash. Prefixes that receive writes come first, then the
+/// idle prefixes.
+fn resource(number: usize) -> String {
+    WRITTEN.get(number).map_or_else(|| format!("/registry/quiet-{number:03}"), |name| format!("/registry/{name}"))
 }
 
 /// State that all watchers share.
@@ -232,13 +265,12 @@ struct Watched {
 }
 
 async fn watch(
-    mut stream: Messages,
+    mut feed: Feed,
     watched: Arc<Watched>,
     validator: Option<(Arc<Validator>, WatcherId)>,
 ) -> anyhow::Result<()> {
     loop {
-        let response: pb::WatchResponse = stream.message().await?;
-        anyhow::ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
+        let response = feed.next().await?;
         if let Some((validator, watcher)) = &validator {
             validator.received(*watcher, &response);
         }
@@ -256,18 +288,12 @@ async fn watch(
     }
 }
 
-async fn open(channel: &Connection, number: usize) -> anyhow::Result<Messages> {
-    let (key, range_end) = prefix(number);
-    let create = pb::WatchCreateRequest { key, range_end, prev_kv: true, progress_notify: true, ..Default::default() };
-    crate::load::watch(channel, vec![create]).await
-}
-
 /// Periodically lists all pods in pages.
 async fn list_pods(mut kv: Kv) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(LIST_PERIOD);
     loop {
         ticks.tick().await;
-        let (mut key, range_end) = prefix(2);
+        let (mut key, range_end) = range_of(&resource(PODS));
         let mut revision = 0;
         loop {
             let page = pb::RangeRequest {
@@ -321,19 +347,25 @@ impl Kube {
             events: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
         });
+        let prev_kv = self.kubernetes == Version::V1_37;
         let groups: Vec<_> = validator
             .iter()
-            .flat_map(|validator| (0..self.prefixes).map(|number| validator.group(prefix(number), true)))
+            .flat_map(|validator| {
+                (0..self.prefixes).map(|number| validator.group(range_of(&resource(number)), prev_kv))
+            })
             .collect();
-        let mut beside = JoinSet::new();
+        let (mut beside, mut pod_caches) = (JoinSet::new(), Vec::new());
         for server in 0..self.api_servers {
             for number in 0..self.prefixes {
-                let stream = open(&channels[server * 2 + 1], number).await?;
+                let feed = Feed::open(&channels[server * 2 + 1], &resource(number), prev_kv).await?;
+                if number == PODS {
+                    pod_caches.push((Arc::clone(&feed.cache), kv(&channels[server * 2])));
+                }
                 let checked = validator
                     .as_ref()
                     .zip(groups.get(number))
                     .map(|(validator, group)| (validator.clone(), validator.watcher(*group)));
-                beside.spawn(watch(stream, Arc::clone(&watched), checked));
+                beside.spawn(watch(feed, Arc::clone(&watched), checked));
             }
             beside.spawn(list_pods(kv(&channels[server * 2])));
         }
@@ -357,6 +389,7 @@ impl Kube {
             kinds.push((kind, tokio::spawn(async move { drive(writers, pace, &done).await })));
         }
         anyhow::ensure!(!kinds.is_empty(), "too few nodes for one write per second; increase --nodes");
+        let getting = self.start_gets(common, &pod_caches, validator.as_ref());
         let mut all = Measured::new();
         let mut figures = Vec::new();
         for (kind, writing) in kinds {
@@ -367,20 +400,18 @@ impl Kube {
         }
         drop(progress);
         let mut report = Report::new("kube", "writes", all);
+        let gets = getting.await??;
+        report.failed += gets.failed;
+        report.first_error = report.first_error.or(gets.first_error);
+        if let Some(at) = Percentiles::of(&gets.latency) {
+            figures.extend([("get p50 ms".to_owned(), at.p50), ("get p99 ms".to_owned(), at.p99)]);
+        }
         if let Some(validator) = validator {
             conclude(&mut report, &validator).await;
         } else {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // The background watches and lists only end if they fail.
-        while let Some(ended) = beside.try_join_next() {
-            report.failed += 1;
-            let error = ended.map_or_else(
-                |error| error.to_string(),
-                |ended| format!("{:#}", ended.err().unwrap_or_else(|| anyhow::anyhow!("ended"))),
-            );
-            report.first_error.get_or_insert(error);
-        }
+        count_ended(&mut report, &mut beside);
         beside.abort_all();
         let lag = watched.lag.lock();
         for (name, quantile) in [("watch lag p50 ms", 0.5), ("watch lag p99 ms", 0.99), ("watch lag p99.9 ms", 0.999)] {
@@ -391,5 +422,24 @@ impl Kube {
         figures.push(("watch MB/s".to_owned(), watched.bytes.load(Ordering::Relaxed) as f64 / seconds / 1e6));
         report.figures.extend(figures);
         Ok(report)
+    }
+
+    /// Starts the gets of pods, spread over the API servers. There are none in the model of 1.37.
+    fn start_gets(
+        &self,
+        common: &Common,
+        caches: &[(Arc<Cache>, Kv)],
+        validator: Option<&Arc<Validator>>,
+    ) -> JoinHandle<anyhow::Result<Measured>> {
+        let rate = if self.kubernetes == Version::V1_38 { self.pods_per_second * GETS_PER_POD } else { 0 };
+        let count = if rate == 0 { 0 } else { CLIENTS_PER_SERVER * caches.len() };
+        let getters = caches.iter().cycle().take(count);
+        let getters = getters.map(|(cache, kv)| Getter {
+            cache: Arc::clone(cache),
+            kv: kv.clone(),
+            validator: validator.cloned(),
+        });
+        let (getters, pace) = (getters.collect(), Pace { rate, ..common.pace() });
+        tokio::spawn(async move { drive(getters, pace, &Arc::default()).await })
     }
 }

@@ -60,6 +60,16 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
         ],
     },
     Experiment {
+        id: "consistent-read",
+        what: "an API server's consistent reads, one after another, beside 200 puts/s to another resource",
+        size: Size::Full,
+        members: 1,
+        before: None,
+        measured: Line("consistent-read --puts=200 --seconds=5"),
+        who: Both,
+        figures: &[(P50, Some(AtMost(0.2))), (P99, None), (PerSecond, None)],
+    },
+    Experiment {
         id: "apiserver-stream",
         what: "three API servers restart in turn and stream 150,000 pods of 4 KiB, beside 1000 renewals/s",
         size: Size::Full,
