@@ -22,3 +22,4 @@ mod tail;
 mod tidy;
 mod tier;
 mod upgrade;
+mod watches;

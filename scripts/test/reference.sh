@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Go programs that the Rust tests run: etcd with its tools, and three helpers.
+# Builds the Go programs that the Rust tests run: etcd with its tools, and four helpers.
 # Usage: reference.sh OUTDIR
 set -euo pipefail
 out=$(realpath -m "${1:?usage: reference.sh OUTDIR}")
@@ -10,3 +10,4 @@ tests/etcd/build.sh "$out"
 go_compile -C tests build -o "$out/linearizability-checker" ./cluster/checker
 go_compile -C tests build -o "$out/snapshot-helper" ./snapshot
 go_compile -C tests build -o "$out/tier-watchers" ./tier/watchers
+go_compile -C tests build -o "$out/quiet-client" ./watches/quiet-client

@@ -7,5 +7,5 @@ mod calls;
 mod faults;
 mod guards;
 mod snapshots;
-mod support;
+pub(crate) mod support;
 mod table;

@@ -17,6 +17,8 @@ use crate::cluster::history::Action;
 use crate::cluster::run::{same_from, turn};
 use crate::cluster::watchers::Stream;
 use crate::cluster::workload::ask;
+use crate::gateway::support::client::Client;
+use crate::watches::quiet;
 
 /// Size of each value.
 const VALUE_BYTES: usize = 1 << 10;
@@ -106,10 +108,13 @@ impl OpenLoad {
     }
 }
 
-/// A watch from below the compacted revision must be canceled with that revision and no events.
+/// A watch from below the compacted revision must be canceled with that revision and no events. A quiet one resumes,
+/// because the copy has brought the delete summary along.
 async fn compacted_is_told(cluster: &Cluster, slot: usize, compacted: i64) -> anyhow::Result<()> {
-    let create =
-        pb::WatchCreateRequest { key: "much/0000".into(), start_revision: compacted - 1, ..Default::default() };
+    let resumes = quiet::resumes(&Client::new(cluster.url(slot)), compacted - 1, quiet::prefix("quiet")).await;
+    anyhow::ensure!(resumes, "a quiet watch is canceled");
+    let (key, range_end) = ("\0".into(), "\0".into());
+    let create = pb::WatchCreateRequest { key, range_end, start_revision: compacted - 1, ..Default::default() };
     let mut stream = Stream::open(cluster.channel(slot)?, create).await?;
     let answer = tokio::time::timeout(Duration::from_secs(10), stream.answers.message()).await;
     let answer = answer.context("a watch below the compacted revision waits")??.context("an answer")?;

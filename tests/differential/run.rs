@@ -262,7 +262,7 @@ impl Run {
         let Answer::Watch(created) = &answers[0] else { bail!("neither server created the watch") };
         if !created.canceled {
             let now = created.header.map_or(0, |header| header.revision);
-            self.watchers.push(Watcher::new(stream, created.watch_id, request, now, self.at.compacted));
+            self.add_watcher(Watcher::new(stream, created.watch_id, request, now, self.at.compacted)).await?;
         }
         Ok(())
     }
@@ -295,12 +295,15 @@ impl Run {
             return Ok(());
         }
         let mut patience = if mine().next().is_none() { SILENCE } else { ANSWER };
+        let polls = mine().count() == 1 && mine().all(|watcher| watcher.progress_notify);
         self.wait_until_live(|watcher| watcher.stream == stream).await;
+        self.subject.stream(stream).with(|arrived| arrived.may_get_follow_ups |= polls);
+        let current = self.at.current;
         let mut answers = Vec::new();
         for side in [&mut self.reference, &mut self.subject] {
             let watch_stream = side.stream(stream);
             watch_stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-            let progress = watch_stream.wait(patience, |arrived| arrived.progress.pop_front()).await;
+            let progress = watch_stream.wait(patience, |arrived| arrived.take_progress(current)).await;
             if progress.is_some() {
                 patience = ANSWER;
             }

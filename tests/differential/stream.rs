@@ -23,6 +23,8 @@ pub(crate) struct Arrived {
     pub(crate) created: VecDeque<pb::WatchResponse>,
     /// Answers to progress requests.
     pub(crate) progress: VecDeque<pb::WatchResponse>,
+    /// Set at the subject once progress was requested for a sole watcher with `progress_notify`.
+    pub(crate) may_get_follow_ups: bool,
     pub(crate) canceled: BTreeMap<i64, Vec<pb::WatchResponse>>,
     pub(crate) events: BTreeMap<i64, Vec<Event>>,
     /// Descriptions of violated invariants.
@@ -175,6 +177,14 @@ impl Arrived {
         self.told = self.told.max(last);
         self.violations.extend(broken.into_iter().map(|rule| format!("{rule}: {answer:?}")));
         self.events.entry(answer.watch_id).or_default().extend(answer.events);
+    }
+
+    /// Takes the answer to a progress request that was sent at the revision `current`.
+    pub(crate) fn take_progress(&mut self, current: i64) -> Option<pb::WatchResponse> {
+        if self.may_get_follow_ups {
+            self.progress.retain(|answer| answer.header.is_none_or(|header| header.revision >= current));
+        }
+        self.progress.pop_front()
     }
 
     /// The latest revision in the events of `id`.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::mvccpb::Event;
 
 use crate::differential::run::{ANSWER, Difference, Run, Side};
@@ -36,6 +36,7 @@ pub(crate) struct Watcher {
     /// Whether the watcher starts at a past revision and may still be replaying.
     pub(crate) replays: bool,
     pub(crate) created: Instant,
+    pub(crate) progress_notify: bool,
     ended: bool,
     key: Bytes,
     range_end: Bytes,
@@ -52,6 +53,7 @@ impl Watcher {
             compacted: start != 0 && start < compacted,
             replays: start != 0 && start <= now,
             created: Run::now(),
+            progress_notify: request.progress_notify,
             ended: false,
             key: if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() },
             range_end: request.range_end.clone(),
@@ -60,16 +62,47 @@ impl Watcher {
     }
 
     fn wants(&self, key: &Bytes, kind: i32) -> bool {
-        let inside = match &self.range_end[..] {
+        self.covers(key) && !self.filters.contains(&kind)
+    }
+
+    fn covers(&self, key: &Bytes) -> bool {
+        match &self.range_end[..] {
             b"" => *key == self.key,
             b"\0" => *key >= self.key,
             end => *key >= self.key && key[..] < *end,
-        };
-        inside && !self.filters.contains(&kind)
+        }
     }
 }
 
 impl Run {
+    /// Adds a watcher that both servers have created. If its start is compacted but its range has had no event since,
+    /// the subject may keep it. Such a watcher is cancelled at once, so that the servers are equal again.
+    pub(crate) async fn add_watcher(&mut self, watcher: Watcher) -> anyhow::Result<()> {
+        if watcher.compacted {
+            self.settle_all().await?;
+        }
+        let has_missed = |(revision, key, _): &(i64, Bytes, i32)| *revision >= watcher.next && watcher.covers(key);
+        if !watcher.compacted || self.history.events.iter().any(has_missed) {
+            self.watchers.push(watcher);
+            return Ok(());
+        }
+        let (stream, watch_id) = (watcher.stream, watcher.id);
+        let reference = self.reference.stream(stream);
+        let compacted = reference.wait(ANSWER, |arrived| arrived.canceled.get_mut(&watch_id)?.pop()).await;
+        let mut answers = Vec::new();
+        for side in [&mut self.reference, &mut self.subject] {
+            let stream = side.stream(stream);
+            stream.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
+            let cancelled = stream.wait(ANSWER, |arrived| {
+                let all = arrived.canceled.get_mut(&watch_id)?;
+                all.retain(|answer| Some(answer) != compacted.as_ref());
+                all.pop()
+            });
+            answers.push(cancelled.await);
+        }
+        if answers[0] == answers[1] { Ok(()) } else { differ(&watcher, &answers[0], &answers[1]) }
+    }
+
     /// Waits until everything so far has been delivered on both servers, and compares it.
     pub(crate) async fn settle(&mut self) -> anyhow::Result<()> {
         self.settle_all().await?;
@@ -154,6 +187,9 @@ impl Run {
                 stream.with(|arrived| {
                     broken.extend(arrived.violations.drain(..).map(|text| format!("  {name}: {text}")));
                     broken.extend(arrived.ended.iter().map(|end| format!("  {name}: the watch stream ended: {end:?}")));
+                    if arrived.may_get_follow_ups {
+                        arrived.progress.clear();
+                    }
                     unasked.push((
                         arrived.created.drain(..).collect::<Vec<_>>(),
                         arrived.progress.drain(..).collect::<Vec<_>>(),

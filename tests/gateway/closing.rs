@@ -9,7 +9,7 @@ use super::support::client::{key, starting_at};
 use super::support::node::{Node, Tier};
 use super::support::session::Session;
 use super::support::watcher::Watcher;
-use super::support::{deliver, until_shared};
+use super::support::{RESUME_QUIET_WATCHES, deliver, until_shared};
 
 const GRACE: &str = "--max-connection-age-grace=500ms";
 const PROGRESS: &str = "--progress-on-close";
@@ -118,7 +118,11 @@ async fn share_in_groups(tier: &Tier) -> (Vec<Session>, Vec<String>) {
 
 #[tokio::test]
 async fn quiet_shared_watchers_outlast_aging_connections_and_a_compaction() {
-    let tier = Tier::start(&["--max-connection-age=5s", GRACE, PROGRESS], &[]).await;
+    join_all(RESUME_QUIET_WATCHES.map(outlast_aging_connections_and_a_compaction)).await;
+}
+
+async fn outlast_aging_connections_and_a_compaction(resume: &str) {
+    let tier = Tier::start(&["--max-connection-age=5s", GRACE, PROGRESS, resume], &[]).await;
     let (mut sessions, keys) = share_in_groups(&tier).await;
     let writer = tier.member.client();
     writer.put("busy", 1).await.unwrap();
@@ -138,10 +142,14 @@ async fn quiet_shared_watchers_outlast_aging_connections_and_a_compaction() {
     }
 }
 
-/// Without progress on close, a quiet watcher can't resume after a compaction. Until its stream ends, it is safe.
+/// A quiet watcher is safe until its stream ends, even if it couldn't resume after that.
 #[tokio::test]
 async fn a_quiet_shared_watcher_is_not_cancelled_while_its_own_stream_lasts() {
-    let tier = Tier::start(&["--max-connection-age=4s", GRACE], &[]).await;
+    join_all(RESUME_QUIET_WATCHES.map(last_as_long_as_the_stream)).await;
+}
+
+async fn last_as_long_as_the_stream(resume: &str) {
+    let tier = Tier::start(&["--max-connection-age=4s", GRACE, resume], &[]).await;
     let (mut sessions, _) = share_in_groups(&tier).await;
     let writer = tier.member.client();
     writer.put("busy", 1).await.unwrap();

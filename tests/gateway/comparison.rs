@@ -19,6 +19,7 @@ use tailwater_testkit::{scaled, seed};
 use tailwater_tests::RawClient;
 use tokio::time::{Instant, sleep};
 
+use super::support::RESUME_QUIET_WATCHES;
 use super::support::node::Node;
 use super::support::session::Session;
 use crate::auth::client::enable;
@@ -76,13 +77,23 @@ fn events_received(sessions: &[Session]) -> usize {
 
 #[tokio::test]
 async fn random_watches_get_the_same_at_a_gateway_as_at_a_member() {
+    compare(RESUME_QUIET_WATCHES[0]).await;
+}
+
+#[tokio::test]
+async fn random_watches_get_the_same_at_a_gateway_if_quiet_ones_cannot_resume() {
+    compare(RESUME_QUIET_WATCHES[1]).await;
+}
+
+async fn compare(resume: &str) {
     let mut random = StdRng::seed_from_u64(seed());
     let duration = Duration::from_secs(scaled(16, 300));
     let teams = plan::draw(&mut random, duration);
 
-    let member = Node::member().with(&[NOTIFY]).started().await;
+    let member = Node::member().with(&[NOTIFY, resume]).started().await;
     enable(&RawClient::new(&member.url).unwrap()).await;
-    let mut fanouts = join_all([(); 2].map(|()| Node::fanout(&member).with(&FANOUT_FLAGS).started())).await;
+    let mut fanouts =
+        join_all([(); 2].map(|()| Node::fanout(&member).with(&FANOUT_FLAGS).with(&[resume]).started())).await;
     let gateway = Node::gateway(&member).with(&["--auth-token-ttl=1", NOTIFY]).started_with_replicas(3).await;
 
     let written = Written::default();

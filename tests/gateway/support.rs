@@ -14,6 +14,9 @@ use client::Client;
 use node::Node;
 use session::Session;
 
+/// A quiet watch that resumes hides a cursor that was left behind. So tests with compactions run with both.
+pub(crate) const RESUME_QUIET_WATCHES: [&str; 2] = ["--resume-quiet-watches=true", "--resume-quiet-watches=false"];
+
 /// Puts `key`, and waits until every watcher of that key has the event. Returns the number of these watchers.
 pub(crate) async fn deliver(writer: &Client, key: &str, sessions: &mut [Session]) -> usize {
     let revision = writer.put(key, 1).await.unwrap();

@@ -7,7 +7,9 @@ use tailwater_client::Client;
 use tailwater_testkit::until;
 use tailwater_tests::cluster::Mirrored;
 
+use crate::gateway::support::client::Client as WatchClient;
 use crate::mirror::support::*;
+use crate::watches::quiet;
 
 async fn is_readable_at(client: &Client, revision: i64) -> bool {
     client.range(pb::RangeRequest { revision, count_only: true, ..everything() }).await.is_ok()
@@ -19,6 +21,14 @@ async fn until_equal(mirrored: &Mirrored) {
     for url in mirrored.cluster.urls() {
         let node = client([&url]);
         until(&format!("{url} is equal"), async || contents(&node).await.is_ok_and(|found| found == wanted)).await;
+    }
+}
+
+/// Checks that no node resumes a watch from `start` once it knows that this is compacted.
+async fn assert_quiet_watchers_list_again(mirrored: &Mirrored, start: i64) {
+    for url in mirrored.cluster.urls() {
+        until("the node is compacted", async || !is_readable_at(&client([&url]), start).await).await;
+        assert!(!quiet::resumes(&WatchClient::new(&url), start, quiet::prefix("quiet")).await, "{url}");
     }
 }
 
@@ -74,16 +84,20 @@ async fn lost_history_and_a_restored_etcd_are_copied_again() {
     let backup = home.path().join("backup.db");
     let saved = write_every_kind(&direct, "saved").await;
     mirrored.etcd.save(&backup).await.unwrap();
+    let before_gap = put(&direct, "quiet/a", "").await + 1;
+    until_equal(&mirrored).await;
 
     // Two members are away while etcd compacts what they lack. One of them stays away during the new copy.
     let leader = mirrored.cluster.leader().await.unwrap();
     let away = (leader + 1) % 3;
     [leader, away].into_iter().for_each(|slot| mirrored.cluster.kill(slot).unwrap());
+    direct.delete_range(pb::DeleteRangeRequest { key: "quiet/a".into(), ..Default::default() }).await.unwrap();
     let last = write_every_kind(&direct, "missed").await;
     compact(&direct, last).await;
     mirrored.cluster.restart(leader).await.unwrap();
     mirrored.cluster.restart(away).await.unwrap();
     until_equal(&mirrored).await;
+    assert_quiet_watchers_list_again(&mirrored, before_gap).await;
 
     // The restored etcd is at a lower revision.
     mirrored.etcd.restore_etcd(&backup, None).await.unwrap();
@@ -94,9 +108,11 @@ async fn lost_history_and_a_restored_etcd_are_copied_again() {
     assert_eq!(put(&front, "lost", "").await, saved + 1);
     mirrored.cluster.kill_all().unwrap();
     mirrored.etcd.restore_etcd(&backup, None).await.unwrap();
-    write_every_kind(&direct, "other").await;
+    let last = write_every_kind(&direct, "other").await;
     mirrored.heal().await.unwrap();
     until_equal(&mirrored).await;
+    compact(&client(mirrored.fanout_urls()), last).await;
+    assert_quiet_watchers_list_again(&mirrored, saved + 2).await;
     mirrored.finish();
 }
 

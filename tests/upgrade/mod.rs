@@ -8,6 +8,7 @@
 mod cells;
 mod gateways;
 mod load;
+mod watches;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

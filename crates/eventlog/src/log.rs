@@ -37,6 +37,7 @@ use crate::{Event, HistoryId, KeyIndex, KeyRange, LiveChunk, Position, Revision,
 mod backup;
 mod base;
 mod copy;
+mod deletes;
 mod engine;
 mod files;
 mod fold;
@@ -198,6 +199,9 @@ impl EventLog {
                 }
                 None => rows.delete_cf(engine.family(Family::State), &key),
             }
+        }
+        if let Some(deletes) = current.deletes.lock().note(&before, batch) {
+            rows.put_cf(engine.family(Family::State), format::DELETES_KEY, deletes);
         }
         let numbers = format::sealed(format::NUMBERS_KEY, format::encode_numbers(&batch.log_state));
         rows.put_cf(engine.family(Family::State), format::NUMBERS_KEY, numbers);

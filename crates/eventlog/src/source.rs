@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_model::Bookmark;
+use tailwater_model::{Bookmark, DeleteSummary};
 
 use crate::log::{Generation, Places};
 use crate::{
@@ -220,6 +220,10 @@ impl Source for LocalSource {
 
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         Ok(self.snapshot())
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        Some(self.log.deletes())
     }
 
     fn transfer_end(&self) -> Revision {

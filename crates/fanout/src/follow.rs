@@ -153,8 +153,13 @@ impl Follower {
                     self.lose();
                 }
                 let unread = UnreadValues { bytes_min: self.hub.config.unread_value_bytes_min, is_memory_short };
-                let past = self.hub.published.load().snapshot.past;
-                self.store = Store::at(begin, past, &facts, least, unread);
+                let before = self.hub.published.load().snapshot.clone();
+                self.store = Store::at(begin, before.past, &facts, least, unread);
+                self.store.begin_deletes(self.hub.source.transfer_deletes());
+                // Members whose disks were all rolled back don't know of that.
+                if least.is_none() && begin.revision < before.cursor.revision {
+                    self.store.note_reused_revisions();
+                }
                 self.phase = Phase::Rows(0, None);
             }
             Phase::Rows(part, after) => {
@@ -205,6 +210,7 @@ impl Follower {
         let lost = Published {
             snapshot: Arc::new(snapshot),
             keys: published.keys.clone(),
+            deletes: published.deletes.clone(),
             highest_term: published.highest_term,
             serves: false,
         };
@@ -374,8 +380,9 @@ impl Follower {
         metrics::window(self.hub.window.bytes(), self.store.cursor().revision.0);
     }
 
-    /// Applies a frame's facts and advances the cursor.
+    /// Notes a frame's deletes, applies its facts, and advances the cursor.
     fn frame(&mut self, frame: &Frame) {
+        self.store.note_deletes(&frame.events);
         frame.facts.iter().for_each(|fact| self.store.fact(fact));
         self.store.reach(self.store.cursor().after(frame));
     }

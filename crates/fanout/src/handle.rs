@@ -236,6 +236,18 @@ impl Fanout {
         self.hub.is_memory_short.store(is_short, Ordering::Relaxed);
     }
 
+    /// Sets whether a watch may start below the compacted revision if its range has had no event since. Otherwise it is
+    /// cancelled, as in etcd. `--resume-quiet-watches`, default true.
+    pub fn set_resumes_quiet_watches(&self, resumes: bool) {
+        self.hub.resumes_quiet_watches.store(resumes, Ordering::Relaxed);
+    }
+
+    /// Sets the minimum time between a stream's follow-ups ([`WatchControl::follow_up`]). Zero turns them off.
+    /// `--watch-progress-pace`, default 2 ms.
+    pub fn set_progress_pace(&self, pace: Duration) {
+        self.hub.wakeups.set_pace(pace);
+    }
+
     /// Returns the memory limit for large lists, in bytes.
     #[must_use]
     pub fn list_memory_bytes_max(&self) -> usize {

@@ -62,6 +62,8 @@ pub(crate) struct Hub {
     pub(crate) has_read_past: AtomicBool,
     /// See [`crate::Fanout::set_memory_short`].
     pub(crate) is_memory_short: AtomicBool,
+    /// See [`crate::Fanout::set_resumes_quiet_watches`].
+    pub(crate) resumes_quiet_watches: AtomicBool,
     pub(crate) stopped: AtomicBool,
     clock: Clock,
 }
@@ -91,6 +93,7 @@ impl Hub {
             pages: Pages::default(),
             has_read_past: AtomicBool::new(false),
             is_memory_short: AtomicBool::new(false),
+            resumes_quiet_watches: AtomicBool::new(true),
             stopped: AtomicBool::new(false),
             clock,
             config,

@@ -12,6 +12,7 @@
 //! * A slow client never delays the tail or another watcher. It holds only a cursor and one chunk.
 //! * A revision becomes visible all at once, after all of its events are stored.
 //! * Progress for revision R is sent after every matching event up to R, and before any later event.
+//! * A watch that starts below the compacted revision is accepted only on proof that it has missed no event.
 
 mod config;
 mod follow;
@@ -38,4 +39,5 @@ pub use read::list::{ListChunk, ListEnd, ListQuery, ListStream};
 pub use read::{ListPermit, RangeAnswer, RangeQuery, ReadError, SortBy};
 pub use source::member_source::MemberSource;
 pub use tailwater_model::PrefixLoad;
+pub use watch::follow_ups::FOLLOW_UP_PERIOD;
 pub use watch::{CreateWatch, StreamEnd, WatchControl, WatchFilter, WatchStream};

@@ -8,6 +8,7 @@ use metrics::{counter, gauge};
 use crate::StreamEnd;
 use crate::hub::{Hub, WatcherState};
 use crate::watch::delivery::UNAVAILABLE;
+use crate::watch::delivery::quiet::Since;
 
 /// Gauge: watchers on this node. etcd's name.
 pub const WATCHER_TOTAL: &str = "etcd_debugging_mvcc_watcher_total";
@@ -24,6 +25,13 @@ pub const WATCHERS: &str = "tailwater_fanout_watchers";
 /// Counter: watchers that ended, by `reason`: `cancelled` or `closed` (by the client), `compacted`, `refused`, `drained`,
 /// `no_leader` or `overrun` (too many requests).
 pub const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
+/// Counter: watches that began below the compacted revision, by `outcome`. All but `resumed` were cancelled: `changed`,
+/// `unknown` (the node knows nothing about that time) or `too_many_keys`.
+const COMPACTED_STARTS_TOTAL: &str = "tailwater_fanout_compacted_starts_total";
+/// Counter: progress notifications that polling streams got without asking again.
+const FOLLOW_UPS_TOTAL: &str = "tailwater_fanout_progress_follow_ups_total";
+/// Gauge: streams that get follow-ups right now.
+const POLLING_STREAMS: &str = "tailwater_fanout_polling_streams";
 /// Gauge: how many revisions the slowest stream is behind.
 pub const LAG_REVISIONS: &str = "tailwater_fanout_watch_lag_revisions";
 /// Gauge: seconds since the slowest stream's oldest undelivered revision was applied.
@@ -161,6 +169,8 @@ pub(crate) struct Flow {
     catch_up_events: AtomicU64,
     catch_up_bytes: AtomicU64,
     ended: [AtomicU64; Ended::ALL.len()],
+    compacted_starts: [AtomicU64; Since::ALL.len()],
+    follow_ups: AtomicU64,
 }
 
 impl Flow {
@@ -182,6 +192,14 @@ impl Flow {
         self.ended[reason as usize].fetch_add(watchers as u64, Ordering::Relaxed);
     }
 
+    pub(crate) fn began_compacted(&self, since: Since) {
+        self.compacted_starts[since as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn followed_up(&self) {
+        self.follow_ups.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Total number of events sent, both live and during catch-up.
     pub(crate) fn events(&self) -> u64 {
         self.live_events.load(Ordering::Relaxed) + self.catch_up_events.load(Ordering::Relaxed)
@@ -196,6 +214,11 @@ impl Flow {
         for reason in Ended::ALL {
             counter!(WATCHERS_ENDED_TOTAL, "reason" => reason.name()).absolute(count(&self.ended[reason as usize]));
         }
+        for since in Since::ALL {
+            let starts = count(&self.compacted_starts[since as usize]);
+            counter!(COMPACTED_STARTS_TOTAL, "outcome" => since.name()).absolute(starts);
+        }
+        counter!(FOLLOW_UPS_TOTAL).absolute(count(&self.follow_ups));
         let labels = BUCKETS.iter().map(|(_, label)| *label).chain(["+Inf"]);
         let mut sum = 0;
         for (bucket, label) in self.delays.iter().zip(labels) {
@@ -219,6 +242,7 @@ pub(crate) fn report(hub: &Hub) {
     set(SOCKET_BYTES, hub.memory.sockets.load(Ordering::Relaxed));
     set(RECENT_FRAMES_BYTES, hub.ring.load().as_ref().map_or(0, |ring| ring.hot_bytes()));
     set(STREAMS_BEHIND, lag.streams);
+    set(POLLING_STREAMS, hub.wakeups.count_polling(hub.now()));
     set(GROUPS, hub.registry.lock().groups());
     gauge!(LAG_REVISIONS).set(u32::try_from(load.lag_revisions).unwrap_or(u32::MAX));
     gauge!(LAG_SECONDS).set(lag.age.as_secs_f64());

@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
-    Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail, TailError,
+    Cursor, DeleteSummary, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange,
+    LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail, TailError,
 };
 
 use crate::WatchFilter;
@@ -251,6 +251,10 @@ impl Source for RelaySource {
         // Revisions seen by an earlier transfer may belong to a discarded state.
         self.seen.store(0, Ordering::Relaxed);
         Ok((end, facts))
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        Some(self.hub.published.load().deletes.lock().clone())
     }
 
     fn transfer_end(&self) -> Revision {

@@ -11,8 +11,10 @@ pub(crate) mod window;
 
 use std::hint::black_box;
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use tailwater_model::{AuthFacts, Cursor, Event, EventKind, Fact, Position, Revision, Term};
+use parking_lot::Mutex;
+use tailwater_model::{AuthFacts, Cursor, DeleteSummary, Event, EventKind, Fact, Position, Revision, Term};
 
 use crate::ReadSnapshot;
 use crate::store::keys::KeyTree;
@@ -29,6 +31,8 @@ const PREFETCHED_EVENTS: usize = 64;
 pub(crate) struct Published {
     pub(crate) snapshot: Arc<ReadSnapshot>,
     pub(crate) keys: KeyTree,
+    /// Shared with the store, so it has at least the deletes up to this revision.
+    pub(crate) deletes: Arc<Mutex<DeleteSummary>>,
     /// The term for headers. The snapshot's own can fall, if the next source hasn't heard of an election yet.
     pub(crate) highest_term: Term,
     /// Whether this state may be read. False before the first transfer ends, and while a different history is
@@ -46,6 +50,7 @@ impl Published {
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     keys: KeyTree,
+    deletes: Arc<Mutex<DeleteSummary>>,
     snapshot: ReadSnapshot,
     highest_term: Term,
     /// The source's revision when the last row was read. The state is consistent once the tail has reached it.
@@ -71,6 +76,23 @@ impl Store {
             store.fact(fact);
         }
         store
+    }
+
+    /// Takes the source's summary. A source without one says nothing about deletes before the transfer.
+    pub(crate) fn begin_deletes(&mut self, summary: Option<DeleteSummary>) {
+        *self.deletes.lock() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));
+    }
+
+    /// Notes the deletes among the events of a frame.
+    pub(crate) fn note_deletes(&self, events: &[Arc<Event>]) {
+        if events.iter().any(|event| event.kind() == EventKind::Delete) {
+            self.deletes.lock().note(events);
+        }
+    }
+
+    /// See [`DeleteSummary::note_reuse`].
+    pub(crate) fn note_reused_revisions(&self) {
+        self.deletes.lock().note_reuse(self.compacted(), SystemTime::now());
     }
 
     pub(crate) fn cursor(&self) -> Cursor {
@@ -166,7 +188,10 @@ impl Store {
     pub(crate) fn fact(&mut self, fact: &Fact) {
         let snapshot = &mut self.snapshot;
         match fact {
-            Fact::Compacted(revision) => snapshot.compacted = snapshot.compacted.max(*revision),
+            Fact::Compacted(revision) => {
+                snapshot.compacted = snapshot.compacted.max(*revision);
+                self.deletes.lock().note_compaction(snapshot.compacted, SystemTime::now());
+            }
             Fact::Auth(auth) => snapshot.auth = Arc::new(auth.clone()),
             Fact::Alarms(alarms) => snapshot.alarms.clone_from(alarms),
             Fact::Members(members) => snapshot.members.clone_from(members),
@@ -176,7 +201,13 @@ impl Store {
             }
             Fact::ClusterVersion(version) => snapshot.cluster_version.clone_from(version),
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
-            Fact::Cells(table) => snapshot.cells = Some(table.clone()),
+            Fact::Cells(table) => {
+                let before = snapshot.cells.replace(table.clone());
+                // The cell has left its cluster, which has gone on to higher revisions.
+                if before.is_some_and(|before| ![0, table.id()].contains(&before.id())) {
+                    self.note_reused_revisions();
+                }
+            }
         }
     }
 
@@ -213,6 +244,7 @@ impl Store {
         Published {
             snapshot: Arc::new(self.snapshot.clone()),
             keys: self.keys.clone(),
+            deletes: self.deletes.clone(),
             highest_term: self.highest_term,
             serves: true,
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod delivery;
 pub(crate) mod encode;
+pub(crate) mod follow_ups;
 pub(crate) mod group;
 pub(crate) mod history;
 pub(crate) mod inbox;
@@ -165,6 +166,19 @@ impl WatchControl {
     /// Requests progress for the whole stream. The response has watch ID -1.
     pub fn progress(&self) {
         self.shared.delivery.lock().request_progress();
+    }
+
+    /// For [`crate::FOLLOW_UP_PERIOD`] from now on, sends progress whenever the revision rises, as long as the stream has
+    /// exactly one watcher. Call this before [`WatchControl::progress`], so that no revision falls between the two.
+    pub fn follow_up(&self) {
+        let Shared { hub, inbox, .. } = &*self.shared;
+        hub.wakeups.begin_follow_ups(inbox, hub.now());
+    }
+
+    /// Whether the stream has exactly one watcher, and that has asked for progress notifications.
+    #[must_use]
+    pub fn is_one_with_progress_notify(&self) -> bool {
+        self.shared.delivery.lock().is_one_with_progress_notify()
     }
 
     /// Requests progress for a stream that is about to end. That of the whole stream may come late or never, because

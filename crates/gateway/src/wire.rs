@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod marks;
 pub(crate) mod methods;
 pub(crate) mod origin;
+pub(crate) mod polling;
 pub(crate) mod position;
 pub(crate) mod status;
 pub(crate) mod term;

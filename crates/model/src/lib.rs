@@ -4,6 +4,7 @@
 //! * An [`Event`] is one change of one key. It is encoded once, and then stored, sent and delivered as the same bytes.
 //! * A [`Frame`] carries events and [`Fact`]s, and a [`Tail`] holds the newest frames for its readers.
 //! * A [`Source`] feeds a fanout. Start there: its documentation shows how a reader uses the other types.
+//! * A [`DeleteSummary`] remembers deletes beyond compactions, so that quiet watches can resume.
 //! * [`Freshness`] decides how old a node's data is, and whether the node is stuck.
 //! * [`fair`] lets clients take turns. [`activity`] and [`usage`] add up what they do and store.
 //! * [`CountedTree`] is the ordered map that holds the keys in members and in fanouts.
@@ -17,6 +18,7 @@ pub mod activity;
 mod cells;
 mod cursor;
 pub mod defaults;
+mod deletes;
 mod event;
 mod fact;
 pub mod fair;
@@ -41,6 +43,7 @@ pub mod usage;
 
 pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
 pub use cursor::Cursor;
+pub use deletes::DeleteSummary;
 pub use event::{Envelope, Event, EventKind, RowError};
 pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;

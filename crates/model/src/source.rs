@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Cursor, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, TailError};
+use crate::{
+    Cursor, DeleteSummary, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, TailError,
+};
 
 /// Provides the current state, all later changes, and older history.
 ///
@@ -43,6 +45,12 @@ pub trait Source: History {
     /// # Errors
     /// See [`SourceError`]. A local source never fails here.
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError>;
+
+    /// Returns a summary with at least the deletes up to the transfer's cursor, if the source has one. Call it once,
+    /// after [`Source::transfer_begin`].
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        None
+    }
 
     /// Returns the revision that storage has reached, which may be ahead of the tail. Call it after the last row.
     ///

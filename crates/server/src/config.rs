@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
-use tailwater_fanout::FanoutConfig;
+use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::duration;
@@ -114,6 +114,8 @@ pub(crate) struct Config {
     pub(crate) quota_bytes: u64,
     pub(crate) auto_compaction: AutoCompaction,
     progress_interval: Duration,
+    progress_pace: Duration,
+    resumes_quiet_watches: bool,
     raft_log_bytes: u64,
     cache_bytes: usize,
     pub(crate) soft_memory_bytes: Option<u64>,
@@ -249,6 +251,8 @@ impl Config {
             },
             auto_compaction: auto_compaction(flags)?,
             progress_interval: progress_interval(flags)?,
+            progress_pace: progress_pace(flags)?,
+            resumes_quiet_watches: flags.resume_quiet_watches,
             raft_log_bytes: flags.raft_log_bytes.max(RAFT_LOG_BYTES_MIN),
             cache_bytes: at_least("cache-bytes", flags.cache_bytes, CACHE_BYTES_MIN)?,
             soft_memory_bytes: flags.soft_memory_bytes,
@@ -342,6 +346,12 @@ impl Config {
         }
     }
 
+    /// Applies the settings that [`FanoutConfig`] doesn't have.
+    pub(crate) fn set_up(&self, fanout: &Fanout) {
+        fanout.set_progress_pace(self.progress_pace);
+        fanout.set_resumes_quiet_watches(self.resumes_quiet_watches);
+    }
+
     /// Returns the configuration of the gateway.
     pub(crate) fn gateway(&self, identity: Identity) -> GatewayConfig {
         GatewayConfig {
@@ -414,6 +424,13 @@ impl Config {
                 max_request_bytes = self.request_bytes_max,
                 recommended_request_bytes = REQUEST_BYTES_ADVISED,
                 "exceeded recommended request limit"
+            );
+        }
+        let is_set = self.progress_pace != defaults::PROGRESS_PACE || !self.resumes_quiet_watches;
+        if is_set && self.roles == Roles::Gateway {
+            tracing::warn!(
+                "--watch-progress-pace and --resume-quiet-watches have no effect on a gateway; set them on the fanouts \
+                 and members that it forwards to"
             );
         }
     }
@@ -531,6 +548,14 @@ fn progress_interval(flags: &Flags) -> Result<Duration, String> {
         return Err("--watch-progress-notify-interval must be at least 100ms, or 0 for 10m".into());
     }
     Ok(interval)
+}
+
+fn progress_pace(flags: &Flags) -> Result<Duration, String> {
+    let pace = time("watch-progress-pace", &flags.watch_progress_pace)?;
+    if pace > Duration::from_millis(100) {
+        return Err("--watch-progress-pace must be at most 100ms, after which kube-apiserver asks again".into());
+    }
+    Ok(pace)
 }
 
 fn stuck_timeout(flags: &Flags) -> Result<Duration, String> {

@@ -22,6 +22,7 @@ mod network;
 mod nodes;
 mod oracle;
 mod plane;
+mod polling;
 mod probes;
 mod tokens;
 
@@ -64,6 +65,8 @@ pub struct CellsReport {
     pub swaps: u64,
     /// Calls that a replica has served from a batch.
     pub batched: u64,
+    /// Polling watchers that had to be told of a write without asking again.
+    pub follow_ups: u64,
     /// A checksum of the final history.
     pub history: u64,
 }
@@ -75,6 +78,8 @@ struct World {
     layout: Layout,
     /// Whether cells lose data, so that there is no single history for the oracle.
     has_accidents: bool,
+    /// Off in half of the worlds without accidents, because it hides what a gateway forgets about quiet watchers.
+    resumes_quiet_watches: bool,
     nodes: Mutex<Vec<Node>>,
     /// Whether faults happen and clients start requests.
     is_stormy: AtomicBool,
@@ -120,6 +125,7 @@ fn run_world(
             bug,
             layout,
             has_accidents,
+            resumes_quiet_watches: has_accidents || seed.is_multiple_of(2),
             is_stormy: AtomicBool::new(true),
             added: Mutex::new(1),
             away: Mutex::default(),
@@ -171,6 +177,7 @@ async fn play(world: &Arc<World>) {
     sleep(CALM_FOR).await;
     probes::run(world).await;
     crowd::probe_quiet_watchers(world).await;
+    polling::probe(world).await;
     leases::settle(world).await;
     informer::settle(world).await;
 }

@@ -12,9 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, Position, Revision,
-    Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
+    Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
+    Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
 };
+
+use crate::plan::Bug;
 
 /// Size limit for a batch of frames, in bytes.
 const FEED_BYTES: usize = 4 << 10;
@@ -28,8 +30,7 @@ pub(crate) struct Link {
     scope: Scope,
     /// Size of one transfer chunk, in bytes.
     rows_bytes: usize,
-    /// Planted bug: cursors are sent without their term.
-    without_terms: bool,
+    bug: Option<Bug>,
     state: Arc<Mutex<State>>,
 }
 
@@ -73,8 +74,8 @@ impl State {
 }
 
 impl Link {
-    pub(crate) fn new(scope: Scope, rows_bytes: usize, without_terms: bool) -> Self {
-        Self { scope, rows_bytes, without_terms, state: Arc::default() }
+    pub(crate) fn new(scope: Scope, rows_bytes: usize, bug: Option<Bug>) -> Self {
+        Self { scope, rows_bytes, bug, state: Arc::default() }
     }
 
     /// Connects to another source, or disconnects. Frames in flight are lost.
@@ -104,7 +105,7 @@ impl Link {
             let upstream = state.reached().filter(|_| !state.ended)?;
             (upstream, state.sent.or(state.cursor.filter(|_| state.arrived.is_empty()))?, state.epoch)
         };
-        let term = if self.without_terms { Term(0) } else { from.term };
+        let term = if self.bug == Some(Bug::CursorWithoutTerm) { Term(0) } else { from.term };
         let parcel = upstream.follow(Cursor { term, ..from }, FEED_BYTES, Duration::ZERO);
         if matches!(parcel, Err(TailError::Closed)) {
             // The source's process is shutting down.
@@ -187,6 +188,13 @@ impl Source for Link {
         state.cursor = None;
         state.transfer = Some(Transfer { begun, epoch: state.epoch, reached: begun.revision });
         Ok((begun, facts))
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        if self.bug == Some(Bug::DeletesForgotten) {
+            return Some(DeleteSummary::default());
+        }
+        self.upstream().ok()?.transfer_deletes()
     }
 
     fn transfer_end(&self) -> Revision {

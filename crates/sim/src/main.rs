@@ -117,6 +117,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (leased, "leased keys"),
             (report.batched, "batched calls"),
             (report.swaps, "swaps"),
+            (report.follow_ups, "follow-ups checked"),
             (faults, "faults"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
@@ -142,6 +143,8 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         (emptied, "emptied"),
         (healed, "healed"),
         (report.stuck, "stuck"),
+        (report.follow_ups, "follow-ups"),
+        (report.resumed, "quiet watches resumed"),
         (events, "events watched"),
     ];
     Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts })

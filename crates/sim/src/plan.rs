@@ -72,11 +72,15 @@ pub enum Bug {
     LeaderMeansFresh,
     /// A fanout counts as up to date whenever its source says anything.
     HeartbeatMeansFresh,
+    /// A follow-up names the revision after the one that its stream has reached.
+    FollowUpAhead,
+    /// A transfer says that no key was ever deleted.
+    DeletesForgotten,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -101,6 +105,8 @@ impl Bug {
         Self::NoProof,
         Self::LeaderMeansFresh,
         Self::HeartbeatMeansFresh,
+        Self::FollowUpAhead,
+        Self::DeletesForgotten,
     ];
 
     fn is_of_healing(self) -> bool {
@@ -155,6 +161,8 @@ pub(crate) struct Plan {
     pub(crate) members: usize,
     pub(crate) clients: usize,
     pub(crate) watchers: usize,
+    /// Number of further watch clients, each with one watch of few keys. They poll for progress, and are often away.
+    pub(crate) pollers: usize,
     /// Number of keys. It is small, so that clients contend for them.
     pub(crate) keys: u64,
     /// Range of the time between faults, in microseconds; `None` disables faults.
@@ -244,6 +252,11 @@ impl Plan {
             members,
             clients: random.index(6) + 3,
             watchers: random.index(4) + 2,
+            pollers: match bug {
+                None | Some(Bug::FollowUpAhead) => 3,
+                Some(Bug::DeletesForgotten) => 30,
+                Some(_) => 0,
+            },
             keys,
             fault_gap,
             think: (0, quick),

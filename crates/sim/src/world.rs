@@ -196,6 +196,10 @@ pub struct Report {
     pub revisions: u64,
     /// Number of events that watchers received.
     pub events: u64,
+    /// Number of progress notifications that polling watchers got without a request.
+    pub follow_ups: u64,
+    /// Number of watches that went on from a compacted revision.
+    pub resumed: u64,
     /// Number of leases that expired with keys attached.
     pub expired: u64,
     /// Number of times that a single member's disk was rolled back.
@@ -295,7 +299,8 @@ impl World {
             (0..plan.members).map(|index| Member::new(index, root.path(), listed(index as u64 + 1), false)).collect();
         let clients = (0..plan.clients).map(Client::new).collect();
         let nodes = (0..plan.nodes).map(|_| Node::new(&plan, &mut random)).collect();
-        let watchers = (0..plan.watchers).map(|_| Watcher::new(&plan, &mut random)).collect();
+        let mut watchers: Vec<_> = (0..plan.watchers).map(|_| Watcher::new(&plan, &mut random)).collect();
+        watchers.extend((0..plan.pollers).map(|_| Watcher::polling(&plan, &mut random)));
         let mut world = Self {
             config,
             random,
@@ -385,6 +390,8 @@ impl World {
             faults: self.faults,
             revisions: u64::try_from(self.oracle.truth.revision().0 - 1).unwrap_or(0),
             events: self.watchers.iter().map(Watcher::received).sum(),
+            follow_ups: self.watchers.iter().map(|watcher| watcher.follow_ups).sum(),
+            resumed: self.watchers.iter().map(|watcher| watcher.resumed).sum(),
             expired: self.oracle.leases.expired(),
             setbacks: self.setbacks,
             emptied: self.emptied,

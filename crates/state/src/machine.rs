@@ -138,6 +138,8 @@ pub struct Machine {
     conf_state: ConfState,
     /// Whether a compaction at revision 0 was accepted.
     compacted_at_zero: bool,
+    /// See [`Machine::take_revisions_reused`].
+    revisions_reused: bool,
     /// Digest of the backup that the store was restored from; empty if none.
     restored: Vec<u8>,
     mirror: mirror::Mirror,
@@ -186,6 +188,7 @@ impl Machine {
             downgrade: String::new(),
             conf_state: ConfState::default(),
             compacted_at_zero: false,
+            revisions_reused: false,
             restored: Vec::new(),
             mirror: mirror::Mirror::default(),
             cells: cells::Cells { membership: None, delta: state.applied.into() },
@@ -231,6 +234,12 @@ impl Machine {
     /// Whether the membership has changed since the last call.
     pub fn take_cell_changed(&mut self) -> bool {
         std::mem::take(&mut self.output.cell_changed)
+    }
+
+    /// Whether the cell has gone on without the rest of its cluster since the last call. Clients may then have seen
+    /// revisions that it will use for other events.
+    pub fn take_revisions_reused(&mut self) -> bool {
+        std::mem::take(&mut self.revisions_reused)
     }
 
     /// The leases, by id.

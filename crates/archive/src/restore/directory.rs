@@ -48,7 +48,7 @@ impl Replayed<Directory> {
         self.finish_at(revision, &sha256(&point.encode_to_vec())).map(|()| revision)
     }
 
-    pub(super) fn finish_at(self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn finish_at(mut self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
         let stored = self.state()?;
         let state =
             RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };
@@ -57,6 +57,9 @@ impl Replayed<Directory> {
         rows.extend(
             self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),
         );
+        if revision.0 > self.mark.revision {
+            self.sink.0.note_raised_revision();
+        }
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }
 }

@@ -128,6 +128,9 @@ pub(crate) fn replay(
                     Err(error) => return Err(start_error(error)),
                 }
             }
+            if machine.take_revisions_reused() {
+                events.note_reused_revisions();
+            }
             machine.adopt_copy(events)?;
         }
         // Raft starts with the final membership, so it doesn't need the individual changes.

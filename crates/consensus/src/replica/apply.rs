@@ -231,6 +231,9 @@ impl Applier {
         if self.machine.take_cell_changed() {
             self.cells.push((entry.index, self.machine.cell()));
         }
+        if self.machine.take_revisions_reused() {
+            self.events.note_reused_revisions();
+        }
         if self.machine.adopt_copy(&self.events)? {
             self.start_over();
             tracing::info!(revision = self.machine.state().revision.0, "took over a copy of etcd");

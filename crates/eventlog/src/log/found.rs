@@ -12,11 +12,12 @@ use std::path::Path;
 
 use rocksdb::WriteBatch;
 use tailwater_api::mvccpb;
+use tailwater_model::DeleteSummary;
 
 use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
-use super::{EventLogConfig, Generation, Installed, LogState, StorageError, base, files, format};
+use super::{EventLogConfig, Generation, Installed, LogState, StorageError, base, deletes, files, format};
 use crate::{Envelope, Event, EventKind, KeyIndex, LeaseId, Position, Revision, Term};
 
 /// Approximate size of a write batch.
@@ -59,6 +60,8 @@ pub struct Founder {
     batch: WriteBatch,
     /// The overlaid events of the newest revision, by sub-revision.
     newest: BTreeMap<u32, Event>,
+    /// The summary to begin with. Without one, the first start of a restored store assumes that revisions are reused.
+    pub(super) deletes: Option<DeleteSummary>,
 }
 
 impl Founder {
@@ -85,7 +88,12 @@ impl Founder {
         let engine = Engine::open(&config)?;
         let last = (Revision(0), 0);
         let (index, batch, newest) = (KeyIndex::default(), WriteBatch::default(), BTreeMap::new());
-        Ok(Self { engine, config, fold_point, last, index, batch, newest })
+        Ok(Self { engine, config, fold_point, last, index, batch, newest, deletes: None })
+    }
+
+    /// Says that the store's revision will be above all that clients have seen.
+    pub fn note_raised_revision(&mut self) {
+        self.deletes = Some(DeleteSummary::default());
     }
 
     /// Adds a put.
@@ -211,6 +219,11 @@ impl Founder {
             (format::FOLD_KEY, format::encode_revision(self.fold_point)),
         ] {
             self.batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
+        }
+        if let Some(mut summary) = self.deletes.take() {
+            summary.raise_floor(numbers.compacted);
+            let row = deletes::row(&deletes::stored(&summary, &numbers));
+            self.batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, row);
         }
         self.write()?;
         let Self { engine, config, index, .. } = self;

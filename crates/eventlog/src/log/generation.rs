@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::deletes::Deletes;
 use super::engine::{Engine, Family};
 use super::sparse::Places;
 use super::{LogState, Scan, StorageError, format};
@@ -19,6 +20,8 @@ pub(crate) struct Generation {
     pub(super) state: Mutex<LogState>,
     /// The revision of the newest record. `None` as long as revisions have never jumped in this store.
     pub(super) last_record: Mutex<Option<Revision>>,
+    /// The delete summary. It is never behind `state`.
+    pub(super) deletes: Mutex<Deletes>,
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
     /// Locked during a fold step, so that the fold point has one writer. Contains the last step's target revision. Once

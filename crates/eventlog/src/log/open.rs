@@ -3,15 +3,21 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
+use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tailwater_model::DeleteSummary;
 
+use super::deletes::Deletes;
 use super::engine::{Engine, Family};
 use super::generation::Directory;
 use super::generations::{self, Home};
 use super::{EventLog, EventLogConfig, Generation, LogState, Scan, StorageError, base, files, format};
-use crate::{KeyIndex, Revision};
+use crate::{Event, EventKind, KeyIndex, Revision};
+
+/// Deletes are noted many at a time, which is much faster for a large record.
+const NOTED_DELETES_MAX: usize = 1 << 16;
 
 pub(super) fn open(config: &EventLogConfig) -> Result<(EventLog, KeyIndex), StorageError> {
     crate::metrics::register();
@@ -34,7 +40,9 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
     check_state(&engine)?;
     let mut index = KeyIndex::default();
     base::load(&engine, &state, &mut index)?;
-    let (last, last_record) = (load_log(&engine, &state, &mut index)?, read_last_record(&engine)?);
+    let mut deletes = Deletes::load(&engine, &state, SystemTime::now())?;
+    let last = load_log(&engine, &state, &mut index, &mut deletes.summary)?;
+    let last_record = read_last_record(&engine)?;
     if let Some(newest) = last_record.filter(|newest| *newest > last) {
         return Err(StorageError::Inconsistent(format!("a hole: the log ends at revision {last}, not at {newest}")));
     }
@@ -43,6 +51,7 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
         engine,
         state: Mutex::new(state),
         last_record: Mutex::new(last_record),
+        deletes: Mutex::new(deletes),
         tree: index.shared_tree(),
         // The last step's target isn't stored, so assume the highest possible one.
         folding: Mutex::new(Revision(state.compacted.0 - 1)),
@@ -97,17 +106,31 @@ pub(super) fn read_last_record(engine: &Engine) -> Result<Option<Revision>, Stor
     format::decode_last_record(&format::unsealed(format::LAST_RECORD_KEY, value)?).map(Some)
 }
 
-/// Adds the log's events to the index. Returns the revision of the last one, or the fold point if there is none.
-fn load_log(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<Revision, StorageError> {
+/// Adds the log's events to the index and the summary. Returns the revision of the last one, or the fold point if there
+/// is none.
+fn load_log(
+    engine: &Engine,
+    state: &LogState,
+    index: &mut KeyIndex,
+    summary: &mut DeleteSummary,
+) -> Result<Revision, StorageError> {
     // Skip rows at or below the fold point. They may reappear after files were dropped, but base already reflects them.
     let scan = Scan::new(engine, (state.fold_point.next(), 0), Revision(i64::MAX - 1));
     // A fresh store is at revision 1, which has no record.
     let mut last = state.fold_point.max(Revision(1));
     let mut scan = scan.after(last);
+    let mut deletes: Vec<Event> = Vec::new();
     while let Some(event) = scan.next_event()? {
         last = event.revision();
         index.insert(&event);
+        if event.kind() == EventKind::Delete {
+            deletes.push(event);
+        }
+        if deletes.len() == NOTED_DELETES_MAX {
+            summary.note(&std::mem::take(&mut deletes));
+        }
     }
+    summary.note(&deletes);
     if last > state.revision.max(Revision(1)) {
         let newest = state.revision;
         return Err(StorageError::Inconsistent(format!("the log reaches revision {last}, above the newest, {newest}")));

@@ -1,9 +1,11 @@
 //! Replaces the whole store with one built from other events, while the member runs. A mirror does this when it has
 //! copied its source.
 
+use std::time::SystemTime;
+
 use super::generations::{self, Marker};
 use super::{EventLog, Founder, LogState, Staged, StorageError, files};
-use crate::KeyIndex;
+use crate::{KeyIndex, Revision};
 
 impl EventLog {
     /// Builds the next generation from the events that `fill` adds and the apply machine's `rows`, switches to it, and
@@ -31,6 +33,9 @@ impl EventLog {
         let config = generations::config_of(&self.home.config, number);
         generations::create_disposable(&config.path).map_err(|error| files::failed(&config.path, &error))?;
         let mut founder = Founder::in_directory(config, numbers.fold_point)?;
+        if before.revision > Revision(1) {
+            founder.deletes.get_or_insert_default().note_reuse(numbers.compacted, SystemTime::now());
+        }
         fill(&mut founder)?;
         let (generation, index) = founder.complete(numbers, rows)?;
         let next = Marker { number, ..*marker };
@@ -48,7 +53,7 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{EventLogConfig, HistoryId, LeaseId, Position, RestoredPut, Revision};
+    use crate::{EventLogConfig, HistoryId, LeaseId, Position, RestoredPut};
 
     fn rebuild(log: &EventLog, history: u64, revision: i64) -> Result<KeyIndex, StorageError> {
         let (history, applied, revision) = (HistoryId(history), Position(history), Revision(revision));

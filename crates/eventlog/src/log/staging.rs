@@ -323,6 +323,16 @@ impl Staging {
         self.write(batch, self.progress.clone())
     }
 
+    /// Adds the source's delete summary ([`EventLog::copy_deletes`]).
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    pub fn add_deletes(&mut self, stored: &tailwater_api::tail::StoredDeletes) -> Result<(), StorageError> {
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, super::deletes::row(stored));
+        self.write(batch, self.progress.clone())
+    }
+
     /// Finishes the copy at the revision of the most recently added state. Drops all later events, makes everything
     /// durable, and opens the copy with the startup checks. Reads the whole copy.
     ///

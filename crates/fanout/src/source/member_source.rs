@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_model::{
-    Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, Position, Revision,
-    Source, SourceError, StateChunk, StateQuery, TailError,
+    Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
+    Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError,
 };
 
 use crate::Fanout;
@@ -57,6 +57,10 @@ impl Source for MemberSource {
             Some(memory) => memory.transfer_begin(),
             None => self.log.transfer_begin(),
         }
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        self.log.transfer_deletes()
     }
 
     fn transfer_end(&self) -> Revision {

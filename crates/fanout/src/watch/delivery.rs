@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use tailwater_model::{HistoryPoint, KeyRange, Revision};
@@ -30,10 +31,12 @@ use crate::{CreateWatch, StreamEnd, WatchFilter};
 
 mod past;
 mod progress;
+pub(crate) mod quiet;
 mod replay;
 mod watchers;
 
 use progress::Progress;
+use quiet::Since;
 use replay::{Job, Message};
 use watchers::Watchers;
 
@@ -167,7 +170,7 @@ impl Delivery {
     }
 
     /// Adds a watcher or refuses it; see [`crate::WatchControl::create`].
-    pub(crate) fn create(&mut self, create: CreateWatch, denied: Option<String>) {
+    pub(crate) fn create(&mut self, mut create: CreateWatch, denied: Option<String>) {
         if self.closed {
             return;
         }
@@ -188,13 +191,27 @@ impl Delivery {
         let watch_id = head.watch_id;
         self.answer(head);
         if create.start.0 > 0 && create.start < published.snapshot.compacted {
-            let head = compacted_cancel(&published, watch_id, published.snapshot.compacted);
-            self.hub.flow.ended(Ended::Compacted, 1);
-            self.keep_id(watch_id);
-            return self.answer(head);
+            if !self.has_missed_nothing(&create, &published) {
+                let head = compacted_cancel(&published, watch_id, published.snapshot.compacted);
+                self.hub.flow.ended(Ended::Compacted, 1);
+                self.keep_id(watch_id);
+                return self.answer(head);
+            }
+            // It goes on after the very revision that was judged.
+            create.start = Revision(0);
         }
         self.progress.added(watch_id);
         self.add(watch_id, create, &published);
+    }
+
+    /// Whether a watch whose start is compacted may go on.
+    fn has_missed_nothing(&self, create: &CreateWatch, published: &Published) -> bool {
+        if !self.hub.resumes_quiet_watches.load(Ordering::Relaxed) {
+            return false;
+        }
+        let since = Since::of(published, &create.range, create.start);
+        self.hub.flow.began_compacted(since);
+        since == Since::Quiet
     }
 
     pub(crate) fn watcher_count(&self) -> usize {
@@ -397,6 +414,9 @@ impl Delivery {
         }
         if mail.compacted {
             self.request_progress();
+        }
+        if mail.follow_up {
+            self.follow_up(published.revision());
         }
         let chunk = self.hub.chunk_bytes();
         let mut out = BytesMut::new();

@@ -15,6 +15,7 @@ struct State {
     /// IDs of ready watchers. May contain duplicates.
     ready: Vec<i64>,
     tick: bool,
+    follow_up: bool,
     compacted: bool,
     end: Option<StreamEnd>,
     waker: Option<Waker>,
@@ -47,6 +48,8 @@ pub(crate) struct Mail {
     pub(crate) ready: Vec<i64>,
     /// The progress interval has passed.
     pub(crate) tick: bool,
+    /// Something was published during the stream's period of follow-ups.
+    pub(crate) follow_up: bool,
     /// The compacted revision has risen.
     pub(crate) compacted: bool,
     /// The stream must end.
@@ -101,6 +104,11 @@ impl Inbox {
         self.change(|state| state.tick = true);
     }
 
+    /// Signals that a follow-up is due.
+    pub(crate) fn follow_up(&self) {
+        self.change(|state| state.follow_up = true);
+    }
+
     /// Signals that the compacted revision has risen.
     pub(crate) fn compacted(&self) {
         self.change(|state| state.compacted = true);
@@ -133,6 +141,7 @@ impl Inbox {
         Mail {
             ready: std::mem::take(&mut state.ready),
             tick: std::mem::take(&mut state.tick),
+            follow_up: std::mem::take(&mut state.follow_up),
             compacted: std::mem::take(&mut state.compacted),
             end: state.end.clone(),
         }

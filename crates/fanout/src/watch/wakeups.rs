@@ -10,6 +10,7 @@ use tailwater_model::Revision;
 
 use crate::StreamEnd;
 use crate::watch::Shared;
+use crate::watch::follow_ups::FollowUps;
 use crate::watch::group::SharedGroup;
 use crate::watch::inbox::Inbox;
 
@@ -28,6 +29,13 @@ struct Work {
     stopped: bool,
 }
 
+/// What the worker waits for.
+#[derive(Default)]
+struct Queued {
+    work: Work,
+    follow_ups: FollowUps<Arc<Inbox>>,
+}
+
 struct Stream {
     inbox: Arc<Inbox>,
     shared: Weak<Shared>,
@@ -39,7 +47,7 @@ struct Stream {
 /// The delivery worker's state: work queued by the tail thread, and all open streams.
 #[derive(Default)]
 pub(crate) struct Wakeups {
-    work: Mutex<Work>,
+    queued: Mutex<Queued>,
     changed: Condvar,
     streams: Mutex<BTreeMap<u64, Stream>>,
     ticks: Mutex<BTreeMap<(Instant, u64), ()>>,
@@ -58,6 +66,20 @@ impl Wakeups {
         if let Some(stream) = self.streams.lock().remove(&id) {
             self.ticks.lock().remove(&(stream.next_tick, id));
         }
+        self.queued.lock().follow_ups.remove(id);
+    }
+
+    pub(crate) fn set_pace(&self, pace: Duration) {
+        self.queued.lock().follow_ups.pace = pace;
+    }
+
+    /// Begins or extends a stream's period of follow-ups.
+    pub(crate) fn begin_follow_ups(&self, inbox: &Arc<Inbox>, now: Instant) {
+        self.queued.lock().follow_ups.begin(inbox.stream(), inbox.clone(), now);
+    }
+
+    pub(crate) fn count_polling(&self, now: Instant) -> usize {
+        self.queued.lock().follow_ups.count(now)
     }
 
     pub(crate) fn follow_compactions(&self, id: u64) {
@@ -68,7 +90,7 @@ impl Wakeups {
 
     /// Queues wake-ups for the streams that follow compactions.
     pub(crate) fn compacted(&self) {
-        self.work.lock().compacted = true;
+        self.queued.lock().work.compacted = true;
         self.changed.notify_one();
     }
 
@@ -100,22 +122,22 @@ impl Wakeups {
     pub(crate) fn published(&self, groups: impl IntoIterator<Item = SharedGroup>) {
         // A watcher that starts waiting after this check already sees the published revision.
         let awaited = !self.awaiting.lock().is_empty();
-        let mut work = self.work.lock();
+        let Queued { work, follow_ups } = &mut *self.queued.lock();
         work.groups.extend(groups.into_iter().filter(|group| group.mark()));
         work.published |= awaited;
-        if !work.groups.is_empty() || work.published {
+        if follow_ups.on_published() || !work.groups.is_empty() || work.published {
             self.changed.notify_one();
         }
     }
 
     /// Ends all streams. The first reason given wins.
     pub(crate) fn end(&self, end: StreamEnd) {
-        self.work.lock().end.get_or_insert(end);
+        self.queued.lock().work.end.get_or_insert(end);
         self.changed.notify_one();
     }
 
     pub(crate) fn stop(&self) {
-        self.work.lock().stopped = true;
+        self.queued.lock().work.stopped = true;
         self.changed.notify_one();
     }
 
@@ -137,7 +159,7 @@ impl Wakeups {
 
     /// Handles the queued work and any progress ticks that are due. Returns `true` once stopped.
     pub(crate) fn step(&self, now: Instant, interval: Duration, revision: impl Fn() -> Revision) -> bool {
-        let work = self.take();
+        let (work, polling) = self.take(now);
         let published = revision();
         if work.published {
             let mut awaiting = self.awaiting.lock();
@@ -148,6 +170,9 @@ impl Wakeups {
         }
         for group in work.groups {
             group.wake(published);
+        }
+        for inbox in polling {
+            inbox.follow_up();
         }
         if work.compacted {
             for stream in self.streams.lock().values().filter(|stream| stream.follows_compactions) {
@@ -163,26 +188,24 @@ impl Wakeups {
         work.stopped
     }
 
-    fn take(&self) -> Work {
-        let mut work = self.work.lock();
-        Work {
-            groups: std::mem::take(&mut work.groups),
-            published: std::mem::take(&mut work.published),
-            compacted: std::mem::take(&mut work.compacted),
-            end: work.end.take(),
-            stopped: work.stopped,
-        }
+    /// Returns the queued work, and the streams whose follow-up is due.
+    fn take(&self, now: Instant) -> (Work, Vec<Arc<Inbox>>) {
+        let Queued { work, follow_ups } = &mut *self.queued.lock();
+        let left = Work { stopped: work.stopped, ..Work::default() };
+        (std::mem::replace(work, left), follow_ups.take_round(now))
     }
 
     fn wait(&self) {
         let next_tick = self.ticks.lock().keys().next().map(|(at, _)| *at);
         // A stream opened during the wait isn't due for a whole interval. So a short, bounded wait only needs to
         // consider the known streams.
-        let bound = Instant::now() + Duration::from_millis(50);
-        let until = next_tick.map_or(bound, |at| at.min(bound));
-        let mut work = self.work.lock();
+        let now = Instant::now();
+        let bound = now + Duration::from_millis(50);
+        let mut queued = self.queued.lock();
+        let Queued { work, follow_ups } = &*queued;
+        let until = next_tick.into_iter().chain(follow_ups.due_at(now)).fold(bound, Instant::min);
         if work.groups.is_empty() && !work.published && !work.compacted && work.end.is_none() && !work.stopped {
-            self.changed.wait_until(&mut work, until);
+            self.changed.wait_until(&mut queued, until);
         }
     }
 

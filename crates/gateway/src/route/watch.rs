@@ -129,6 +129,7 @@ struct Pending {
     wanted: i64,
     /// The ID that we chose, or `None` if the request is only forwarded so that the replica can reject it.
     used: Option<i64>,
+    progress_notify: bool,
 }
 
 /// An asynchronous step that must finish before the next request is handled.
@@ -243,6 +244,9 @@ impl WatchBody {
             self.progress.is_last |= WatchMarks::of(&message).is_last;
             let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
             if let Some(request) = request.request_union {
+                if matches!(request, RequestUnion::ProgressRequest(_)) {
+                    self.progress.on_client_request();
+                }
                 return Ok(Some(request));
             }
         }
@@ -291,8 +295,11 @@ impl WatchBody {
             RequestUnion::CreateRequest(_) | RequestUnion::ProgressRequest(_) => seen,
             RequestUnion::CancelRequest(_) => 0,
         };
-        let is_last = self.progress.is_last && matches!(request, RequestUnion::ProgressRequest(_));
-        let request = Request { request, floor, marks: WatchMarks { is_last, ..WatchMarks::default() } };
+        let marks = match request {
+            RequestUnion::ProgressRequest(_) => self.take_progress_marks(),
+            RequestUnion::CreateRequest(_) | RequestUnion::CancelRequest(_) => WatchMarks::default(),
+        };
+        let request = Request { request, floor, marks };
         match &mut self.upstreams[at].lane {
             Lane::Replica(_, sharing) => sharing.send(request),
             Lane::Cells(merge) => merge.send(request),
@@ -339,6 +346,7 @@ impl WatchBody {
         if head.is_canceled {
             let Upstream { ids, ended, .. } = &mut self.upstreams[at];
             ids.remove(&head.watch_id);
+            self.progress.notified.remove(&watch_id);
             if head.compact_revision == 0 {
                 ended.remove(&head.watch_id);
                 self.watches.remove(&watch_id);

@@ -22,7 +22,7 @@ use tailwater_api::write::Caller;
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
 use tailwater_model::{KeyRange, Revision};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use crate::Gateway;
 use crate::service::auth::{AuthView, Credentials};
@@ -32,6 +32,7 @@ use crate::wire::headers;
 use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
 use crate::wire::methods::Method;
 use crate::wire::origin::Via;
+use crate::wire::polling::Polling;
 use crate::wire::position::POSITION_MIN;
 use crate::wire::status::Fault;
 use crate::wire::ticket::TICKET;
@@ -70,6 +71,10 @@ pub(crate) struct WatchCall {
     progress_floor: Option<Revision>,
     /// Whether a progress request has said that the stream is about to end.
     is_ending: bool,
+    /// `None` on a forwarded stream, whose gateway says when its client polls.
+    polling: Option<Polling>,
+    /// Whether the next answer to a progress request has follow-ups.
+    wants_follow_ups: bool,
     leader: Option<LeaderWatch>,
     /// The error with which the server is ending the stream.
     fault: Option<Fault>,
@@ -122,6 +127,8 @@ impl WatchCall {
             raising: None,
             progress_floor: None,
             is_ending: false,
+            polling: Some(Polling::default()),
+            wants_follow_ups: false,
             leader,
             fault: None,
         }
@@ -129,8 +136,10 @@ impl WatchCall {
 
     /// Notes what the call's headers say about its sender.
     pub(crate) fn sent_with(self, sent: &HeaderMap) -> Self {
-        let last_told_id = if headers::has(sent, &POSITION_MIN) { FIRST_SWAPPED - 1 } else { i64::MAX };
-        Self { has_floors: headers::has(sent, &TICKET), last_told_id, ..self }
+        let is_forwarded = headers::has(sent, &POSITION_MIN);
+        let last_told_id = if is_forwarded { FIRST_SWAPPED - 1 } else { i64::MAX };
+        let polling = self.polling.filter(|_| !is_forwarded);
+        Self { has_floors: headers::has(sent, &TICKET), last_told_id, polling, ..self }
     }
 
     /// Reads and handles the available requests.
@@ -172,17 +181,31 @@ impl WatchCall {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, Revision(floor), marks.replaces)?,
             Some(RequestUnion::CancelRequest(request)) => self.control.cancel(request.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) if floor == 0 => self.progress(),
-            Some(RequestUnion::ProgressRequest(_)) => {
-                self.progress_floor = self.progress_floor.max(Some(Revision(floor)))
-            }
+            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(Revision(floor), marks),
             // Possibly a request type from a newer client. etcd ignores these too.
             None => {}
         }
         Ok(())
     }
 
-    fn progress(&self) {
+    fn request_progress(&mut self, floor: Revision, marks: WatchMarks) {
+        self.wants_follow_ups |= match &mut self.polling {
+            Some(polling) => {
+                polling.on_request(Instant::now().into_std()) && self.control.is_one_with_progress_notify()
+            }
+            None => marks.wants_follow_ups,
+        };
+        if floor == Revision(0) {
+            self.progress();
+        } else {
+            self.progress_floor = self.progress_floor.max(Some(floor));
+        }
+    }
+
+    fn progress(&mut self) {
+        if std::mem::take(&mut self.wants_follow_ups) {
+            self.control.follow_up();
+        }
         if self.is_ending { self.control.last_progress(self.last_told_id) } else { self.control.progress() }
     }
 

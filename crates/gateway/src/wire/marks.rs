@@ -24,6 +24,9 @@ pub(crate) struct WatchMarks {
     /// For a progress request: the stream is about to end, so each watcher that can have progress should get it.
     #[prost(bool, tag = "102")]
     pub(crate) is_last: bool,
+    /// For a progress request: it is that of a polling client, so the stream should get follow-ups.
+    #[prost(bool, tag = "103")]
+    pub(crate) wants_follow_ups: bool,
 }
 
 impl WatchMarks {
@@ -44,7 +47,7 @@ mod tests {
     #[test]
     fn the_last_progress_request_is_an_ordinary_one_with_a_mark() {
         let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        let marks = WatchMarks { replaces: None, is_last: true };
+        let marks = WatchMarks { is_last: true, ..WatchMarks::default() };
         let message = [pb::WatchRequest { request_union }.encode_to_vec(), marks.encode_to_vec()].concat();
         assert_eq!(with_prefix(&message), LAST_PROGRESS_REQUEST);
         assert_eq!(WatchMarks::of(&message), marks);

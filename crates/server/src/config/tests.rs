@@ -72,6 +72,7 @@ fn invalid_flags_are_rejected_with_a_fix() {
         (&["--auto-compaction-mode=x"], "must be periodic or revision"),
         (&["--auto-compaction-retention=5x"], "not a duration"),
         (&["--watch-progress-notify-interval=50ms"], "at least 100ms"),
+        (&["--watch-progress-pace=1s"], "at most 100ms"),
         (&["--log-level=loud"], "must be debug"),
         (&["--listen-metrics-urls=https://127.0.0.1:1"], "must be provided for metrics secure url"),
         (&["--listen-metrics-urls=ftp://127.0.0.1:1"], "must begin with http://"),

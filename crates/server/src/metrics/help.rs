@@ -98,6 +98,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_eventlog_tail_hot_bytes", "Bytes of recent frames kept in memory for readers"),
     ("tailwater_fanout_catch_up_bytes_total", "Bytes sent to watchers that are catching up"),
     ("tailwater_fanout_catch_up_events_total", "Events sent to watchers that are catching up"),
+    ("tailwater_fanout_compacted_starts_total", "Watches that began at a compacted revision, by outcome"),
     ("tailwater_fanout_delivery_seconds", "Time from local apply to a live watcher's connection, in seconds"),
     ("tailwater_fanout_groups", "Groups of watchers with the same range and options"),
     ("tailwater_fanout_history_reads_total", "History reads from the source"),
@@ -106,6 +107,8 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_fanout_list_streams", "RangeStream lists in progress"),
     ("tailwater_fanout_lists_refused_total", "Lists rejected because of --list-memory-bytes"),
     ("tailwater_fanout_matches_total", "Matches between an event and a group of watchers"),
+    ("tailwater_fanout_polling_streams", "Watch streams that get follow-ups to a progress request right now"),
+    ("tailwater_fanout_progress_follow_ups_total", "Progress notifications sent to polling streams without a request"),
     ("tailwater_fanout_recent_frames_bytes", "Bytes of recent frames kept for other fanouts and the archive"),
     ("tailwater_fanout_revision", "Latest revision published on this node"),
     (

@@ -167,6 +167,7 @@ impl FanoutNode {
         let router = Router::with_plane(None, greeter, router_config, self.peers.handle().clone());
         let inside = self.host.clients.enter();
         let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
+        self.config.set_up(&fanout);
         drop(inside);
         let (router, remote) = (router.clone(), remote.clone());
         let write_plane =

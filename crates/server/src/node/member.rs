@@ -179,6 +179,7 @@ impl MemberNode {
                 ..config.fanout(identity)
             };
             let fanout = Fanout::start(fanout, Arc::new(source.clone()));
+            config.set_up(&fanout);
             peer.tell_load_of(fanout.clone());
             let storage = Some(consensus.event_log());
             let render = Box::new(front.render_metrics());

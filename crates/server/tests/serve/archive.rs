@@ -156,6 +156,20 @@ async fn a_watch_from_the_restored_revision_gets_its_events() {
 }
 
 #[test]
+fn a_quiet_watcher_lists_again_after_a_restore() {
+    let archived = Archived::start();
+    ask(&archived.server, "put /quiet 1");
+    ask(&archived.server, "put /other 1");
+    archived.write(4, "del /quiet");
+    for (name, bump) in [("reused", 0), ("raised", 1000)] {
+        let restored = archived.restore(name, &format!("--revision=3 --bump-revision={bump}"));
+        let next = restored.revision_of("get /quiet") + 1;
+        restored.compact_past(next.max(5), "/other");
+        assert_eq!((restored.resumes("/quiet", 5), restored.resumes("/quiet", next)), (false, bump > 0));
+    }
+}
+
+#[test]
 fn a_prefix_comes_back_into_the_running_cluster() {
     let archived = Archived::start();
     let server = &archived.server;

@@ -1,6 +1,7 @@
 //! Tests how an operator keeps several cells alive, with the commands of the manual.
 
 mod archive;
+mod relists;
 mod repairs;
 mod together;
 

@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
-use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_model::KeyRange;
 use tailwater_testkit::{PATIENCE, Process, READY, free_port};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
@@ -132,6 +133,38 @@ impl Server {
     /// Runs a command against this server. Returns its output, or its errors if it fails.
     pub(crate) fn command(&self, line: &str) -> Result<String, String> {
         command(&format!("{line} --endpoints=127.0.0.1:{}", self.port))
+    }
+
+    /// Runs a command, and returns the revision in its answer.
+    pub(crate) fn revision_of(&self, line: &str) -> i64 {
+        let answer: serde_json::Value =
+            serde_json::from_str(&self.command(&format!("{line} -w json")).unwrap()).unwrap();
+        answer["header"]["revision"].as_i64().unwrap()
+    }
+
+    /// Writes to `key` until the store is past `revision`, and compacts there.
+    pub(crate) fn compact_past(&self, revision: i64, key: &str) {
+        let written = std::iter::repeat_with(|| self.revision_of(&format!("put {key} v"))).find(|it| *it > revision);
+        self.command(&format!("compact {}", written.unwrap())).unwrap();
+    }
+
+    /// Whether a watch of `prefix` from `start` goes on, rather than being cancelled as compacted.
+    pub(crate) fn resumes(&self, prefix: &str, start: i64) -> bool {
+        let (key, range_end) = KeyRange::prefixed(prefix.to_owned().into()).to_etcd();
+        let create = pb::WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
+        let requests =
+            [RequestUnion::CreateRequest(create), RequestUnion::ProgressRequest(pb::WatchProgressRequest {})];
+        let requests = futures_util::stream::iter(requests.map(|it| pb::WatchRequest { request_union: Some(it) }));
+        let watch = async {
+            let mut client = pb::watch_client::WatchClient::new(self.channel().await);
+            let mut responses = client.watch(requests).await.unwrap().into_inner();
+            assert!(responses.message().await.unwrap().unwrap().created);
+            responses.message().await.unwrap().unwrap()
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let response = runtime.block_on(async { tokio::time::timeout(PATIENCE, watch).await }).unwrap();
+        assert!(response.events.is_empty() && response.canceled == (response.compact_revision > start), "{response:?}");
+        !response.canceled
     }
 
     /// Sends a signal, named as for kill(1).

@@ -19,6 +19,8 @@ const CHECK: &str = "/grpc.health.v1.Health/Check";
 /// The request header with the floor, and the response header with the cell's revision.
 const TICKET: &str = "tailwater-cell";
 const TOLD: &str = "tailwater-revision";
+/// The last field of a polling client's progress request.
+const POLLING_MARK: &[u8] = &[0xb8, 0x06, 1];
 
 /// A rule of the protocol that is left out. The oracle must notice each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,8 @@ pub enum CellsBug {
     QuietForgotten,
     /// A swap needs a valid token.
     SwapNeedsToken,
+    /// A gateway doesn't say that its client polls.
+    PollingUntold,
 }
 
 impl CellsBug {
@@ -70,8 +74,9 @@ impl CellsBug {
     pub const OF_ACCIDENTS: [Self; 5] =
         [Self::NoPoint, Self::WordAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
 
-    /// The bugs of batches and shared watches.
-    pub const OF_GATEWAYS: [Self; 3] = [Self::SentTwice, Self::QuietForgotten, Self::SwapNeedsToken];
+    /// The bugs of batches, shared watches and follow-ups.
+    pub const OF_GATEWAYS: [Self; 4] =
+        [Self::SentTwice, Self::QuietForgotten, Self::SwapNeedsToken, Self::PollingUntold];
 
     /// The bugs of the protocol between cells.
     pub const ALL: [Self; 12] = [
@@ -149,6 +154,9 @@ impl World {
             }
             (Some(CellsBug::Create), Some(RequestUnion::CreateRequest(_)))
             | (Some(CellsBug::Idle), Some(RequestUnion::ProgressRequest(_))) => encode(&without_floor),
+            (Some(CellsBug::PollingUntold), Some(RequestUnion::ProgressRequest(_))) => {
+                message.slice(..message.strip_suffix(POLLING_MARK).map_or(message.len(), <[u8]>::len))
+            }
             _ => message,
         }
     }

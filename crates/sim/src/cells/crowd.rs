@@ -104,9 +104,11 @@ async fn quiet_watchers(world: &Arc<World>) -> Result<(), String> {
         streams.push(stream);
     }
     // A watcher begins to share when it gets an event.
+    let mut last = 0;
     for _ in 0..2 {
         sleep(MOMENT).await;
-        expect_event(&mut streams, world.put(node, group, "quiet", 0).await?).await?;
+        last = world.put(node, group, "quiet", 0).await?;
+        expect_event(&mut streams, last).await?;
     }
     world.put(node, group, 0, 0).await?;
     let compaction = pb::CompactionRequest { revision: world.put(node, group, 0, 0).await?, physical: false };
@@ -115,7 +117,24 @@ async fn quiet_watchers(world: &Arc<World>) -> Result<(), String> {
     sleep(tokens::TTL + MOMENT).await;
     world.links.end_shared_streams();
     sleep(MOMENT).await;
+    if world.resumes_quiet_watches {
+        streams.push(resume_compacted(world, node, key, last).await?);
+    }
     expect_event(&mut streams, world.put(node, group, "quiet", 0).await?).await
+}
+
+/// Watches `key` from after its last event, which is compacted. A watch from that event must be cancelled.
+async fn resume_compacted(world: &Arc<World>, node: usize, key: Bytes, last: i64) -> Result<WatchStream, String> {
+    world.renew_token();
+    let watch = async |start_revision| {
+        let create = pb::WatchCreateRequest { key: key.clone(), start_revision, ..Default::default() };
+        let mut stream = world.watch_with_token(node, create).await.ok_or("there is no stream")?;
+        stream.next().await.filter(|created| !created.canceled).ok_or("it isn't created")?;
+        Ok::<_, String>(stream)
+    };
+    let response = timeout(MOMENT, watch(last).await?.next()).await.ok().flatten();
+    response.filter(|it| it.compact_revision > last).ok_or("it has missed an event, but isn't cancelled")?;
+    watch(last + 1).await
 }
 
 async fn expect_event(streams: &mut [WatchStream], revision: i64) -> Result<(), String> {

@@ -318,6 +318,7 @@ impl Threads {
             };
             let clock = Box::new(|| Instant::now().into_std());
             let (fanout, parts) = tailwater_fanout::assemble(config, Arc::new(source.clone()), clock);
+            fanout.set_resumes_quiet_watches(self.world.resumes_quiet_watches);
             self.read = Some(ReadPlane { observed: source.tail.end(), source, fanout, parts, is_open: false });
         }
         let Some(ReadPlane { source, observed, .. }) = self.read.as_mut().filter(|_| !self.world.has_accidents) else {

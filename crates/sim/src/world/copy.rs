@@ -204,6 +204,7 @@ fn take_state(copy: &mut Copy, early: bool) -> Result<(), StorageError> {
     let state = state.expect("there is at least one piece");
     copy.staging.begin_state(state)?;
     copy.staging.add_state(if early { &copy.early } else { &all })?;
+    copy.staging.add_deletes(&copy.source.copy_deletes())?;
     copy.state = Some(state);
     Ok(())
 }

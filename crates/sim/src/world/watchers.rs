@@ -2,6 +2,7 @@
 //! node when the stream ends.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
@@ -37,6 +38,8 @@ struct Watch {
     /// yet.
     next: Option<Revision>,
     created: bool,
+    /// Set if it began at a compacted revision, until it gets events or progress.
+    began_compacted: bool,
     /// Events from the fragments of an incomplete response.
     parts: Vec<mvccpb::Event>,
 }
@@ -48,6 +51,10 @@ pub(super) struct Watcher {
     /// The client doesn't read until this time.
     stalled_until: u64,
     received: u64,
+    /// Whether its progress requests have follow-ups.
+    polls: bool,
+    pub(super) follow_ups: u64,
+    pub(super) resumed: u64,
 }
 
 /// An open stream.
@@ -58,6 +65,8 @@ struct Open {
     buffer: Vec<u8>,
     /// Whether a poll is already scheduled.
     due: bool,
+    /// Whether a progress request is unanswered.
+    has_asked: bool,
 }
 
 impl Watcher {
@@ -81,11 +90,26 @@ impl Watcher {
                 progress_notify: random.chance(500),
                 next: random.chance(500).then_some(Revision(2)),
                 created: false,
+                began_compacted: false,
                 parts: Vec::new(),
             };
             (i64::try_from(id).expect("few"), watch)
         });
-        Self { watches: watches.collect(), open: None, stalled_until: 0, received: 0 }
+        let watches = watches.collect();
+        Self { watches, open: None, stalled_until: 0, received: 0, polls: false, follow_ups: 0, resumed: 0 }
+    }
+
+    /// Returns a client with one watch of one or two keys, which may well stay quiet while it is away.
+    pub(super) fn polling(plan: &Plan, random: &mut Random) -> Self {
+        let first = random.between(0, plan.keys - 1);
+        let key = |number: u64| bytes::Bytes::from(format!("k/{number:02}"));
+        let range = match random.between(0, 2) {
+            0 => KeyRange::Key(key(first)),
+            count => KeyRange::Span(key(first), key(first + count)),
+        };
+        let mut watcher = Self::new(plan, random);
+        let (id, watch) = watcher.watches.pop_first().expect("it has a watch");
+        Self { watches: BTreeMap::from([(id, Watch { range, ..watch })]), polls: true, ..watcher }
     }
 
     pub(super) fn received(&self) -> u64 {
@@ -243,9 +267,15 @@ impl World {
             2 if self.settle_by.is_none() => {
                 self.watchers[index].stalled_until = self.now + self.between(100_000, 3_000_000);
             }
+            3..6 if self.watchers[index].polls && !ends => self.watchers[index].close(),
             _ => {
-                if let Some(open) = &self.watchers[index].open {
+                let Watcher { open, polls, .. } = &mut self.watchers[index];
+                if let Some(open) = open {
+                    if *polls {
+                        open.control.follow_up();
+                    }
                     open.control.progress();
+                    open.has_asked = true;
                 }
                 self.wake_watcher(index, 1);
             }
@@ -304,10 +334,12 @@ impl World {
     fn open_stream_at(&mut self, index: usize, place: Place) {
         let Some((at, fanout)) = self.fanout_at(place) else { return };
         let (control, stream) = fanout.open_stream();
+        let compacted = fanout.snapshot().compacted;
         let skip = i64::from(self.config.bug == Some(Bug::ResumesBehind));
         let watcher = &mut self.watchers[index];
-        for (id, watch) in &watcher.watches {
+        for (id, watch) in &mut watcher.watches {
             let start = watch.next.map_or(Revision(0), |next| Revision(next.0 + skip));
+            watch.began_compacted = Revision(0) < start && start < compacted;
             let create = CreateWatch {
                 range: watch.range.clone(),
                 start,
@@ -319,7 +351,7 @@ impl World {
             };
             control.create(create, None);
         }
-        watcher.open = Some(Open { at, control, stream, buffer: Vec::new(), due: false });
+        watcher.open = Some(Open { at, control, stream, buffer: Vec::new(), due: false, has_asked: false });
         let shown = match place {
             Place::Member(member) => member as u64,
             Place::Node(node) => 1000 + node as u64,
@@ -414,7 +446,12 @@ impl World {
         watcher.received += response.events.len() as u64;
         let id = response.watch_id;
         if id == -1 && !response.created {
+            let is_follow_up = watcher.polls && watcher.open.as_mut().is_some_and(|it| !take(&mut it.has_asked));
+            watcher.follow_ups += u64::from(is_follow_up);
+            let is_ahead = is_follow_up && self.config.bug == Some(Bug::FollowUpAhead) && header < truth.revision();
+            let header = if is_ahead { header.next() } else { header };
             for (id, watch) in &mut watcher.watches {
+                watcher.resumed += u64::from(take(&mut watch.began_compacted));
                 check(watch.created, Guarantee::Bookmarkable, || {
                     format!("progress of watch {id} before it is created")
                 })?;
@@ -426,6 +463,7 @@ impl World {
         let Some(watch) = watcher.watches.get_mut(&id) else {
             return broken(Guarantee::Unique, format!("a response for watch {id}, which was not asked for"));
         };
+        watcher.resumed += u64::from(!response.created && !response.canceled && take(&mut watch.began_compacted));
         if response.created {
             check(!watch.created && !response.canceled, Guarantee::Unique, || format!("{response:?}"))?;
             watch.created = true;
@@ -450,7 +488,7 @@ impl World {
         } else if response.events.is_empty() && watch.parts.is_empty() {
             watch.progress(truth, header, id)?;
         } else {
-            let mut events = std::mem::take(&mut watch.parts);
+            let mut events = take(&mut watch.parts);
             events.extend(response.events);
             watch.events(truth, &events, header, id)?;
         }

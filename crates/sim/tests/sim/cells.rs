@@ -19,14 +19,16 @@ fn the_same_seed_gives_the_same_history() {
 fn all_guarantees_hold() {
     let first = seed();
     let (mut writes, mut events, mut leased) = (0, 0, 0);
-    let (mut batched, mut swaps) = (0, 0);
+    let (mut batched, mut swaps, mut follow_ups) = (0, 0, 0);
     for seed in (1..=15).chain(first..first + 5) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
         (writes, events, leased) = (writes + report.writes, events + report.events, leased + report.leased);
         batched += report.batched;
         swaps += report.swaps;
+        follow_ups += report.follow_ups;
     }
+    assert!(follow_ups > 10, "only {follow_ups} follow-ups were checked");
     assert!(writes > 1000 && events > 1000 && leased > 20, "the clients no longer get through");
     assert!(batched > 500 && swaps > 100, "only {batched} calls in batches, and {swaps} swaps");
 }
@@ -39,7 +41,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 2,
+        CellsBug::Page => 4,
         CellsBug::Create => 3,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
@@ -54,6 +56,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::SentTwice => 2,
         CellsBug::QuietForgotten => 1,
         CellsBug::SwapNeedsToken => 3,
+        CellsBug::PollingUntold => 2,
     }
 }
 

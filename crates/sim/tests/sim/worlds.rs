@@ -27,11 +27,15 @@ fn the_same_seed_gives_the_same_history() {
 #[test]
 fn all_guarantees_hold() {
     let first = seed();
+    let (mut follow_ups, mut resumed) = (0, 0);
     for seed in (1..=10).chain(first..first + 3) {
         let report = run(config(seed), None).unwrap();
         assert_eq!(report.violation, None, "make sim SEED={seed} OPERATIONS={OPERATIONS}");
         assert!(report.answered > 0 && report.revisions > 0, "seed {seed}: {report:?}");
+        follow_ups += report.follow_ups;
+        resumed += report.resumed;
     }
+    assert!(follow_ups > 0 && resumed > 0, "{follow_ups} follow-ups, and {resumed} quiet watches resumed");
 }
 
 /// Returns a seed that finds `bug`.
@@ -48,7 +52,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::FrameLost => 1,
         Bug::TermUsedTwice => 1,
         Bug::CursorWithoutTerm => 1,
-        Bug::LossUntold => 6,
+        Bug::LossUntold => 8,
         Bug::EmptiedVotes => 8,
         Bug::NotCompared => 1,
         Bug::Outvoted => 1,
@@ -61,6 +65,8 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::NoProof => 5,
         Bug::LeaderMeansFresh => 5,
         Bug::HeartbeatMeansFresh => 1,
+        Bug::FollowUpAhead => 26,
+        Bug::DeletesForgotten => 37,
     }
 }
 

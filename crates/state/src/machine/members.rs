@@ -62,6 +62,7 @@ impl Machine {
             return Answer::Done;
         }
         self.state.history = HistoryId(request.history_id);
+        self.revisions_reused = true;
         let others: Vec<_> = self.members.keys().copied().filter(|id| *id != survivor).collect();
         for id in others {
             self.drop_member(id);

@@ -256,6 +256,9 @@ fn add(staging: &mut Staging, message: wire::CopyResponse) -> Result<(), Storage
         let history = staging.point().history;
         staging.begin_state(numbers_in(history, numbers))?;
     }
+    if let Some(deletes) = &message.deletes {
+        staging.add_deletes(deletes)?;
+    }
     let rows = message.state.into_iter();
     let rows: Vec<StateRow> = rows.map(|row| StateRow { key: row.key, value: row.value }).collect();
     if rows.is_empty() { Ok(()) } else { staging.add_state(&rows) }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, Fact, ForwardingSecret, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange,
-    LiveChunk, MemberId, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError, defaults,
+    Cursor, DeleteSummary, Fact, ForwardingSecret, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint,
+    KeyRange, LiveChunk, MemberId, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError,
+    defaults,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -271,6 +272,10 @@ impl Source for RemoteSource {
         let begun = self.shared.runtime.handle().block_on(transferring.begin(&self.shared))?;
         self.shared.freshness.lock().forget_positions();
         Ok(begun)
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        self.transferring.lock().deletes.take()
     }
 
     fn transfer_end(&self) -> Revision {

@@ -20,6 +20,9 @@ const HELD_REVISIONS_MAX: i64 = 1000;
 pub(super) struct Progress {
     /// The highest revision reported to the client, whether in an event, as a watcher's start, or as progress.
     told: Revision,
+    /// The highest revision that a request or a follow-up has asked for. `told` can't stand in for it, because clients
+    /// such as kube-apiserver ignore the header of a response with events.
+    asked: Revision,
     request: Option<Request>,
     /// Requests that arrive while another is pending share one response, at or above the newest request's revision.
     later: Option<Revision>,
@@ -65,6 +68,7 @@ impl Progress {
     }
 
     fn request(&mut self, published: Revision) {
+        self.asked = published;
         if self.request.is_some() {
             self.later = Some(published);
         } else {
@@ -131,6 +135,18 @@ impl Delivery {
             self.progress.request(published);
         }
         self.inbox.wake();
+    }
+
+    /// Asks for progress in the client's name, if there is a new revision to tell.
+    pub(super) fn follow_up(&mut self, published: Revision) {
+        if published > self.progress.asked && self.watchers.len() == 1 && self.may_tell_progress(published) {
+            self.progress.request(published);
+            self.hub.flow.followed_up();
+        }
+    }
+
+    pub(crate) fn is_one_with_progress_notify(&self) -> bool {
+        self.watchers.len() == 1 && self.watchers.values().all(|watcher| watcher.progress_notify)
     }
 
     /// Asks for progress of the whole stream. If one watcher would hold that up, the others get theirs one by one,

@@ -43,7 +43,8 @@ impl WatchBody {
         // Send a duplicate ID as it is, so that the replica rejects it with its own error message.
         let used = taken.map_or(self.id_to_use, |(_, used)| used);
         self.id_to_use += i64::from(taken.is_none());
-        self.pending.push_back(Pending { wanted: create.watch_id, used: taken.is_none().then_some(used) });
+        let (wanted, progress_notify) = (create.watch_id, create.progress_notify);
+        self.pending.push_back(Pending { wanted, used: taken.is_none().then_some(used), progress_notify });
         (self.pending_at, self.is_admitted) = (at, false);
         let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
         if let Lane::Replica(_, sharing) = &self.upstreams[at].lane
@@ -134,7 +135,8 @@ impl WatchBody {
     pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), Fault> {
         let unexpected = |what: &str| Fault::Other(Code::Internal, format!("tailwater: the replica {what}"));
         let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
-        let Pending { wanted, used } = pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
+        let Pending { wanted, used, progress_notify } =
+            pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
         if self.cells.is_some() {
             self.header = pb::WatchResponse::decode(message.clone()).ok().and_then(|created| created.header);
         }
@@ -147,6 +149,7 @@ impl WatchBody {
         let watch_id = if wanted == 0 { self.assign_id() } else { wanted };
         self.watches.insert(watch_id, (at, used));
         self.upstreams[at].ids.insert(used, watch_id);
+        self.progress.notified.extend(progress_notify.then_some(watch_id));
         // The replica's earlier progress response doesn't cover this watcher.
         self.upstreams[at].progress = None;
         self.emit(message, head, watch_id);

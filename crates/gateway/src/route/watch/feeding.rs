@@ -58,8 +58,8 @@ impl Feed {
                 _ = periods.tick() => self.ring.write().on_period(),
                 message = poll_fn(|cx| link.poll_message(cx)) => {
                     let Ok(message) = message else { return };
-                    self.ring.write().push(&message);
-                    self.wake_all();
+                    let concerns_all = self.ring.write().push(&message);
+                    if concerns_all { self.wake_all() } else { self.wake_waiting() }
                 }
                 () = self.changed.notified() => {}
             }

@@ -50,6 +50,8 @@ struct Running {
 pub(super) struct Feed {
     pub(super) ring: RwLock<Ring>,
     subscribers: Mutex<BTreeMap<u64, Waker>>,
+    /// The subscribers that wait for progress.
+    waiting: Mutex<BTreeMap<u64, Waker>>,
     last_subscriber: AtomicU64,
     /// The highest revision for which a watcher waits to learn that no event is missing.
     pub(super) wanted: AtomicI64,
@@ -59,7 +61,7 @@ pub(super) struct Feed {
     pub(super) changed: Notify,
 }
 
-/// Wakes a watcher whenever the ring changes, until dropped.
+/// Wakes a watcher whenever the ring has something for it, until dropped.
 pub(super) struct Subscription {
     feed: Arc<Feed>,
     number: u64,
@@ -138,6 +140,11 @@ impl Feed {
         self.subscribers.lock().values().for_each(Waker::wake_by_ref);
     }
 
+    pub(super) fn wake_waiting(&self) {
+        let waiting = std::mem::take(&mut *self.waiting.lock());
+        waiting.into_values().for_each(Waker::wake);
+    }
+
     /// Tells the watchers that the stream has ended.
     pub(super) fn end(&self) {
         self.ring.write().end(Phase::Broken);
@@ -145,8 +152,19 @@ impl Feed {
     }
 }
 
+impl Subscription {
+    /// Also wakes the watcher at the next progress, or now if the ring has reached `revision` meanwhile.
+    pub(super) fn wake_at(&self, revision: i64, waker: &Waker) {
+        self.feed.waiting.lock().insert(self.number, waker.clone());
+        if self.feed.ring.read().has_reached(revision) {
+            waker.wake_by_ref();
+        }
+    }
+}
+
 impl Drop for Subscription {
     fn drop(&mut self) {
+        self.feed.waiting.lock().remove(&self.number);
         self.feed.subscribers.lock().remove(&self.number);
     }
 }

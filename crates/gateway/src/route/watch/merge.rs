@@ -4,7 +4,7 @@
 //! must be asked for progress. A leg is only read while it holds nothing, so a cell that is away stops its watcher
 //! without filling memory, and without holding up any other watcher.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
@@ -13,9 +13,12 @@ use futures_util::future::{BoxFuture, try_join_all};
 use prost::Message;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_fanout::FOLLOW_UP_PERIOD;
+use tokio::time::Instant;
 
 use super::{Link, Request, range_of};
 use crate::route::cells::Client;
+use crate::wire::marks::WatchMarks;
 use crate::wire::status::{Code, Fault};
 
 mod order;
@@ -76,6 +79,10 @@ struct Watcher {
     /// By leg.
     links: Vec<Link>,
     order: Order<Bytes>,
+    /// The legs whose next question asks for follow-ups.
+    unfollowed: BTreeSet<usize>,
+    /// Until when the client gets follow-ups.
+    followed_until: Instant,
 }
 
 impl Merge {
@@ -113,7 +120,13 @@ impl Merge {
                 );
             }
             RequestUnion::ProgressRequest(_) if marks.is_last => self.wanted_progress = Some(Audience::Watcher),
-            RequestUnion::ProgressRequest(_) => self.wanted_progress = Some(Audience::Stream),
+            RequestUnion::ProgressRequest(_) => {
+                self.wanted_progress = Some(Audience::Stream);
+                if let Some(watcher) = self.watcher.as_mut().filter(|_| marks.wants_follow_ups) {
+                    watcher.unfollowed = (0..watcher.links.len()).collect();
+                    watcher.followed_until = Instant::now() + FOLLOW_UP_PERIOD;
+                }
+            }
         }
     }
 
@@ -144,7 +157,9 @@ impl Merge {
             };
             watcher.release(self.fragment_bytes, &mut self.out);
             for (leg, floor) in watcher.order.take_questions() {
-                watcher.links[leg].send(Request { floor, ..Request::progress() });
+                let wants_follow_ups = watcher.unfollowed.remove(&leg) && Instant::now() < watcher.followed_until;
+                let marks = WatchMarks { wants_follow_ups, ..WatchMarks::default() };
+                watcher.links[leg].send(Request { floor, marks, ..Request::progress() });
             }
             if !has_read && self.out.is_empty() {
                 return Poll::Pending;
@@ -177,8 +192,11 @@ impl Watcher {
             } else if watch_id == self.id {
                 self.order.tick(leg, revision, client.seen().get().0);
             } else {
-                // A replica only sends this unasked when it is about to end the stream.
-                if !self.order.is_asked(leg) {
+                if Instant::now() < self.followed_until {
+                    // A follow-up and an answer look alike. Either may be the first news of a revision.
+                    self.order.follow_up(revision);
+                } else if !self.order.is_asked(leg) {
+                    // The replica is about to end the stream, unless this is a late follow-up.
                     self.order.want_progress(Audience::Watcher, client.seen().get().0);
                 }
                 self.order.answer(leg, revision);
@@ -235,7 +253,15 @@ async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, 
     // Clients resume a watch "from now on" at this revision.
     header.revision = if create.start_revision == 0 { start - 1 } else { header.revision.max(client.seen().get().0) };
     let order = Order::new(links.len(), start);
-    let watcher = Watcher { id: create.watch_id, header: *header, may_fragment: create.fragment, links, order };
+    let watcher = Watcher {
+        id: create.watch_id,
+        header: *header,
+        may_fragment: create.fragment,
+        links,
+        order,
+        unfollowed: BTreeSet::new(),
+        followed_until: Instant::now(),
+    };
     Ok(((!created.canceled).then_some(watcher), created.encode_to_vec().into()))
 }
 

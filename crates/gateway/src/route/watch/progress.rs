@@ -11,10 +11,13 @@ use std::task::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tokio::time::Instant;
 
 use super::{Turn, WatchBody};
 use crate::route::response::ResponseHead;
 use crate::wire::call::with_prefix;
+use crate::wire::marks::WatchMarks;
+use crate::wire::polling::Polling;
 
 /// The progress reported to the client so far, and how to forward the next notifications.
 #[derive(Default)]
@@ -28,6 +31,11 @@ pub(super) struct Progress {
     is_one_by_one: bool,
     /// Whether the stream is about to end. No replica's response then waits for another's.
     pub(super) is_last: bool,
+    /// The running watchers that have `progress_notify`, by the client's ID.
+    pub(super) notified: BTreeSet<i64>,
+    polling: Polling,
+    /// Whether the request that is being handled comes from a polling client.
+    is_polled: bool,
 }
 
 /// One replica's progress for all its watchers.
@@ -38,7 +46,21 @@ pub(super) struct Answer {
     pub(super) passed: BTreeSet<i64>,
 }
 
+impl Progress {
+    pub(super) fn on_client_request(&mut self) {
+        self.is_polled = self.polling.on_request(Instant::now().into_std());
+    }
+}
+
 impl WatchBody {
+    /// Returns the marks for a progress request to a replica.
+    pub(super) fn take_progress_marks(&mut self) -> WatchMarks {
+        let is_polled = std::mem::take(&mut self.progress.is_polled);
+        let watchers = self.upstreams.iter().map(|upstream| upstream.ids.len());
+        let wants_follow_ups = is_polled && self.progress.notified.len() == 1 && watchers.sum::<usize>() == 1;
+        WatchMarks { is_last: self.progress.is_last, wants_follow_ups, replaces: None }
+    }
+
     /// Requests progress from every replica that has watchers. Like etcd, a replica may ignore the request, in which
     /// case the client retries.
     pub(super) fn ask_progress(&mut self, cx: &Context<'_>) -> Turn {

@@ -80,9 +80,23 @@ impl Ring {
         self.bytes
     }
 
-    /// Takes a response of the replica. It may end the watch.
-    pub(super) fn push(&mut self, message: &[u8]) {
-        let Some(head) = ResponseHead::parse(message) else { return self.end(Phase::Broken) };
+    pub(super) fn has_reached(&self, revision: i64) -> bool {
+        self.through >= revision
+    }
+
+    /// Takes a response of the replica. It may end the watch. Returns whether it concerns all watchers. Progress of the
+    /// whole stream only concerns those that wait for it.
+    pub(super) fn push(&mut self, message: &[u8]) -> bool {
+        let head = ResponseHead::parse(message);
+        let concerns_all = head.as_ref().is_none_or(|head| !head.is_progress_of_all());
+        match head {
+            Some(head) => self.add(message, head),
+            None => self.end(Phase::Broken),
+        }
+        concerns_all
+    }
+
+    fn add(&mut self, message: &[u8], head: ResponseHead) {
         if head.is_canceled {
             return self.end(if head.compact_revision == 0 { Phase::Cancelled } else { Phase::Broken });
         }

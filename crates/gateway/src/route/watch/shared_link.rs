@@ -116,6 +116,11 @@ impl SharedLink {
                         waker.wake_by_ref();
                     }
                 }
+                Action::ReadAt { id, revision } => {
+                    if let Some((waker, subscription)) = self.followers.get(&id) {
+                        subscription.wake_at(revision, waker);
+                    }
+                }
                 Action::ReadAll => {
                     self.link_waker.wake_by_ref();
                     for (waker, _) in self.followers.values() {

@@ -53,6 +53,11 @@ pub(super) enum Action {
     Unfollow(i64),
     /// Call [`Sharing::read_ring`] for this watcher again.
     Read(i64),
+    /// Do so for a watcher once its shared watch has reached a revision. Progress alone wakes no other watcher.
+    ReadAt {
+        id: i64,
+        revision: i64,
+    },
     /// Do so for all watchers, and read the replica's stream again.
     ReadAll,
 }
@@ -308,7 +313,7 @@ impl Sharing {
     fn swap(&mut self, id: i64, create: pb::WatchCreateRequest) {
         self.last_swapped += 1;
         self.creating.push_back(Creating::Swap(id));
-        let marks = WatchMarks { replaces: self.watchers.get(&id).map(|old| old.watch_id), is_last: false };
+        let marks = WatchMarks { replaces: self.watchers.get(&id).map(|old| old.watch_id), ..WatchMarks::default() };
         let request = RequestUnion::CreateRequest(pb::WatchCreateRequest { watch_id: self.last_swapped, ..create });
         self.send(Request { marks, ..request.into() });
     }

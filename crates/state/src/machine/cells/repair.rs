@@ -137,6 +137,7 @@ impl Machine {
     pub(super) fn leave(&mut self, init: Init) -> Result<(), ApplyError> {
         let before = self.cells.membership.take_if(|own| own.slot.is_none()).ok_or_else(|| refused(CHANGED))?;
         self.init(init)?;
+        self.revisions_reused = true;
         // A cell that has only joined may not know the ID.
         self.cells.membership.as_mut().expect("it is a home now").left = before.table.id().max(1);
         self.store_cells();

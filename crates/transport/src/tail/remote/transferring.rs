@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
+use tailwater_model::{Cursor, DeleteSummary, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
@@ -34,6 +34,8 @@ pub(super) struct Transferring {
     begin: Option<Cursor>,
     /// The highest revision that any source had reached when it sent rows.
     reached: Revision,
+    /// The summary of the first message, until the reader takes it.
+    pub(super) deletes: Option<DeleteSummary>,
 }
 
 struct Stream {
@@ -70,6 +72,7 @@ impl Transferring {
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();
         let facts = facts.map_err(|error| broken(shared, &stream, error))?;
         (self.stream, self.begin, self.reached) = (Some(stream), Some(at), at.revision);
+        self.deletes = first.deletes.map(Into::into);
         Ok((at, facts))
     }
 

@@ -56,6 +56,7 @@ pub(super) fn serve(
     })?;
     let revision = copy.state()?;
     copy.log(after, |_, complete| complete >= revision)?;
+    sink.send(wire::CopyResponse { deletes: Some(log.copy_deletes()), ..Default::default() })?;
     sink.send(wire::CopyResponse { done: true, ..Default::default() })
 }
 

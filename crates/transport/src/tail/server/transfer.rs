@@ -68,7 +68,8 @@ fn begin(
 ) -> Result<(Cursor, wire::TransferResponse), Gone> {
     let (at, facts) = source.transfer_begin().map_err(|error| failed(error, sink))?;
     let facts = inner.facts_for(needs, facts).iter().map(fact_out).collect();
-    Ok((at, wire::TransferResponse { at: Some(cursor_out(at)), facts, ..Default::default() }))
+    let deletes = source.transfer_deletes().as_ref().map(Into::into);
+    Ok((at, wire::TransferResponse { at: Some(cursor_out(at)), facts, deletes, ..Default::default() }))
 }
 
 /// Checks that a transfer can be resumed here. This source must have reached the starting cursor, so that no row is

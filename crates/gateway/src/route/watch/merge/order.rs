@@ -112,6 +112,16 @@ impl<E> Order<E> {
         }
     }
 
+    /// Prepares a notification for the stream at `revision`, unless one is under way that reaches it. Call this before
+    /// [`Order::answer`].
+    pub(super) fn follow_up(&mut self, revision: i64) {
+        let is_for_stream = |progress: &&Progress| progress.audiences.contains(&Audience::Stream);
+        let reaches = |progress: &Progress| progress.stage != Stage::Raising || progress.floor >= revision;
+        if revision > self.reached() && !self.progress.iter().filter(is_for_stream).any(reaches) {
+            self.want_progress(Audience::Stream, revision);
+        }
+    }
+
     /// Takes the events that may leave, in order. Stops at the end of a revision once they have `bytes_max` bytes.
     pub(super) fn take_events(&mut self, bytes_max: usize, size: impl Fn(&E) -> usize) -> Vec<E> {
         let (reached, mut events, mut bytes) = (self.reached(), Vec::new(), 0);
@@ -196,6 +206,20 @@ mod tests {
         assert_eq!(order.take_events(1, |_| 1), ["a", "y"]);
         assert_eq!(order.covered(), 127, "a header must stay below the next event");
         assert_eq!(order.take_events(1, |_| 1), ["b", "z"]);
+    }
+
+    #[test]
+    fn a_follow_up_of_one_leg_raises_the_others_and_their_answers_cause_no_more() {
+        let mut order = Order::<()>::new(2, 10);
+        let hear = |order: &mut Order<()>, leg, revision| {
+            order.follow_up(revision);
+            order.answer(leg, revision);
+            (order.take_progress(), order.take_questions())
+        };
+        assert_eq!(hear(&mut order, 1, 65), (vec![], vec![(0, 65), (1, 65)]));
+        assert_eq!(hear(&mut order, 1, 65), (vec![], vec![]));
+        assert_eq!(hear(&mut order, 0, 65), (vec![Audience::Stream], vec![]));
+        assert_eq!(hear(&mut order, 0, 65), (vec![], vec![]));
     }
 
     #[test]

@@ -74,6 +74,7 @@ impl Sharing {
         };
         if through < wanted {
             feed.want(wanted);
+            self.actions.push_back(Action::ReadAt { id, revision: wanted });
             return None;
         }
         watcher.reach(wanted);

@@ -133,6 +133,7 @@ impl Client {
                 }
                 Action::Unfollow(id) => drop(self.followers.remove(&id)),
                 Action::Read(id) => drop(self.woken.insert(id)),
+                Action::ReadAt { .. } => {}
                 Action::ReadAll => self.woken.extend(self.followers.keys()),
             }
         }

@@ -1,0 +1,99 @@
+//! Keeps the delete summary beyond folds and restarts.
+//!
+//! The summary is stored in the same batch as each compaction, so it has every delete that a fold may drop. A start adds
+//! the deletes that are still in the log. An older release ignores the row, and may fold further. The row names its
+//! history and revision, which shows that.
+
+use std::time::SystemTime;
+
+use prost::Message as _;
+use tailwater_api::tail as wire;
+use tailwater_model::DeleteSummary;
+
+use super::engine::{Engine, Family};
+use super::{EventLog, LogState, StorageError, WriteBatch, format};
+use crate::{HistoryId, Revision};
+
+/// A generation's summary.
+pub(super) struct Deletes {
+    pub(super) summary: DeleteSummary,
+    /// Whether the next write must store the summary, because a start couldn't work it out again.
+    is_unsaved: bool,
+}
+
+impl Deletes {
+    /// Reads the stored summary. The caller must add the deletes above the fold point.
+    pub(super) fn load(engine: &Engine, state: &LogState, now: SystemTime) -> Result<Self, StorageError> {
+        let stored = engine.get(Family::State, format::DELETES_KEY)?;
+        let stored = stored.map(|value| format::unsealed(format::DELETES_KEY, value)).transpose()?;
+        let stored = stored.and_then(|value| wire::StoredDeletes::decode(value).ok());
+        let is_reused = match &stored {
+            Some(stored) => HistoryId(stored.history_id) != state.history,
+            // This is the first start of a restored store whose revision wasn't raised.
+            None => state.history == HistoryId(0) && state.revision > Revision(1),
+        };
+        let (known, summary) = stored.map_or((Revision(0), None), |it| (Revision(it.revision), it.summary));
+        let mut summary = summary.map(DeleteSummary::from).unwrap_or_default();
+        if known < state.fold_point {
+            summary.raise_floor(state.compacted);
+        }
+        if is_reused {
+            summary.note_reuse(state.compacted, now);
+        }
+        summary.note_compaction(state.compacted, now);
+        Ok(Self { summary, is_unsaved: is_reused })
+    }
+
+    /// Notes a batch that follows `before`. Returns the row to store with it, if one is due.
+    pub(super) fn note(&mut self, before: &LogState, batch: &WriteBatch) -> Option<Vec<u8>> {
+        self.summary.note(&batch.events);
+        let after = &batch.log_state;
+        if !std::mem::take(&mut self.is_unsaved)
+            && (before.compacted, before.history) == (after.compacted, after.history)
+        {
+            return None;
+        }
+        self.summary.note_compaction(after.compacted, SystemTime::now());
+        Some(row(&stored(&self.summary, after)))
+    }
+}
+
+impl EventLog {
+    /// Returns the delete summary, with all deletes that were written before this call.
+    #[must_use]
+    pub fn deletes(&self) -> DeleteSummary {
+        self.current().deletes.lock().summary.clone()
+    }
+
+    /// Returns the delete summary for another member's copy of this state; see [`super::Staging::add_deletes`].
+    #[must_use]
+    pub fn copy_deletes(&self) -> wire::StoredDeletes {
+        let current = self.current();
+        // The summary is never behind the counters, so read these first.
+        let state = current.state();
+        let summary = current.deletes.lock().summary.clone();
+        stored(&summary, &state)
+    }
+
+    /// Says that revisions which clients have seen may be used for other events from now on. The next write stores that.
+    pub fn note_reused_revisions(&self) {
+        let current = self.current();
+        let compacted = current.state().compacted;
+        let mut deletes = current.deletes.lock();
+        deletes.summary.note_reuse(compacted, SystemTime::now());
+        deletes.is_unsaved = true;
+    }
+}
+
+/// Returns a summary that has all deletes of `state`, in its stored form.
+pub(super) fn stored(summary: &DeleteSummary, state: &LogState) -> wire::StoredDeletes {
+    wire::StoredDeletes { history_id: state.history.0, revision: state.revision.0, summary: Some(summary.into()) }
+}
+
+/// Returns the value of the summary's row.
+pub(super) fn row(stored: &wire::StoredDeletes) -> Vec<u8> {
+    format::sealed(format::DELETES_KEY, stored.encode_to_vec())
+}
+
+#[cfg(test)]
+mod tests;

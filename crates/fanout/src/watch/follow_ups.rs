@@ -1,0 +1,115 @@
+//! Decides when polling streams get progress that they haven't asked for. This is synchronous code without IO.
+//!
+//! kube-apiserver waits for progress in each consistent read, but asks for it only every 100 ms. So for a period after
+//! its request, each new revision brings a *follow-up*. All streams get theirs in one round, and rounds keep a pace.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tailwater_model::defaults;
+
+/// How long a stream gets follow-ups after a request. This covers the time in which kube-apiserver can't ask again.
+pub const FOLLOW_UP_PERIOD: Duration = Duration::from_millis(120);
+/// Rounds are at least this far apart for each stream, so a node sends at most 20,000 follow-ups a second.
+const PACE_PER_STREAM: Duration = Duration::from_micros(50);
+
+/// The streams that get follow-ups. `S` stands for a stream.
+pub(crate) struct FollowUps<S> {
+    /// The minimum time between rounds. Zero turns follow-ups off.
+    pub(crate) pace: Duration,
+    /// When the period of each stream ends, by its ID.
+    streams: BTreeMap<u64, (Instant, S)>,
+    /// Whether something was published since the last round.
+    is_due: bool,
+    next_round: Option<Instant>,
+}
+
+impl<S> Default for FollowUps<S> {
+    fn default() -> Self {
+        Self { pace: defaults::PROGRESS_PACE, streams: BTreeMap::new(), is_due: false, next_round: None }
+    }
+}
+
+impl<S: Clone> FollowUps<S> {
+    /// Begins a stream's period, or extends it.
+    pub(crate) fn begin(&mut self, id: u64, stream: S, now: Instant) {
+        if !self.pace.is_zero() {
+            self.streams.insert(id, (now + FOLLOW_UP_PERIOD, stream));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) {
+        self.streams.remove(&id);
+    }
+
+    pub(crate) fn count(&self, now: Instant) -> usize {
+        self.streams.values().filter(|(until, _)| now < *until).count()
+    }
+
+    /// Notes that something was published. Returns whether that has made a round due.
+    pub(crate) fn on_published(&mut self) -> bool {
+        let is_news = !self.is_due && !self.streams.is_empty();
+        self.is_due |= is_news;
+        is_news
+    }
+
+    /// When [`FollowUps::take_round`] must be called next, if a round is due.
+    pub(crate) fn due_at(&self, now: Instant) -> Option<Instant> {
+        self.is_due.then(|| self.next_round.unwrap_or(now))
+    }
+
+    /// Returns the streams that get a follow-up now.
+    pub(crate) fn take_round(&mut self, now: Instant) -> Vec<S> {
+        if self.due_at(now).is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        self.is_due = false;
+        self.streams.retain(|_, (until, _)| now < *until);
+        let count = u32::try_from(self.streams.len()).unwrap_or(u32::MAX);
+        self.next_round = Some(now + self.pace.max(PACE_PER_STREAM * count));
+        self.streams.values().map(|(_, stream)| stream.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn clock() -> impl Fn(u64) -> Instant {
+        let began = Instant::now();
+        move |milliseconds| began + Duration::from_millis(milliseconds)
+    }
+
+    #[test]
+    fn the_first_revision_is_told_at_once_and_the_last_of_a_burst_after_the_pace() {
+        let (mut follow_ups, at) = (FollowUps::default(), clock());
+        assert!(!follow_ups.on_published(), "nobody polls");
+        follow_ups.begin(1, 'a', at(0));
+        assert_eq!(follow_ups.take_round(at(5)), [], "nothing was written");
+        assert!(follow_ups.on_published());
+        assert_eq!(follow_ups.take_round(at(10)), ['a']);
+        assert_eq!((follow_ups.on_published(), follow_ups.on_published()), (true, false));
+        assert_eq!((follow_ups.take_round(at(11)), follow_ups.due_at(at(11))), (vec![], Some(at(12))));
+        assert_eq!((follow_ups.take_round(at(12)), follow_ups.due_at(at(12))), (vec!['a'], None));
+    }
+
+    #[test]
+    fn a_period_ends_unless_a_request_extends_it() {
+        let (mut follow_ups, at) = (FollowUps::default(), clock());
+        follow_ups.begin(1, 'a', at(0));
+        follow_ups.begin(2, 'b', at(0));
+        follow_ups.begin(2, 'b', at(100));
+        follow_ups.on_published();
+        assert_eq!((follow_ups.count(at(120)), follow_ups.take_round(at(120))), (1, vec!['b']));
+    }
+
+    #[test]
+    fn many_streams_slow_the_pace() {
+        let (mut follow_ups, at) = (FollowUps::default(), clock());
+        (0..1000).for_each(|id| follow_ups.begin(id, id, at(0)));
+        follow_ups.on_published();
+        assert_eq!(follow_ups.take_round(at(0)).len(), 1000);
+        follow_ups.on_published();
+        assert_eq!(follow_ups.due_at(at(0)), Some(at(50)));
+    }
+}

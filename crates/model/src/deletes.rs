@@ -1,0 +1,171 @@
+//! The delete summary: where keys were deleted, and when. It outlives compactions.
+//!
+//! A live key shows when it was last put, but a deleted key leaves nothing. With the summary, a node can prove that a
+//! range has had no event since a compacted revision. It errs only one way: it may report a delete where there was none.
+
+use std::borrow::Borrow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use tailwater_api::tail as wire;
+
+use crate::{Event, EventKind, KeyRange, Revision};
+
+/// Maximum number of intervals. A lone deleted key takes two: its own, and the gap after it.
+const INTERVALS_MAX: usize = 16 << 10;
+/// Longer keys are rounded outwards.
+const KEY_BYTES_MAX: usize = 128;
+/// The deletes of a larger record become one interval, so that noting them takes little time.
+const RECORD_EVENTS_MAX: usize = 1024;
+/// How long the floor follows the compacted revision after revisions have begun to be used again.
+const REUSE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The last delete in each interval of keys, for all revisions above a floor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeleteSummary {
+    /// Each interval reaches from its key to the next one's. Revision 0 means that it has had no delete.
+    intervals: BTreeMap<Box<[u8]>, Revision>,
+    floor: Revision,
+    /// Until this time in Unix seconds, each compaction raises the floor.
+    reused_until: u64,
+}
+
+impl DeleteSummary {
+    /// Returns a summary that knows nothing at or below `floor`. The caller must note all later deletes.
+    #[must_use]
+    pub fn above(floor: Revision) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    /// At or below this revision, keys may have changed in ways that neither the summary nor the live keys show.
+    #[must_use]
+    pub fn floor(&self) -> Revision {
+        self.floor
+    }
+
+    /// Returns a revision after which no key of `range` was deleted, as far as the revisions above the floor go.
+    #[must_use]
+    pub fn last_in(&self, range: &KeyRange) -> Revision {
+        let later = self.intervals.range::<[u8], _>((Excluded(&range.start()[..]), Unbounded));
+        let within = later.take_while(|(start, _)| !range.ends_before(start));
+        within.map(|(_, revision)| *revision).fold(self.last_at(range.start()), Revision::max)
+    }
+
+    /// Notes the deletes among `events`. Noting an event twice or late does no harm.
+    pub fn note(&mut self, events: &[impl Borrow<Event>]) {
+        for record in events.chunk_by(|one, other| one.borrow().revision() == other.borrow().revision()) {
+            let revision = record[0].borrow().revision();
+            let deletes = record.iter().map(Borrow::borrow).filter(|event| event.kind() == EventKind::Delete);
+            let keys = deletes.map(Event::key);
+            if record.len() <= RECORD_EVENTS_MAX {
+                keys.for_each(|key| self.note_keys(key, key, revision));
+            } else if let Some((first, last)) = keys.clone().min().zip(keys.max()) {
+                self.note_keys(first, last, revision);
+            }
+        }
+    }
+
+    /// Notes that revisions which clients have seen may now be used for other events, as after a restore. A client's
+    /// revision proves nothing until a compaction has passed the highest of these, and nobody knows which that is.
+    pub fn note_reuse(&mut self, compacted: Revision, now: SystemTime) {
+        self.reused_until = self.reused_until.max(unix_seconds(now + REUSE_PERIOD));
+        self.note_compaction(compacted, now);
+    }
+
+    /// Notes a compaction.
+    pub fn note_compaction(&mut self, compacted: Revision, now: SystemTime) {
+        if unix_seconds(now) < self.reused_until {
+            self.raise_floor(compacted);
+        }
+    }
+
+    /// Forgets what was known at or below `floor`.
+    pub fn raise_floor(&mut self, floor: Revision) {
+        self.floor = self.floor.max(floor);
+    }
+
+    fn last_at(&self, key: &[u8]) -> Revision {
+        let mut earlier = self.intervals.range::<[u8], _>((Unbounded, Included(key)));
+        earlier.next_back().map_or(Revision(0), |(_, revision)| *revision)
+    }
+
+    /// Makes one interval of the keys from `first` through `last`.
+    fn note_keys(&mut self, first: &[u8], last: &[u8], revision: Revision) {
+        let start: Box<[u8]> = first[..first.len().min(KEY_BYTES_MAX)].into();
+        let end = end_after(last);
+        let mut highest = revision.max(self.last_at(&start));
+        if let Some(end) = &end {
+            self.intervals.insert(end.clone(), self.last_at(end));
+        }
+        let within = (Excluded(&start), end.as_ref().map_or(Unbounded, Excluded));
+        for (_, covered) in self.intervals.extract_if(within, |_, _| true) {
+            highest = highest.max(covered);
+        }
+        self.intervals.insert(start, highest);
+        if self.intervals.len() > INTERVALS_MAX {
+            self.merge();
+        }
+    }
+
+    /// Merges a quarter of the intervals into their predecessors: those whose neighbours have the longest common prefix.
+    /// So a busy folder becomes one interval, and spares the quiet one beside it.
+    fn merge(&mut self) {
+        let intervals: Vec<_> = std::mem::take(&mut self.intervals).into_iter().collect();
+        let shared = |at: usize| {
+            let (before, after) = (&intervals[at - 1].0, &intervals[at + 1].0);
+            before.iter().zip(after).take_while(|(one, other)| one == other).count()
+        };
+        let mut ranked: Vec<_> = (1..intervals.len() - 1).map(|at| (Reverse(shared(at)), at)).collect();
+        let (narrowest, ..) = ranked.select_nth_unstable(intervals.len() / 4);
+        let mut is_merged = vec![false; intervals.len()];
+        for (_, at) in narrowest {
+            is_merged[*at] = true;
+        }
+        let mut kept: Vec<(Box<[u8]>, Revision)> = Vec::with_capacity(intervals.len());
+        for ((start, revision), is_merged) in intervals.into_iter().zip(is_merged) {
+            match kept.last_mut().filter(|_| is_merged) {
+                Some((_, before)) => *before = revision.max(*before),
+                None => kept.push((start, revision)),
+            }
+        }
+        self.intervals = kept.into_iter().collect();
+    }
+}
+
+impl From<&DeleteSummary> for wire::DeleteSummary {
+    fn from(summary: &DeleteSummary) -> Self {
+        let intervals = summary.intervals.iter().map(|(start, revision)| wire::DeleteInterval {
+            start: Bytes::copy_from_slice(start),
+            revision: revision.0,
+        });
+        Self { intervals: intervals.collect(), floor: summary.floor.0, reused_until: summary.reused_until }
+    }
+}
+
+impl From<wire::DeleteSummary> for DeleteSummary {
+    fn from(wire::DeleteSummary { intervals, floor, reused_until }: wire::DeleteSummary) -> Self {
+        let intervals = intervals.iter().map(|interval| (interval.start[..].into(), Revision(interval.revision)));
+        Self { intervals: intervals.collect(), floor: Revision(floor), reused_until }
+    }
+}
+
+/// Returns where the interval that ends with `last` is followed by the next, or `None` if no key follows.
+fn end_after(last: &[u8]) -> Option<Box<[u8]>> {
+    if last.len() <= KEY_BYTES_MAX {
+        return Some([last, &[0]].concat().into());
+    }
+    match KeyRange::prefixed(Bytes::copy_from_slice(&last[..KEY_BYTES_MAX])) {
+        KeyRange::Span(_, end) => Some(end[..].into()),
+        KeyRange::Key(_) | KeyRange::From(_) => None,
+    }
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests;
