@@ -2,7 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use tailwater_tests::{Kind, program};
+use tailwater_testkit::until;
+use tailwater_tests::{Kind, metric, program};
 
 use super::released;
 use crate::gateway::support::client::key;
@@ -26,17 +27,23 @@ async fn a_released_gateway_resumes_quiet_watches_at_a_new_member() {
     assert_polling_is_only_answered(&gateway).await;
 }
 
+/// A released member doesn't tell whether it was restored lately.
 #[tokio::test]
-async fn a_new_fanout_of_a_released_member_judges_only_what_it_has_seen() {
+async fn new_nodes_resume_no_quiet_watch_at_first_if_their_data_comes_from_a_released_member() {
     let Some(released) = released(RELEASE) else { return };
-    let member = Node::member().running(&released).started().await;
+    let mut member = Node::member().running(&released).started().await;
     let gateway = Node::gateway(&member).started_with_replicas(1).await;
     assert_polling_is_only_answered(&gateway).await;
-    let early = Node::fanout(&member).started().await;
+    let fanout = Node::fanout(&member).started().await;
+    let start = change_and_compact(&fanout.client()).await;
+    assert!(!resumes(&fanout.client(), start, prefix("b/quiet")).await);
+
+    member.stop().await;
+    let member = member.running(&program(Kind::Tailwater).unwrap()).started().await;
     let start = change_and_compact(&member.client()).await;
-    assert_only_quiet_watches_resume(&early.client(), start).await;
-    let late = Node::fanout(&member).started().await;
-    assert!(!resumes(&late.client(), start, prefix("b/brief")).await);
+    assert!(!resumes(&member.client(), start, prefix("b/quiet")).await);
+    let suspended = async || metric(&member.url, "tailwater_fanout_quiet_watches_suspended_seconds").await.ok();
+    until("a day is left", async || suspended().await.is_some_and(|it| (86_000.0..=86_400.0).contains(&it))).await;
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Metric names and the code that updates them. Labels never hold keys or client addresses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use metrics::{counter, gauge};
 
@@ -28,6 +28,8 @@ pub const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
 /// Counter: watches that began below the compacted revision, by `outcome`. All but `resumed` were cancelled: `changed`,
 /// `unknown` (the node knows nothing about that time) or `too_many_keys`.
 const COMPACTED_STARTS_TOTAL: &str = "tailwater_fanout_compacted_starts_total";
+/// Gauge: seconds until quiet watches resume again, because revisions may have been used twice.
+const QUIET_WATCHES_SUSPENDED_SECONDS: &str = "tailwater_fanout_quiet_watches_suspended_seconds";
 /// Counter: progress notifications that polling streams got without asking again.
 const FOLLOW_UPS_TOTAL: &str = "tailwater_fanout_progress_follow_ups_total";
 /// Gauge: streams that get follow-ups right now.
@@ -243,6 +245,8 @@ pub(crate) fn report(hub: &Hub) {
     set(RECENT_FRAMES_BYTES, hub.ring.load().as_ref().map_or(0, |ring| ring.hot_bytes()));
     set(STREAMS_BEHIND, lag.streams);
     set(POLLING_STREAMS, hub.wakeups.count_polling(hub.now()));
+    let suspended = hub.published.load().deletes.lock().reuse_left(SystemTime::now());
+    gauge!(QUIET_WATCHES_SUSPENDED_SECONDS).set(suspended.as_secs_f64());
     set(GROUPS, hub.registry.lock().groups());
     gauge!(LAG_REVISIONS).set(u32::try_from(load.lag_revisions).unwrap_or(u32::MAX));
     gauge!(LAG_SECONDS).set(lag.age.as_secs_f64());

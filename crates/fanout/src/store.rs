@@ -78,9 +78,13 @@ impl Store {
         store
     }
 
-    /// Takes the source's summary. A source without one says nothing about deletes before the transfer.
+    /// Takes the source's summary. An older source has none, and doesn't tell whether it was restored either.
     pub(crate) fn begin_deletes(&mut self, summary: Option<DeleteSummary>) {
+        let is_unknown = summary.is_none();
         *self.deletes.lock() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));
+        if is_unknown {
+            self.note_reused_revisions();
+        }
     }
 
     /// Notes the deletes among the events of a frame.

@@ -75,9 +75,15 @@ impl DeleteSummary {
         self.note_compaction(compacted, now);
     }
 
+    /// Returns for how much longer each compaction raises the floor.
+    #[must_use]
+    pub fn reuse_left(&self, now: SystemTime) -> Duration {
+        Duration::from_secs(self.reused_until.saturating_sub(unix_seconds(now)))
+    }
+
     /// Notes a compaction.
     pub fn note_compaction(&mut self, compacted: Revision, now: SystemTime) {
-        if unix_seconds(now) < self.reused_until {
+        if !self.reuse_left(now).is_zero() {
             self.raise_floor(compacted);
         }
     }

@@ -427,10 +427,10 @@ impl Config {
             );
         }
         let is_set = self.progress_pace != defaults::PROGRESS_PACE || !self.resumes_quiet_watches;
-        if is_set && self.roles == Roles::Gateway {
+        if is_set && !matches!(self.roles, Roles::All | Roles::Fanout) {
             tracing::warn!(
-                "--watch-progress-pace and --resume-quiet-watches have no effect on a gateway; set them on the fanouts \
-                 and members that it forwards to"
+                "--watch-progress-pace and --resume-quiet-watches have no effect on this node; set them on the nodes \
+                 that have the role fanout"
             );
         }
     }

@@ -252,11 +252,7 @@ impl Plan {
             members,
             clients: random.index(6) + 3,
             watchers: random.index(4) + 2,
-            pollers: match bug {
-                None | Some(Bug::FollowUpAhead) => 3,
-                Some(Bug::DeletesForgotten) => 30,
-                Some(_) => 0,
-            },
+            pollers: if matches!(bug, None | Some(Bug::FollowUpAhead | Bug::DeletesForgotten)) { 3 } else { 0 },
             keys,
             fault_gap,
             think: (0, quick),

@@ -11,6 +11,7 @@ mod first_start;
 mod freshness;
 mod heal;
 mod nodes;
+mod quiet;
 mod quotas;
 mod reads;
 mod replace;

@@ -57,9 +57,7 @@ impl Replayed<Directory> {
         rows.extend(
             self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),
         );
-        if revision.0 > self.mark.revision {
-            self.sink.0.note_raised_revision();
-        }
+        self.sink.0.note_raised_revision(u64::try_from(revision.0 - self.mark.revision).unwrap_or(0));
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }
 }

@@ -29,8 +29,8 @@ impl Deletes {
         let stored = stored.and_then(|value| wire::StoredDeletes::decode(value).ok());
         let is_reused = match &stored {
             Some(stored) => HistoryId(stored.history_id) != state.history,
-            // This is the first start of a restored store whose revision wasn't raised.
-            None => state.history == HistoryId(0) && state.revision > Revision(1),
+            // The store was restored without a raised revision, or an older release has had it and may have done that.
+            None => state.revision > Revision(1),
         };
         let (known, summary) = stored.map_or((Revision(0), None), |it| (Revision(it.revision), it.summary));
         let mut summary = summary.map(DeleteSummary::from).unwrap_or_default();

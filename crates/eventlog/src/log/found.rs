@@ -27,6 +27,8 @@ const MEMTABLE_BYTES: usize = 64 << 20;
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// The applied position of a restored store. Also used as its term.
 const POSITION: u64 = 1;
+/// After a smaller bump, revisions are taken to be used again.
+const SAFE_BUMP_MIN: u64 = 1_000_000;
 
 /// A put from a backup.
 #[derive(Clone, Copy, Debug)]
@@ -91,9 +93,9 @@ impl Founder {
         Ok(Self { engine, config, fold_point, last, index, batch, newest, deletes: None })
     }
 
-    /// Says that the store's revision will be above all that clients have seen.
-    pub fn note_raised_revision(&mut self) {
-        self.deletes = Some(DeleteSummary::default());
+    /// Says how far the store's revision will be above the backup's. If that is far, clients have seen no higher one.
+    pub fn note_raised_revision(&mut self, by: u64) {
+        self.deletes = (by >= SAFE_BUMP_MIN).then(DeleteSummary::default);
     }
 
     /// Adds a put.

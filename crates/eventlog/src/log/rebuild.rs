@@ -3,6 +3,8 @@
 
 use std::time::SystemTime;
 
+use tailwater_model::DeleteSummary;
+
 use super::generations::{self, Marker};
 use super::{EventLog, Founder, LogState, Staged, StorageError, files};
 use crate::{KeyIndex, Revision};
@@ -33,8 +35,9 @@ impl EventLog {
         let config = generations::config_of(&self.home.config, number);
         generations::create_disposable(&config.path).map_err(|error| files::failed(&config.path, &error))?;
         let mut founder = Founder::in_directory(config, numbers.fold_point)?;
+        let deletes = founder.deletes.insert(DeleteSummary::default());
         if before.revision > Revision(1) {
-            founder.deletes.get_or_insert_default().note_reuse(numbers.compacted, SystemTime::now());
+            deletes.note_reuse(numbers.compacted, SystemTime::now());
         }
         fill(&mut founder)?;
         let (generation, index) = founder.complete(numbers, rows)?;

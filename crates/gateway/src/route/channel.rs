@@ -14,8 +14,8 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use h2::client::SendRequest;
-use h2::{Ping, PingPong, Reason, SendStream};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http::{Request, Response, Uri};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
@@ -49,6 +49,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// When other calls are stalled, a check may take this long before a ping follows it, and as long again after the ping.
 const URGENT_CHECK_MAX: Duration = Duration::from_millis(500);
+/// A stream whose response headers take longer than this causes a check, and so does each doubling of that time.
+const HEADERS_WAIT: Duration = Duration::from_millis(25);
 
 /// The memory limit within which windows grow. They stay small until it is set.
 pub(super) type Memory = Arc<OnceLock<SocketShare>>;
@@ -72,6 +74,8 @@ struct Shared {
     called: Notify,
     /// Asks for a check without the usual wait.
     urged: Notify,
+    /// Asks for an ordinary check, because a stream waits for its response headers.
+    awaited: Notify,
     /// Notified when the first ping is answered, or the connection has ended.
     greeted: Notify,
     batcher: Arc<Batcher>,
@@ -135,6 +139,7 @@ impl Connection {
             calls: AtomicUsize::new(0),
             called: Notify::new(),
             urged: Notify::new(),
+            awaited: Notify::new(),
             greeted: Notify::new(),
             batcher: Arc::default(),
         });
@@ -201,7 +206,8 @@ impl OpenCall {
         let sent = SendRequest::clone(&self.connection.sender).send_request(head, false);
         let (response, stream) = sent.map_err(|_| Unanswered::NotTaken)?;
         self.sending = send(body, stream);
-        Ok(response.await?.map(|stream| match pace {
+        let response = if self.sending.is_some() { shared.headers_of_stream(response).await } else { response.await };
+        Ok(response?.map(|stream| match pace {
             Pace::Client => Body::new(Incoming::new(stream, shared, self)),
             Pace::Replica => Body::new(Incoming::eager(stream, shared, self)),
         }))
@@ -221,6 +227,20 @@ impl Shared {
         uri.path_and_query = head.uri.path_and_query().cloned();
         head.uri = Uri::from_parts(uri).expect("an origin and a path make a URI");
         (Request::from_parts(head, ()), body)
+    }
+
+    /// Waits for the response headers of a stream, whose first request may wait for them in turn. With TLS, nginx keeps
+    /// headers in its buffer until something else follows. The answer to a check pushes them out.
+    async fn headers_of_stream(&self, mut response: ResponseFuture) -> Result<Response<RecvStream>, h2::Error> {
+        let mut wait = HEADERS_WAIT;
+        while wait < KEEPALIVE_INTERVAL {
+            if let Ok(answered) = timeout(wait, &mut response).await {
+                return answered;
+            }
+            self.awaited.notify_one();
+            wait *= 2;
+        }
+        response.await
     }
 
     /// Pings at once to learn the round trip, and then checks the connection whenever calls wait in silence. Returns if
@@ -256,6 +276,7 @@ impl Shared {
             self.greeted.notify_one();
             cause = tokio::select! {
                 () = self.calls_wait_in_silence() => Cause::Silent,
+                () = self.awaited.notified() => Cause::Silent,
                 () = self.urged.notified() => Cause::Urged,
             };
         }

@@ -142,7 +142,7 @@ pub(crate) struct Flags {
     /// Time between progress notifications of a watch [default: 10m]
     #[arg(long, default_value = "0s")]
     pub(crate) watch_progress_notify_interval: String,
-    /// Minimum time between the extra progress notifications for a client that polls, as kube-apiserver does; 0: none, as in etcd
+    /// Minimum time between the extra progress notifications for a client that polls, as kube-apiserver does; at most 100ms; 0: none, as in etcd
     #[arg(long, default_value = format!("{}ms", defaults::PROGRESS_PACE.as_millis()))]
     pub(crate) watch_progress_pace: String,
     /// Accept a watch from a compacted revision if its keys haven't changed since; false: cancel it, as etcd does

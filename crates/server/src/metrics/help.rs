@@ -109,6 +109,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_fanout_matches_total", "Matches between an event and a group of watchers"),
     ("tailwater_fanout_polling_streams", "Watch streams that get follow-ups to a progress request right now"),
     ("tailwater_fanout_progress_follow_ups_total", "Progress notifications sent to polling streams without a request"),
+    ("tailwater_fanout_quiet_watches_suspended_seconds", "Time until quiet watches resume again, in seconds"),
     ("tailwater_fanout_recent_frames_bytes", "Bytes of recent frames kept for other fanouts and the archive"),
     ("tailwater_fanout_revision", "Latest revision published on this node"),
     (

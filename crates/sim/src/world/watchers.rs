@@ -253,6 +253,9 @@ impl World {
             self.open_stream(index);
             return Ok(());
         }
+        if let Some(place) = self.watchers[index].place().filter(|_| self.watchers[index].polls) {
+            self.watchers[index].resumed += self.try_quiet_watches(place)?;
+        }
         // While settling, all watchers must be caught up at the same time, so they keep their streams. The exception is
         // a stream on a member that hasn't noticed its removal, which would never catch up.
         let ends = self.settle_by.is_some();
@@ -498,7 +501,7 @@ impl World {
 }
 
 /// Removes the next complete response from the buffer.
-fn next_response(buffer: &mut Vec<u8>) -> Option<Checked<pb::WatchResponse>> {
+pub(super) fn next_response(buffer: &mut Vec<u8>) -> Option<Checked<pb::WatchResponse>> {
     let prefix: [u8; 5] = buffer.get(..5)?.try_into().ok()?;
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
     let end = 5 + usize::try_from(length).ok()?;

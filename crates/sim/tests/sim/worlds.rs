@@ -66,7 +66,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::LeaderMeansFresh => 5,
         Bug::HeartbeatMeansFresh => 1,
         Bug::FollowUpAhead => 26,
-        Bug::DeletesForgotten => 37,
+        Bug::DeletesForgotten => 44,
     }
 }
 

@@ -81,19 +81,17 @@ fn the_floor_follows_compactions_if_an_older_release_has_begun_a_new_history() {
 }
 
 #[test]
-fn the_floor_follows_compactions_after_a_restore_unless_the_revision_was_raised() {
-    for is_raised in [false, true] {
+fn the_floor_follows_compactions_after_a_restore_unless_the_revision_was_raised_far() {
+    for (bump, is_far) in [(0, false), (1000, false), (1_000_000, true)] {
         let home = tempfile::tempdir().unwrap();
         let restored = Revision(50);
         let mut founder = Founder::new(&home.path().join("state"), restored).unwrap();
-        if is_raised {
-            founder.note_raised_revision();
-        }
+        founder.note_raised_revision(bump);
         founder.finish(restored, restored, &[]).unwrap();
         let log = open(home.path());
         delete(&log, "first");
         let log = restart(log, home.path());
         let compacted = compact(&log);
-        assert_eq!(log.deletes().floor(), if is_raised { restored } else { compacted });
+        assert_eq!(log.deletes().floor(), if is_far { restored } else { compacted });
     }
 }

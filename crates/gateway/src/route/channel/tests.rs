@@ -27,6 +27,7 @@ struct Link {
     replica: JoinSet<()>,
     /// Cleared to act like a proxy whose server is silent: pings are answered, but no call is.
     answers_checks: Arc<AtomicBool>,
+    checked: Arc<Notify>,
 }
 
 /// Delays one direction, in which each packet of up to 1,000 bytes takes `gap`. Its queue is practically unlimited.
@@ -62,6 +63,8 @@ impl Link {
         let ((sender, calls), mut replica) = (mpsc::channel(1), JoinSet::new());
         let answers_checks = Arc::new(AtomicBool::new(true));
         let is_answering = Arc::clone(&answers_checks);
+        let checked = Arc::new(Notify::new());
+        let on_check = Arc::clone(&checked);
         replica.spawn(async move {
             let mut connection = h2::server::handshake(socket).await.unwrap();
             let mut unanswered = Vec::new();
@@ -70,6 +73,7 @@ impl Link {
                     sender.send(respond).await.unwrap();
                 } else if is_answering.load(Ordering::Relaxed) {
                     respond.send_response(Response::new(()), true).unwrap();
+                    on_check.notify_waiters();
                 } else {
                     unanswered.push(respond);
                 }
@@ -77,7 +81,7 @@ impl Link {
         });
         let memory = Arc::new(SocketShare::standalone(BOUND).into());
         let connection = Connection::open(gateway, Uri::from_static("http://replica"), memory, || {}).await.unwrap();
-        Self { connection, calls, carried, replica, answers_checks }
+        Self { connection, calls, carried, replica, answers_checks, checked }
     }
 
     /// Opens a call, to which the replica sends this many bytes.
@@ -107,6 +111,21 @@ async fn read(body: &mut Body, bytes: usize) -> Vec<u8> {
         read.extend_from_slice(body.frame().await.unwrap().unwrap().data_ref().unwrap());
     }
     read
+}
+
+/// nginx with TLS does that.
+#[tokio::test(start_paused = true)]
+async fn a_stream_opens_soon_if_a_proxy_holds_its_headers_until_another_answer() {
+    let (mut link, begun) = (Link::new(Duration::ZERO).await, Instant::now());
+    let requests = Body::from_stream(futures_util::stream::pending::<io::Result<Bytes>>());
+    let call = link.connection.open_call().send(Request::post("/").body(requests).unwrap(), Pace::Client);
+    let answer = async {
+        let mut respond = link.calls.recv().await.unwrap();
+        link.checked.notified().await;
+        respond.send_response(Response::new(()), false).unwrap()
+    };
+    let (response, _stream) = tokio::join!(call, answer);
+    assert!(response.is_ok() && begun.elapsed() < 3 * ROUND_TRIP, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -117,9 +117,7 @@ impl Restoration {
         let (compacted, fold_point) =
             if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
         let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
-        if restoring.bump_revision > 0 {
-            founder.note_raised_revision();
-        }
+        founder.note_raised_revision(restoring.bump_revision);
         let mut digest = Sha256::new();
         digest.update(restoring.bump_revision.to_be_bytes());
         let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest)?;

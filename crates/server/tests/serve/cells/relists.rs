@@ -58,8 +58,15 @@ fn after_a_delete() -> (Cell, String, i64) {
 #[test]
 fn a_restore_that_is_marked_compacted() {
     let (mut cell, restore, start) = after_a_delete();
-    cell.restore(&format!("{restore} --bump-revision=1000 --mark-compacted"));
+    cell.restore(&format!("{restore} --bump-revision=1000000 --mark-compacted"));
     cell.relists_once(start);
+}
+
+#[test]
+fn a_restore_whose_bump_is_too_small() {
+    let (mut cell, restore, start) = after_a_delete();
+    cell.restore(&format!("{restore} --bump-revision=1 --mark-compacted"));
+    cell.trusts_no_cursor(start + 1, "other");
 }
 
 #[test]
@@ -109,8 +116,8 @@ fn a_cell_that_is_removed() {
 #[test]
 fn cells_that_are_assembled() {
     let (mut home, mut cell) = two_cells();
-    // This bump is too small to pass the cursor, but it spares the cells a day without quiet watches.
-    let restore = home.save("") + " --bump-revision=1 --mark-compacted";
+    // Without a bump, no quiet watch would resume for a day, whatever the command does.
+    let restore = home.save("") + " --bump-revision=1000000 --mark-compacted";
     home.ok("del b");
     let start = home.cursor();
     cell.kill();
