@@ -14,7 +14,7 @@ use crate::watches::quiet::{assert_only_quiet_watches_resume, change_and_compact
 const RELEASE: &str = "339571e";
 
 async fn assert_polling_is_only_answered(gateway: &Node) {
-    Poller::new(gateway.client(), notifying(key("quiet")), "other").await.assert_no_follow_ups(2).await;
+    Poller::new(gateway.client(), notifying(key("quiet")), "other").await.assert_no_follow_ups(3).await;
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ impl Poller {
     /// On a busy machine, a write may come too late. So this tries until one doesn't.
     pub(crate) async fn assert_follow_ups(&mut self) {
         until("a follow-up comes", async || {
-            self.ask(2).await;
+            self.ask(3).await;
             self.ask(1).await;
             self.is_told().await
         })
@@ -121,12 +121,12 @@ async fn other_streams_get_only_the_progress_that_they_ask_for() {
     let tier = Tier::start(&[], &[]).await;
     let unpaced = Node::member().with(&["--watch-progress-pace=0"]).started().await;
     let poller = async |node: &Node, request| Poller::new(node.client(), request, "other").await;
-    let mut pollers = vec![(poller(&unpaced, notifying(key("quiet"))).await, 2)];
+    let mut pollers = vec![(poller(&unpaced, notifying(key("quiet"))).await, 3)];
     for node in [&tier.member, &tier.gateway] {
         let heartbeat = poller(node, notifying(key("quiet"))).await;
         let two_watchers = poller(node, notifying(key("quiet"))).await;
         two_watchers.stream.send(&create(notifying(key("second"))));
-        pollers.extend([(heartbeat, 1), (two_watchers, 2), (poller(node, key("quiet")).await, 2)]);
+        pollers.extend([(heartbeat, 1), (two_watchers, 3), (poller(node, key("quiet")).await, 3)]);
     }
     join_all(pollers.iter_mut().map(|(poller, requests)| poller.assert_no_follow_ups(*requests))).await;
 }

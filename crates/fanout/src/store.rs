@@ -207,8 +207,9 @@ impl Store {
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
             Fact::Cells(table) => {
                 let before = snapshot.cells.replace(table.clone());
-                // The cell has left its cluster, which has gone on to higher revisions.
-                if before.is_some_and(|before| ![0, table.id()].contains(&before.id())) {
+                // The cell has left its cluster, which has gone on to higher revisions. A table has no ID while its cell
+                // is being added.
+                if table.id() != 0 && before.is_some_and(|before| ![0, table.id()].contains(&before.id())) {
                     self.note_reused_revisions();
                 }
             }

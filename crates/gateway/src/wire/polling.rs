@@ -5,28 +5,28 @@
 
 use std::time::{Duration, Instant};
 
-/// Two requests within this time make a stream a polling one. A client that uses progress as a heartbeat is slower.
+/// A client that uses progress as a heartbeat asks less often than this.
 const INTERVAL_MAX: Duration = Duration::from_millis(150);
+/// This many close requests in a row make a stream a polling one. Kubernetes' test `ConsistentList` sends two, and then
+/// expects its cache to stand still.
+const REQUESTS_MIN: u8 = 3;
 
 /// What a stream's progress requests have shown so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) enum Polling {
-    #[default]
-    NotAsked,
-    AskedAt(Instant),
-    /// The stream stays so, or the first read after each pause would wait again.
-    Polls,
+pub(crate) struct Polling {
+    last: Option<Instant>,
+    /// Stays at its maximum, or the first reads after each pause would wait again.
+    in_a_row: u8,
 }
 
 impl Polling {
     /// Notes a progress request of the client. Returns whether the stream polls.
     pub(crate) fn on_request(&mut self, now: Instant) -> bool {
-        *self = match *self {
-            Self::AskedAt(last) if now <= last + INTERVAL_MAX => Self::Polls,
-            Self::NotAsked | Self::AskedAt(_) => Self::AskedAt(now),
-            Self::Polls => Self::Polls,
-        };
-        matches!(self, Self::Polls)
+        if self.in_a_row < REQUESTS_MIN {
+            let is_close = self.last.replace(now).is_some_and(|last| now <= last + INTERVAL_MAX);
+            self.in_a_row = if is_close { self.in_a_row + 1 } else { 1 };
+        }
+        self.in_a_row == REQUESTS_MIN
     }
 }
 
@@ -35,9 +35,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_polls_from_its_first_two_close_requests_on() {
+    fn a_stream_polls_from_its_first_three_close_requests_on() {
         let (mut polling, began) = (Polling::default(), Instant::now());
-        let polls = [0, 1000, 2000, 2100, 9000].map(|at| polling.on_request(began + Duration::from_millis(at)));
-        assert_eq!(polls, [false, false, false, true, true]);
+        let polls = [0, 100, 2000, 2100, 2200, 9000].map(|at| polling.on_request(began + Duration::from_millis(at)));
+        assert_eq!(polls, [false, false, false, false, true, true]);
     }
 }

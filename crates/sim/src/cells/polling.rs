@@ -29,7 +29,7 @@ async fn poll(world: &Arc<World>) -> Result<(), String> {
     let node = world.any_node();
     let mut streams = watch_equally(world, node).await?;
     let stream = &mut streams[0];
-    for _ in 0..2 {
+    for _ in 0..3 {
         stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
     let asked = Instant::now();

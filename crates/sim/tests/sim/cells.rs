@@ -20,7 +20,8 @@ fn all_guarantees_hold() {
     let first = seed();
     let (mut writes, mut events, mut leased) = (0, 0, 0);
     let (mut batched, mut swaps, mut follow_ups) = (0, 0, 0);
-    for seed in (1..=15).chain(first..first + 5) {
+    // In the world of the large seed, `cells add` is repeated.
+    for seed in (1..=14).chain([8_630_344]).chain(first..first + 5) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
         (writes, events, leased) = (writes + report.writes, events + report.events, leased + report.leased);
