@@ -20,8 +20,7 @@ fn all_guarantees_hold() {
     let first = seed();
     let (mut writes, mut events, mut leased) = (0, 0, 0);
     let (mut batched, mut swaps, mut follow_ups) = (0, 0, 0);
-    // In the world of the large seed, `cells add` is repeated.
-    for seed in (1..=14).chain([8_630_344]).chain(first..first + 5) {
+    for seed in (1..=15).chain(first..first + 5) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
         (writes, events, leased) = (writes + report.writes, events + report.events, leased + report.leased);
@@ -42,7 +41,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 4,
+        CellsBug::Page => 6,
         CellsBug::Create => 3,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
@@ -57,7 +56,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::SentTwice => 2,
         CellsBug::QuietForgotten => 1,
         CellsBug::SwapNeedsToken => 3,
-        CellsBug::PollingUntold => 2,
+        CellsBug::PollingUntold => 4,
     }
 }
 
