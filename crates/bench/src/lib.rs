@@ -1,7 +1,8 @@
 //! A load generator for any etcd v3 endpoint, and benchmarks that compare two servers in one run.
 //!
 //! The `workload` module implements `tailwater bench`. It sends requests in a closed or open loop (`drive`), reports
-//! the measurements (`report`), and checks the responses (`validate`).
+//! the measurements (`report`), and checks the responses (`validate`). It also records and replays a
+//! store's changes; `history` describes their file.
 //!
 //! The `tailwater-bench` program also starts the servers. `suite` alternates between Tailwater and etcd (A B A B …)
 //! with fresh directories, running the server on one CPU and this process on another. It runs the workloads, divides
@@ -12,6 +13,7 @@
 mod connection;
 mod drive;
 mod echo;
+mod history;
 mod lagging;
 mod load;
 mod messages;

@@ -1,8 +1,9 @@
 //! Connections and calls that the workloads share.
 
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tailwater_api::etcdserverpb as pb;
@@ -51,6 +52,17 @@ pub(crate) fn fill(value: &mut Vec<u8>, length: usize, number: u64) {
 /// Opens `count` connections to a server, without TLS or authentication.
 pub(crate) async fn connect(endpoint: &str, count: usize) -> anyhow::Result<Vec<Connection>> {
     Access::default().connect(&[endpoint.to_owned()], count).await
+}
+
+/// Waits for a call, but not forever.
+pub(crate) async fn answered<T, E: Into<anyhow::Error>>(call: impl Future<Output = Result<T, E>>) -> anyhow::Result<T> {
+    tokio::time::timeout(Duration::from_secs(60), call).await.context("no answer within a minute")?.map_err(Into::into)
+}
+
+/// Returns the `range_end` that selects all keys with this prefix.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else { return "\0".into() };
+    [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";

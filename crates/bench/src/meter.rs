@@ -64,12 +64,15 @@ pub(crate) struct Meter {
     /// The process IDs of all members, leader first.
     processes: Vec<u32>,
     start: Mutex<Reading>,
+    /// Set if the workload has stopped the meter.
+    end: Mutex<Option<Reading>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Reading {
     all: Usage,
-    leader: Usage,
+    /// The usage of each process, leader first.
+    each: Vec<Usage>,
     threads: Threads,
 }
 
@@ -79,7 +82,7 @@ type Threads = BTreeMap<u32, (Stage, f64)>;
 impl Meter {
     /// Starts measuring now. The first process is the leader.
     pub(crate) fn start(processes: Vec<u32>) -> anyhow::Result<Self> {
-        Ok(Self { start: Mutex::new(Reading::take(&processes)?), processes })
+        Ok(Self { start: Mutex::new(Reading::take(&processes)?), end: Mutex::new(None), processes })
     }
 
     /// Waits until the servers are idle and starts over, so that a workload's preparation isn't counted.
@@ -89,17 +92,33 @@ impl Meter {
         Ok(())
     }
 
+    /// Stops measuring, so that a workload's cleanup isn't counted.
+    pub(crate) fn stop(&self) -> anyhow::Result<()> {
+        *self.end.lock() = Some(Reading::take(&self.processes)?);
+        Ok(())
+    }
+
+    fn last_reading(&self) -> anyhow::Result<Reading> {
+        self.end.lock().clone().map_or_else(|| Reading::take(&self.processes), Ok)
+    }
+
+    /// Returns the CPU seconds of each process since the start.
+    pub(crate) fn read_each(&self) -> anyhow::Result<Vec<f64>> {
+        let (now, start) = (self.last_reading()?, self.start.lock());
+        Ok(now.each.iter().zip(&start.each).map(|(now, start)| now.since(start).cpu_seconds).collect())
+    }
+
     /// Returns the usage of all members and the stages of the leader since the start.
     pub(crate) fn read(&self) -> anyhow::Result<(Usage, Stages)> {
-        let (now, start) = (Reading::take(&self.processes)?, self.start.lock());
-        let total = now.leader.since(&start.leader).cpu_seconds;
+        let (now, start) = (self.last_reading()?, self.start.lock());
+        let total = now.each[0].since(&start.each[0]).cpu_seconds;
         Ok((now.all.since(&start.all), split(total, &start.threads, &now.threads)))
     }
 
     /// Returns the stages of the leader without the threads that have ended. Those are only known to 10 ms, which is too
     /// coarse for a short load.
     pub(crate) fn read_threads(&self) -> anyhow::Result<Stages> {
-        Ok(split(0.0, &self.start.lock().threads, &Reading::take(&self.processes)?.threads))
+        Ok(split(0.0, &self.start.lock().threads, &self.last_reading()?.threads))
     }
 }
 
@@ -114,7 +133,8 @@ impl Reading {
             let (Ok(comm), Ok(schedstat)) = (read("comm"), read("schedstat")) else { continue };
             threads.insert(task.file_name().to_string_lossy().parse()?, parse_thread(&comm, &schedstat)?);
         }
-        Ok(Self { all: usage_of_all(processes)?, leader: usage_of_all(&[leader])?, threads })
+        let each = processes.iter().map(|id| usage_of_all(&[*id])).collect::<anyhow::Result<_>>()?;
+        Ok(Self { all: usage_of_all(processes)?, each, threads })
     }
 }
 

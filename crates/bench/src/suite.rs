@@ -10,7 +10,8 @@ mod output;
 mod results;
 mod rows;
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -23,6 +24,12 @@ use crate::workload::{self, Arguments as Load};
 
 use experiment::{Experiment, Run, Size, Who};
 use results::{Row, Sample};
+
+/// The load of the row `replay`, without its file. Each API server writes on a connection of its own.
+pub(crate) const REPLAY: &str = "replay --copies=2 --conns=3";
+/// Why the row `replay` doesn't run.
+pub(crate) const NO_HISTORY: &str = "the row `replay` needs --history FILE; record your cluster with `tailwater bench \
+                                     record FILE`, or a test cluster with `make bench-history`";
 
 /// Arguments of `tailwater-bench suite`.
 #[derive(Args, Clone, Debug)]
@@ -45,13 +52,16 @@ pub(crate) struct Arguments {
     /// Run the experiments with exactly these comma-separated names, from any set.
     #[arg(long, value_delimiter = ',', conflicts_with = "only")]
     rows: Vec<String>,
+    /// A file from `tailwater bench record`, for the experiment `replay`, which is left out without it.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
     /// Size of the store in the experiment `large`, in GiB.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=256))]
     large_gib: u64,
     /// Run the experiment `large` on etcd too.
     #[arg(long, requires = "etcd")]
     large_etcd: bool,
-    /// Divide sizes and durations by this number, to check quickly that experiments work. `kube` ignores it.
+    /// Divide sizes and durations by this number, to check quickly that experiments work. `kube` and `replay` ignore it.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     shrink: u64,
     /// Number of rounds per server [default: 5 with full, else 1]
@@ -77,6 +87,7 @@ struct Setup {
     pin: bool,
     large_gib: u64,
     shrink: u64,
+    history: Option<PathBuf>,
 }
 
 impl Setup {
@@ -135,12 +146,17 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.pin {
         pin_self().context("pinning this process; leave out --pin where taskset is missing")?;
     }
-    let (programs, chosen) = (arguments.programs()?, arguments.experiments()?);
+    let (programs, mut chosen) = (arguments.programs()?, arguments.experiments()?);
+    if let Some(at) = chosen.iter().position(|experiment| matches!(experiment.measured, Run::Replay(_)))
+        && !has_history(arguments.history.as_deref(), chosen.len())?
+    {
+        chosen.remove(at);
+    }
     let rounds = arguments.rounds.unwrap_or(if arguments.size == Size::Full { 5 } else { 1 });
     let data = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let syncs = output::syncs_per_second(&data)?;
-    let Arguments { pin, large_gib, shrink, commit, .. } = arguments;
-    let setup = Setup { data, pin, large_gib, shrink };
+    let Arguments { pin, large_gib, shrink, commit, history, .. } = arguments;
+    let setup = Setup { data, pin, large_gib, shrink, history };
     let about = output::About { rounds, syncs, commit, pinned: pin, shrink, has_before: arguments.before.is_some() };
     let (mut rows, mut told): (Vec<Row>, _) = (Vec::new(), String::new());
     for experiment in chosen {
@@ -171,10 +187,25 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns whether the row `replay` can run, and says why if it can't. `rows` is the number of chosen rows.
+///
+/// # Errors
+/// Fails if the file is bad, or if there is no file and no other row.
+#[expect(clippy::print_stdout, reason = "part of the result")]
+pub(crate) fn has_history(history: Option<&Path>, rows: usize) -> anyhow::Result<bool> {
+    let Some(history) = history else {
+        anyhow::ensure!(rows > 1, NO_HISTORY);
+        println!("Left out: {NO_HISTORY}.");
+        return Ok(false);
+    };
+    crate::history::read(history).map(|_| true)
+}
+
 /// Starts a fresh server, runs the setup load, then runs the measured load.
 async fn measure(experiment: &Experiment, program: &Program, setup: &Setup) -> anyhow::Result<Sample> {
-    let line = match experiment.measured {
-        Run::Line(line) => line,
+    let (line, file) = match experiment.measured {
+        Run::Line(line) => (setup.shrunk_line(line), None),
+        Run::Replay(line) => (line.to_owned(), Some(setup.history.as_deref().context(NO_HISTORY)?)),
         Run::Restart => return long::restart(program, setup).await,
         Run::Large => return large::run(program, setup).await,
         Run::FanoutMemory => return long::fanout_memory(program, setup).await,
@@ -186,7 +217,7 @@ async fn measure(experiment: &Experiment, program: &Program, setup: &Setup) -> a
         anyhow::ensure!(report.is_good(), "{}: {}", program.name, report.text());
     }
     let meter = Arc::new(Meter::start(running.processes()?)?);
-    let report = workload::measure(parse(&setup.shrunk_line(line), &running.endpoint)?.metered(&meter)).await?;
+    let report = workload::measure(parse_with(&line, &running.endpoint, file)?.metered(&meter)).await?;
     let (used, stages) = meter.read()?;
     let stages = match program.name {
         "etcd" => Stages::new(),
@@ -203,7 +234,13 @@ async fn load(line: &str, endpoint: &str) -> anyhow::Result<Report> {
 }
 
 pub(crate) fn parse(line: &str, endpoint: &str) -> anyhow::Result<Load> {
-    let words = line.split_whitespace().chain(["--endpoints", endpoint]);
+    parse_with(line, endpoint, None)
+}
+
+/// Like [`parse`], with a file as the last word. Its name may contain spaces.
+pub(crate) fn parse_with(line: &str, endpoint: &str, file: Option<&Path>) -> anyhow::Result<Load> {
+    let words = line.split_whitespace().chain(["--endpoints", endpoint]).map(OsStr::new);
+    let words = words.chain(file.into_iter().flat_map(|file| [OsStr::new("--"), file.as_os_str()]));
     Ok(Line::try_parse_from(words)?.load)
 }
 
@@ -229,7 +266,7 @@ mod tests {
 
     #[test]
     fn shrinking_changes_only_sizes_and_never_reaches_zero() {
-        let setup = Setup { data: PathBuf::new(), pin: false, large_gib: 1, shrink: 100 };
+        let setup = Setup { data: PathBuf::new(), pin: false, large_gib: 1, shrink: 100, history: None };
         assert_eq!(setup.shrunk_line("put --total=500 --seconds=5 --rate=200"), "put --total=5 --seconds=1 --rate=200");
     }
 
@@ -238,6 +275,10 @@ mod tests {
         for experiment in rows::all() {
             let measured = match &experiment.measured {
                 Run::Line(line) => Some(line),
+                Run::Replay(line) => {
+                    assert!(parse_with(line, "http://127.0.0.1:1", Some(Path::new("-my history"))).is_ok());
+                    None
+                }
                 Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => None,
             };
             for line in experiment.before.iter().chain(measured) {

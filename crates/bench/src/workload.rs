@@ -2,10 +2,13 @@
 
 mod cache;
 mod consistent;
+mod interrupt;
 mod kube;
 mod migrate;
 mod reads;
+mod record;
 mod renewals;
+mod replay;
 mod watches;
 pub(crate) mod writes;
 
@@ -33,16 +36,16 @@ pub(crate) struct Common {
     /// Total number of connections, shared by all clients.
     #[arg(long, default_value_t = 1, global = true)]
     conns: usize,
-    /// Number of clients, each with one request in flight.
-    #[arg(long, default_value_t = 1, global = true)]
-    clients: usize,
+    /// Number of clients, each with one request in flight [default: 1; for replay: 60]
+    #[arg(long, global = true)]
+    clients: Option<usize>,
     /// Total requests per second, scheduled regardless of earlier responses. With 0, each client sends its next request
     /// as soon as it gets a response.
     #[arg(long, default_value_t = 0, global = true)]
     rate: u64,
-    /// Duration of the run, in seconds.
-    #[arg(long, default_value_t = 10, global = true)]
-    seconds: u64,
+    /// Duration of the run, in seconds [default: 10; for record and replay: no limit]
+    #[arg(long, global = true)]
+    seconds: Option<u64>,
     /// Stop early after this many requests.
     #[arg(long, global = true)]
     total: Option<u64>,
@@ -94,6 +97,11 @@ enum Workload {
     Lagging(watches::Lagging),
     /// Simulate the load from a Kubernetes cluster's API servers.
     Kube(kube::Kube),
+    /// Save the keys and their changes for `replay`, until Ctrl-C. The file holds every Secret; only its owner can read
+    /// it.
+    Record(record::Record),
+    /// Play a recording as Kubernetes' API servers would, under a prefix that is deleted afterwards.
+    Replay(replay::Replay),
 }
 
 /// Runs one workload and prints the report.
@@ -117,7 +125,7 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// Runs one workload.
 pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
     let Arguments { workload, common } = arguments;
-    anyhow::ensure!(common.conns > 0 && common.clients > 0, "--conns and --clients must be at least 1");
+    anyhow::ensure!(common.conns > 0 && common.clients() > 0, "--conns and --clients must be at least 1");
     Ok(match workload {
         Workload::Put(put) => put.run(&common).await?,
         Workload::TxnPut(txn) => txn.run(&common).await?,
@@ -131,6 +139,8 @@ pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
         Workload::Stalled(stalled) => stalled.run(&common).await?,
         Workload::Lagging(lagging) => lagging.run(&common).await?,
         Workload::Kube(kube) => kube.run(&common).await?,
+        Workload::Record(record) => Box::pin(record.run(&common)).await?,
+        Workload::Replay(replay) => Box::pin(replay.run(&common)).await?,
     })
 }
 
@@ -151,8 +161,21 @@ impl Common {
         }
     }
 
+    /// Excludes all later load from the servers' measured usage.
+    fn stop_measuring(&self) -> anyhow::Result<()> {
+        self.meter.as_ref().map_or(Ok(()), |meter| meter.stop())
+    }
+
+    fn clients(&self) -> usize {
+        self.clients.unwrap_or(1)
+    }
+
+    fn seconds(&self) -> u64 {
+        self.seconds.unwrap_or(10)
+    }
+
     fn pace(&self) -> Pace {
-        Pace { rate: self.rate, total: self.total, time: Duration::from_secs(self.seconds) }
+        Pace { rate: self.rate, total: self.total, time: Duration::from_secs(self.seconds()) }
     }
 
     /// Opens the connections, spread over the endpoints.
@@ -166,9 +189,14 @@ impl Common {
 
     /// Shows progress on standard error, if it is a terminal, until the returned value is dropped.
     fn progress(&self, unit: &'static str) -> Progress {
+        self.progress_for(unit, Some(self.seconds()))
+    }
+
+    /// Like [`Common::progress`], for a run whose length may be unknown.
+    fn progress_for(&self, unit: &'static str, seconds: Option<u64>) -> Progress {
         let done = Arc::new(AtomicU64::new(0));
         let shown = Arc::clone(&done);
-        let time = self.seconds;
+        let of = seconds.map(|seconds| format!(" of {seconds}")).unwrap_or_default();
         let task = std::io::IsTerminal::is_terminal(&std::io::stderr()).then(|| {
             tokio::spawn(async move {
                 let begin = Instant::now();
@@ -176,7 +204,7 @@ impl Common {
                 loop {
                     tokio::time::sleep(PROGRESS_PERIOD).await;
                     let now = shown.load(Ordering::Relaxed);
-                    eprint!("\r{:>4} of {time} s: {now} {unit}, {}/s   ", begin.elapsed().as_secs(), now - before);
+                    eprint!("\r{:>4}{of} s: {now} {unit}, {}/s   ", begin.elapsed().as_secs(), now - before);
                     before = now;
                 }
             })

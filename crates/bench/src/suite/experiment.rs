@@ -162,6 +162,8 @@ impl Who {
 pub(crate) enum Run {
     /// A `tailwater bench` command line.
     Line(&'static str),
+    /// A command line that lacks only its last word, the file of `--history`.
+    Replay(&'static str),
     /// This variant and the following ones are the multi-step experiments in [`super::long`] and [`super::large`].
     Restart,
     Large,

@@ -189,6 +189,7 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
             let before = row.experiment.before.map_or_else(String::new, |before| format!(" (before: `{before}`)"));
             let how = match row.experiment.measured {
                 Run::Line(line) => format!("`{line}`{before}"),
+                Run::Replay(line) => format!("`{line} FILE`"),
                 Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => {
                     format!("`tailwater-bench suite --size long --rows {}`", row.experiment.id)
                 }

@@ -1,6 +1,7 @@
 //! Measures the shapes that people run. All of a shape's processes share CPU 0, and their CPU time is added up.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
@@ -8,22 +9,36 @@ use clap::Args;
 use super::Common;
 use super::figures::{Figures, verdict};
 use super::growth::plot::{Line, Panel, draw};
-use super::stack::{Node, Role, Stack};
+use super::stack::{self, Node, Role, Stack};
+use crate::meter::Meter;
 use crate::server::Program;
+use crate::suite;
 
 const ETCD: &str = "etcd";
+const SINGLE: &str = "single";
+const FANOUT: &str = "fanout";
 const GATEWAY: &str = "gateway";
 const CELLS: &str = "cells";
-const SHAPES: [&str; 5] = [ETCD, "single", "fanout", GATEWAY, CELLS];
-/// Each row's name, its load, and the most CPU that it may take through a gateway, as a share of etcd's.
-const ROWS: [(&str, &str, f64); 6] = [
+const TIERS: &str = "tiers";
+const ETCD_3: &str = "etcd-3";
+const TIERS_3: &str = "tiers-3";
+const SHAPES: [&str; 8] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS, TIERS, ETCD_3, TIERS_3];
+const DEFAULT_SHAPES: [&str; 5] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS];
+
+/// A row's name, its load, and the most CPU that it may take through a gateway without TLS, as a share of etcd's.
+type Row = (&'static str, &'static str, f64);
+
+const LARGE_TXN: &str = "txn-20k";
+const REPLAY: &str = "replay";
+const ROWS: [Row; 7] = [
     ("get", "range --no-load --clients=100 --conns=10", 0.45),
     ("list", "list --no-load --how=paged --page=500 --clients=4 --conns=4", 0.45),
     ("watch-20", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=4 --rate=20", 0.30),
     ("watch-full", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=16", 0.15),
     // These come last, because they leave work in the background.
     ("txn", "txn-put --clients=100 --conns=10", 0.65),
-    ("txn-20k", "txn-put --clients=100 --conns=10 --val-size=20000 --prefix=/bench/pods/", 1.0),
+    (LARGE_TXN, "txn-put --clients=100 --conns=10 --val-size=20000 --prefix=/bench/pods/", 1.0),
+    (REPLAY, suite::REPLAY, 1.0),
 ];
 /// The most CPU that a second cell may take, as a multiple of one cell's.
 const CELLS_MAX: f64 = 1.25;
@@ -40,15 +55,20 @@ pub(crate) struct Arguments {
     /// Number of rounds, each with fresh servers.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Duration of each load.
+    /// Duration of each load. The replay takes as long as its file needs.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// "fanout" is a member and a fanout, "gateway" adds a gateway, and "cells" a second such cell with all the load.
-    #[arg(long, value_delimiter = ',', default_values = SHAPES, value_parser = SHAPES)]
+    /// "tiers" is "gateway" with --roles=consensus on the member. "tiers-3" has three such members, and is compared with
+    /// "etcd-3", whose clients use all three members.
+    #[arg(long, value_delimiter = ',', default_values = DEFAULT_SHAPES, value_parser = SHAPES)]
     shapes: Vec<String>,
     /// The loads.
     #[arg(long, value_delimiter = ',', default_values = ROWS.map(|row| row.0), value_parser = ROWS.map(|row| row.0))]
     rows: Vec<String>,
+    /// A file from `tailwater bench record`, for the row "replay", which is left out without it.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
     /// Whether every link has mutual TLS.
     #[arg(long, value_delimiter = ',', default_value = "false,true")]
     tls: Vec<bool>,
@@ -64,35 +84,22 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         return plot(&arguments, file).await;
     }
     let shapes = || SHAPES.into_iter().filter(|shape| arguments.shapes.iter().any(|it| it == shape));
-    let rows = || ROWS.into_iter().filter(|row| arguments.rows.iter().any(|it| it == row.0));
+    let mut rows: Vec<_> = ROWS.into_iter().filter(|row| arguments.rows.iter().any(|it| it == row.0)).collect();
+    if rows.iter().any(|row| row.0 == REPLAY) && !suite::has_history(arguments.history.as_deref(), rows.len())? {
+        rows.retain(|row| row.0 != REPLAY);
+    }
     for &has_tls in &arguments.tls {
         let mut figures = Figures::default();
         for shape in (0..arguments.rounds).flat_map(|_| shapes()) {
-            let (stack, nodes) = start(&arguments.common, shape, has_tls).await?;
-            stack.load(&nodes[0], "range --val-size=1024 --total=1").await?;
-            stack.load(&nodes[0], "list --total=1").await?;
-            let cpu = || nodes.iter().map(Node::cpu_seconds).collect::<anyhow::Result<Vec<_>>>();
-            for (row, line, _) in rows() {
-                let before = cpu()?;
-                let report = stack.load(&nodes[0], &format!("{line} --seconds={}", arguments.seconds)).await?;
-                let each: Vec<_> = cpu()?
-                    .iter()
-                    .zip(before)
-                    .map(|(now, then)| (now - then) * 1e6 / report.operations as f64)
-                    .collect();
-                eprintln!("{shape} {row}: {each:.2?} us by process, {:.0} per second", report.per_second);
-                figures.add(shape, row, CPU, each.iter().sum());
-                figures.add(shape, row, RATE, report.per_second);
+            // The replay gets servers of its own, so that the other rows' background work doesn't count for it.
+            for rows in rows.chunk_by(|_, next| next.0 != REPLAY) {
+                measure(&arguments, shape, has_tls, rows, &mut figures).await?;
             }
         }
         println!("\n{} TLS:", if has_tls { "With" } else { "Without" });
         figures.print(&[CPU, RATE]);
-        for ((row, _, most), shape) in rows().flat_map(|row| shapes().map(move |shape| (row, shape))) {
-            let (base, most) = match shape {
-                CELLS => (GATEWAY, CELLS_MAX),
-                GATEWAY if !has_tls => (ETCD, most),
-                _ => (ETCD, 1.0),
-            };
+        for (row, shape) in rows.iter().flat_map(|row| shapes().map(move |shape| (row, shape))) {
+            let ((base, most), row) = (target(row, shape, has_tls), row.0);
             if shape != base && shapes().any(|measured| measured == base) {
                 let ratio = figures.get(shape, row, CPU).against(&figures.get(base, row, CPU));
                 println!(
@@ -105,24 +112,73 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the shape to compare with, and the most CPU that `shape` may take as a share of that one's.
+fn target(&(row, _, through_gateway): &Row, shape: &str, has_tls: bool) -> (&'static str, f64) {
+    match (shape, row, has_tls) {
+        (CELLS, ..) => (GATEWAY, CELLS_MAX),
+        (TIERS_3, REPLAY, true) => (ETCD_3, 0.55),
+        (TIERS_3 | ETCD_3, ..) => (ETCD_3, 1.0),
+        (GATEWAY | TIERS, _, false) => (ETCD, through_gateway),
+        (SINGLE, REPLAY, true) => (ETCD, 0.4),
+        (SINGLE, LARGE_TXN, true) => (ETCD, 0.45),
+        (TIERS, REPLAY, true) => (ETCD, 0.75),
+        (TIERS, LARGE_TXN, true) => (ETCD, 0.9),
+        _ => (ETCD, 1.0),
+    }
+}
+
+/// Runs the rows in turn on fresh servers.
+async fn measure(
+    arguments: &Arguments,
+    shape: &'static str,
+    has_tls: bool,
+    rows: &[Row],
+    figures: &mut Figures,
+) -> anyhow::Result<()> {
+    let (stack, nodes) = start(&arguments.common, shape, has_tls).await?;
+    let serving = if shape == ETCD_3 { &nodes[..] } else { &nodes[..1] };
+    let endpoints = serving.iter().map(|node| node.url.as_str()).collect::<Vec<_>>().join(",");
+    let processes: Option<Vec<_>> = nodes.iter().map(|node| node.child.id()).collect();
+    let processes = processes.context("a server has ended")?;
+    if rows[0].0 != REPLAY {
+        stack.load(&nodes[0], "range --val-size=1024 --total=1").await?;
+        stack.load(&nodes[0], "list --total=1").await?;
+    }
+    for &(row, line, _) in rows {
+        let meter = Arc::new(Meter::start(processes.clone())?);
+        let load = match row {
+            REPLAY => stack.parse(line, &endpoints, arguments.history.as_deref())?.metered(&meter),
+            _ => stack.parse(&format!("{line} --seconds={}", arguments.seconds), &endpoints, None)?,
+        };
+        let report = stack::run(load).await?;
+        let each: Vec<_> = meter.read_each()?.iter().map(|seconds| seconds * 1e6 / report.operations as f64).collect();
+        eprintln!("{shape} {row}: {each:.2?} us by process, {:.0} per second", report.per_second);
+        figures.add(shape, row, CPU, each.iter().sum());
+        figures.add(shape, row, RATE, report.per_second);
+    }
+    Ok(())
+}
+
 /// Returns the nodes of a shape, beginning with the one for clients.
 async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(Stack, Vec<Node>)> {
     let program = match shape {
-        ETCD => Program::etcd(common.etcd.clone().context("name the server: --etcd PATH")?),
+        ETCD | ETCD_3 => Program::etcd(common.etcd.clone().context("name the server: --etcd PATH")?),
         _ => Program::tailwater(common.tailwater.clone().context("name the server: --tailwater PATH")?),
     };
     let stack = Stack::new(common, &program, has_tls)?;
-    let mut nodes = vec![stack.start(Role::Member, false).await?];
+    let members = if matches!(shape, ETCD_3 | TIERS_3) { 3 } else { 1 };
+    let mut nodes = stack.start_members(members, !matches!(shape, TIERS | TIERS_3)).await?;
     if shape == CELLS {
         let cell = stack.start(Role::Member, false).await?;
         stack.command(&nodes[0], "cells init").await?;
         stack.command(&nodes[0], &format!("cells add second --cell={} --prefix=/", cell.url)).await?;
         nodes.extend([stack.start(Role::Fanout(&cell), false).await?, cell]);
     }
-    if SHAPES[2..].contains(&shape) {
+    let has_gateway = matches!(shape, GATEWAY | CELLS | TIERS | TIERS_3);
+    if has_gateway || shape == FANOUT {
         nodes.push(stack.start(Role::Fanout(&nodes[0]), false).await?);
     }
-    if SHAPES[3..].contains(&shape) {
+    if has_gateway {
         nodes.push(stack.start(Role::Gateway(&nodes[0]), false).await?);
     }
     nodes.reverse();

@@ -1,5 +1,6 @@
 //! Starts single nodes that make up a cluster, optionally with mutual TLS on every link.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use tokio::process::{Child, Command};
 use super::Common;
 use crate::report::Report;
 use crate::server::{Program, free_port, usage_of};
-use crate::{suite, workload};
+use crate::suite;
+use crate::workload::{self, Arguments as Load};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -34,8 +36,11 @@ pub(super) enum Role<'a> {
 /// A process, which is killed when dropped.
 pub(super) struct Node {
     pub(super) url: String,
-    peer: String,
+    /// The peer URLs that other nodes follow: a relay's own, or those of all members.
+    peers: String,
     pub(super) child: Child,
+    /// The command line, for errors.
+    command: String,
 }
 
 impl Node {
@@ -55,25 +60,53 @@ impl Stack {
     /// Starts a node, and waits until it answers. With `--pin` it runs on CPU 0, unless it stands for another machine
     /// (`is_apart`). It then gets the time that the others leave.
     pub(super) async fn start(&self, role: Role<'_>, is_apart: bool) -> anyhow::Result<Node> {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let ports = [free_port()?, free_port()?];
-        let [url, peer] = ports.map(|port| format!("{scheme}://127.0.0.1:{port}"));
-        let listens = format!("--listen-peer-urls={peer} --initial-advertise-peer-urls={peer}");
+        let peer = self.free_url()?;
         let flags = match role {
-            Role::Member => format!(
-                "{listens} --initial-cluster=default={peer} --data-dir={} --quota-backend-bytes={}",
-                ports[0],
-                1u64 << 36
-            ),
-            Role::Relay(upstream) => format!("--roles=fanout,gateway --upstream={} {listens}", upstream.peer),
-            Role::Fanout(upstream) => format!("--roles=fanout,gateway --upstream={}", upstream.peer),
-            Role::Gateway(upstream) => format!("--roles=gateway --upstream={}", upstream.peer),
+            Role::Member => return Ok(self.start_members(1, true).await?.remove(0)),
+            Role::Relay(upstream) => format!("--roles=fanout,gateway --upstream={} {}", upstream.peers, listens(&peer)),
+            Role::Fanout(upstream) => format!("--roles=fanout,gateway --upstream={}", upstream.peers),
+            Role::Gateway(upstream) => format!("--roles=gateway --upstream={}", upstream.peers),
         };
+        let mut node = self.spawn(&flags, peer, is_apart)?;
+        self.wait_for(&mut node, Duration::from_millis(if is_apart { 500 } else { 100 })).await?;
+        Ok(node)
+    }
+
+    /// Starts the members of a new cluster. If they serve clients, waits until they answer. Otherwise they have only
+    /// the consensus role, and starting a fanout is what waits for them.
+    pub(super) async fn start_members(&self, count: usize, has_clients: bool) -> anyhow::Result<Vec<Node>> {
+        let peers = (0..count).map(|_| self.free_url()).collect::<anyhow::Result<Vec<_>>>()?;
+        let name = |peer: &str| format!("m{}", peer.rsplit(':').next().unwrap_or_default());
+        let cluster = peers.iter().map(|peer| format!("{}={peer}", name(peer))).collect::<Vec<_>>().join(",");
+        let roles = if has_clients { "" } else { "--roles=consensus" };
+        let mut members = Vec::new();
+        for peer in &peers {
+            let (name, listens, quota) = (name(peer), listens(peer), 1u64 << 36);
+            let flags = format!(
+                "--name={name} --data-dir={name} {listens} --initial-cluster={cluster} --quota-backend-bytes={quota} {roles}"
+            );
+            members.push(self.spawn(&flags, peers.join(","), false)?);
+        }
+        for member in members.iter_mut().filter(|_| has_clients) {
+            self.wait_for(member, Duration::from_millis(100)).await?;
+        }
+        Ok(members)
+    }
+
+    fn free_url(&self) -> anyhow::Result<String> {
+        Ok(format!("{}://127.0.0.1:{}", if self.tls.is_some() { "https" } else { "http" }, free_port()?))
+    }
+
+    fn spawn(&self, flags: &str, peers: String, is_apart: bool) -> anyhow::Result<Node> {
+        let url = self.free_url()?;
         let mut command = Command::new("env");
         if self.pin {
             command.args(if is_apart { "taskset -c 0,1 chrt --idle 0" } else { "taskset -c 0" }.split(' '));
         }
-        command.arg(std::path::absolute(&self.program.path)?).args(self.program.subcommand).args(flags.split(' '));
+        command
+            .arg(std::path::absolute(&self.program.path)?)
+            .args(self.program.subcommand)
+            .args(flags.split_whitespace());
         command.args(["--log-level", "fatal", "--listen-client-urls", &url, "--advertise-client-urls", &url]);
         if self.tls.is_some() && self.program.subcommand.is_none() {
             // etcd's gRPC is much slower on a TLS port that also serves plain HTTP.
@@ -86,22 +119,27 @@ impl Stack {
                 .arg(format!("{port}client-cert-auth"));
         }
         let child = command.current_dir(&self.folder).stdin(Stdio::null()).kill_on_drop(true).spawn()?;
-        let (mut node, began) = (Node { url, peer, child }, Instant::now());
-        while let Err(error) = self.load(&node, "range --no-load --total=1").await {
-            ensure!(
-                node.child.try_wait()?.is_none() && began.elapsed() < PATIENCE,
-                "{command:?} doesn't serve: {error:#}"
-            );
-            tokio::time::sleep(Duration::from_millis(if is_apart { 500 } else { 100 })).await;
+        Ok(Node { url, peers, child, command: format!("{:?}", command.as_std()) })
+    }
+
+    async fn wait_for(&self, node: &mut Node, pause: Duration) -> anyhow::Result<()> {
+        let began = Instant::now();
+        while let Err(error) = self.load(node, "range --no-load --total=1").await {
+            let is_starting = node.child.try_wait()?.is_none() && began.elapsed() < PATIENCE;
+            ensure!(is_starting, "{} doesn't serve: {error:#}", node.command);
+            tokio::time::sleep(pause).await;
         }
-        Ok(node)
+        Ok(())
     }
 
     /// Runs a command line of `tailwater bench`.
     pub(super) async fn load(&self, node: &Node, line: &str) -> anyhow::Result<Report> {
-        let report = workload::measure(suite::parse(&format!("{line} {}", self.access()), &node.url)?).await?;
-        ensure!(report.is_good(), "{}", report.text());
-        Ok(report)
+        run(self.parse(line, &node.url, None)?).await
+    }
+
+    /// Parses a command line of `tailwater bench`, and adds the flags for TLS.
+    pub(super) fn parse(&self, line: &str, endpoints: &str, file: Option<&Path>) -> anyhow::Result<Load> {
+        suite::parse_with(&format!("{line} {}", self.access()), endpoints, file)
     }
 
     /// Runs a command of `tailwater`.
@@ -115,4 +153,15 @@ impl Stack {
     fn access(&self) -> String {
         self.tls.as_ref().map(|(cert, key)| format!("--cacert={cert} --cert={cert} --key={key}")).unwrap_or_default()
     }
+}
+
+/// Runs a load, and fails unless its report is good.
+pub(super) async fn run(load: Load) -> anyhow::Result<Report> {
+    let report = workload::measure(load).await?;
+    ensure!(report.is_good(), "{}", report.text());
+    Ok(report)
+}
+
+fn listens(peer: &str) -> String {
+    format!("--listen-peer-urls={peer} --initial-advertise-peer-urls={peer}")
 }

@@ -46,7 +46,7 @@ struct Reader {
 
 impl ConsistentRead {
     pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
-        anyhow::ensure!((1..=common.clients).contains(&self.resources), "--resources must be from 1 to --clients");
+        anyhow::ensure!((1..=common.clients()).contains(&self.resources), "--resources must be from 1 to --clients");
         let validator = common.validate.then(|| Arc::new(Validator::default()));
         let channels = common.channels().await?;
         let (mut caches, mut watches) = (Vec::new(), JoinSet::new());
@@ -60,7 +60,7 @@ impl ConsistentRead {
             });
             watches.spawn(follow(feed, checked));
         }
-        let readers = caches.iter().cycle().take(common.clients).map(|cache| Reader {
+        let readers = caches.iter().cycle().take(common.clients()).map(|cache| Reader {
             cache: Arc::clone(cache),
             kvs: channels.iter().map(kv).collect(),
             pause: Duration::from_millis(self.pause_ms),

@@ -53,7 +53,7 @@ impl Migrate {
         reads::load(&channels, &Put { val_size, key_space, prefix: PREFIX.to_owned(), sequential: true }).await?;
         let page = Arc::new(Mutex::new(Page { objects: VecDeque::new(), next: PREFIX.into() }));
         let migrator = |channel| Migrator { kv: kv(channel), page: Arc::clone(&page) };
-        let clients = channels.iter().cycle().take(common.clients).map(migrator).collect();
+        let clients = channels.iter().cycle().take(common.clients()).map(migrator).collect();
         let common = Common { total: Some(common.total.unwrap_or(key_space).min(key_space)), ..common.clone() };
         let work = async { Ok(Report::new("migrate", "rewrites", measured(&common, "rewrites", clients).await?)) };
         beside.run(&common, work).await

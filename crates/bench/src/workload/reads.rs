@@ -63,7 +63,7 @@ impl Range {
             load(&channels, &put).await?;
         }
         let validator = (common.validate && !self.serializable).then(|| Arc::new(Validator::default()));
-        let getters = (0..common.clients).map(|at| Getter {
+        let getters = (0..common.clients()).map(|at| Getter {
             kv: kv(&channels[at % channels.len()]),
             put: put.clone(),
             serializable: self.serializable,
@@ -162,7 +162,7 @@ impl List {
             load(&channels, &put).await?;
         }
         let clients =
-            (0..common.clients).map(|at| Lister { kv: kv(&channels[at % channels.len()]), list: self.clone() });
+            (0..common.clients()).map(|at| Lister { kv: kv(&channels[at % channels.len()]), list: self.clone() });
         let clients = clients.collect();
         let work = async { Ok(Report::new("list", "lists", measured(common, "lists", clients).await?)) };
         self.beside.run(common, work).await

@@ -59,13 +59,13 @@ impl LeaseFlood {
     }
 
     async fn clients(&self, common: &Common) -> anyhow::Result<Vec<Updater>> {
-        anyhow::ensure!(self.nodes >= common.clients as u64, "--nodes must be at least --clients");
+        anyhow::ensure!(self.nodes >= common.clients() as u64, "--nodes must be at least --clients");
         let channels = common.channels().await?;
         let key = |node| Bytes::from(format!("/registry/leases/kube-node-lease/node-{node:07}"));
         let mut leases: Vec<_> = (0..self.nodes).map(|node| (key(node), 0)).collect();
         if self.steady {
             let mut tasks = JoinSet::new();
-            for (share, channel) in deal(&leases, common.clients).zip(channels.iter().cycle()) {
+            for (share, channel) in deal(&leases, common.clients()).zip(channels.iter().cycle()) {
                 tasks.spawn(create(kv(channel), share, self.val_size));
             }
             leases.clear();
@@ -75,7 +75,7 @@ impl LeaseFlood {
             // Renewing in the order of the keys or of their creation would hide the server's cache misses.
             leases.sort_by_cached_key(|(key, _)| hash(key));
         }
-        let shares = deal(&leases, common.clients).zip(channels.iter().cycle());
+        let shares = deal(&leases, common.clients()).zip(channels.iter().cycle());
         Ok(shares.map(|(share, channel)| Updater::with_revisions(channel, share, self.val_size)).collect())
     }
 }
@@ -105,7 +105,7 @@ impl Beside {
     ) -> anyhow::Result<Report> {
         let flood = LeaseFlood { nodes: self.nodes, val_size: BESIDE_VALUE_BYTES, steady: true };
         let clients = BESIDE_CLIENTS.min(usize::try_from(self.nodes)?);
-        let own = Common { clients, conns: BESIDE_CONNECTIONS, ..common.clone() };
+        let own = Common { clients: Some(clients), conns: BESIDE_CONNECTIONS, ..common.clone() };
         let clients = runtime.spawn(async move { flood.clients(&own).await }).await??;
         common.start_measuring().await?;
         let pace = Pace { rate: self.renewals, total: None, time: BESIDE_TIME_MAX };

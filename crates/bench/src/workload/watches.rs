@@ -184,7 +184,7 @@ impl Watch {
             readers.spawn(reader.run());
         }
         let before = Instant::now();
-        let puts = drive(writer.all(&channels, common.clients), common.pace(), &Arc::default()).await?;
+        let puts = drive(writer.all(&channels, common.clients()), common.pace(), &Arc::default()).await?;
         is_over.store(true, Ordering::Release);
         let mut bytes = 0;
         while let Some(ended) = readers.join_next().await {

@@ -45,7 +45,7 @@ impl Put {
         let validator = common.validate.then(|| Arc::new(Validator::default()));
         let channels = common.channels().await?;
         let writer = Writer::new(&channels[0], self, validator.clone());
-        let clients: Vec<_> = (0..common.clients).map(|at| writer.on(&channels[at % channels.len()])).collect();
+        let clients: Vec<_> = (0..common.clients()).map(|at| writer.on(&channels[at % channels.len()])).collect();
         let mut report = Report::new("put", "puts", measured(common, "puts", clients).await?);
         if let Some(validator) = validator {
             conclude(&mut report, &validator).await;
@@ -114,7 +114,7 @@ pub(super) struct TxnPut {
 impl TxnPut {
     pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
         let channels = common.channels().await?;
-        let clients = (0..common.clients).map(|at| {
+        let clients = (0..common.clients()).map(|at| {
             let keys = (0..self.keys_per_client.max(1)).map(|key| format!("{}{at:06}/{key:04}", self.prefix));
             Updater::new(&channels[at % channels.len()], keys, self.val_size)
         });
@@ -196,8 +196,8 @@ pub(super) struct Keepalive {
 impl Keepalive {
     pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
         let channels = common.channels().await?;
-        let mut clients = Vec::with_capacity(common.clients);
-        for at in 0..common.clients {
+        let mut clients = Vec::with_capacity(common.clients());
+        for at in 0..common.clients() {
             clients.push(Keeper::new(&channels[at % channels.len()], &self).await?);
         }
         Ok(Report::new("keepalive", "keep-alives", measured(common, "keep-alives", clients).await?))

@@ -4,8 +4,9 @@
 //! the puts and the creation of the watches.
 
 use crate::meter::Stage;
+use crate::suite::REPLAY;
 use crate::suite::experiment::Figure::{CpuPerOperation, MemoryMax, P50, P99, PerSecond, StageCpu, Told as Tells};
-use crate::suite::experiment::Run::Line;
+use crate::suite::experiment::Run::{Line, Replay};
 use crate::suite::experiment::Target::{AtMost, Itself};
 use crate::suite::experiment::Who::{Both, BothAndEcho};
 use crate::suite::experiment::{Experiment, Figures, Size, Told};
@@ -58,6 +59,16 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
             (P99, None),
             (StageCpu(Stage::Apply), None),
         ],
+    },
+    Experiment {
+        id: "replay",
+        what: "the recording of --history twice side by side, 60 txns in flight, three API servers that watch",
+        size: Size::Quick,
+        members: 1,
+        before: None,
+        measured: Replay(REPLAY),
+        who: Both,
+        figures: &[(CpuPerOperation, Some(AtMost(0.4))), (PerSecond, None), (P99, None), (MemoryMax, None)],
     },
     Experiment {
         id: "consistent-read",

@@ -1,0 +1,24 @@
+//! Lets a workload finish its work after Ctrl-C.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Receives SIGINT and SIGTERM. The default receives nothing, and leaves the signals as they are.
+#[derive(Default)]
+pub(super) struct Interrupt(Option<[Signal; 2]>);
+
+impl Interrupt {
+    /// From this call on, the two signals no longer end the process.
+    pub(super) fn catch() -> anyhow::Result<Self> {
+        Ok(Self(Some([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?])))
+    }
+
+    /// Runs `work`, or returns `None` if a signal arrives first.
+    pub(super) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let Some([interrupt, terminate]) = &mut self.0 else { return Some(work.await) };
+        tokio::select! {
+            done = work => Some(done),
+            _ = interrupt.recv() => None,
+            _ = terminate.recv() => None,
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! `tailwater bench replay`: plays a recording as API servers would have written and watched it.
+//!
+//! A run has a prefix of its own, under which it finds no keys at the start and leaves none at the end. It first puts
+//! the keys that existed when the recording began. Then it opens the watches, and measures the changes.
+
+mod plan;
+mod watchers;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::SetOnce;
+
+use self::plan::{Plan, Turn, Turns};
+use self::watchers::{Tally, Watchers};
+use self::writer::Writer;
+use super::Common;
+use super::interrupt::Interrupt;
+use crate::drive::Measured;
+use crate::history;
+use crate::load::{answered, micros, micros_between};
+use crate::report::Report;
+
+/// Transactions in flight, unless `--clients` is given.
+const IN_FLIGHT: usize = 60;
+/// The most violations that a report describes.
+const TOLD_MAX: usize = 5;
+
+/// Replay a recording.
+#[derive(Args, Clone, Debug)]
+pub(super) struct Replay {
+    /// A file from `tailwater bench record`.
+    file: PathBuf,
+    /// Number of copies that are played side by side, with different keys.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    copies: u16,
+    /// Number of clients that watch every resource with prev_kv, each on a connection of its own.
+    #[arg(long, default_value_t = 3)]
+    api_servers: usize,
+    /// Keep the recorded times between changes, instead of playing at full speed.
+    #[arg(long)]
+    recorded_pace: bool,
+    /// Prefix of all keys. Each run adds a random name to it.
+    #[arg(long, default_value = "/bench/replay/")]
+    prefix: String,
+}
+
+/// Which steps a phase sends, and when.
+#[derive(Clone, Copy, Default)]
+struct Phase {
+    /// The first step that is left for later.
+    end: usize,
+    is_paced: bool,
+    rate: u64,
+    total: Option<u64>,
+    time: Option<Duration>,
+}
+
+/// A replay in progress.
+struct Player<'a> {
+    common: &'a Common,
+    plan: &'a Plan,
+    writer: &'a Writer<'a>,
+    turns: Turns<'a>,
+    /// Set after Ctrl-C.
+    stop: &'a SetOnce<()>,
+    /// The highest revision in any answer.
+    revision: i64,
+}
+
+impl Replay {
+    pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
+        ensure!(!self.recorded_pace || common.rate == 0, "give either --recorded-pace or --rate");
+        let plan = Plan::new(history::read(&self.file)?);
+        ensure!(plan.steps.len() > plan.existing, "{} has no changes; record for longer", self.file.display());
+        let root = format!("{}{:08x}/", self.prefix, rand::random::<u32>());
+        let writer = Writer::new(&plan, common.channels().await?, root.clone(), self.copies.into());
+        let revision = writer.check_unused().await?;
+        // An experiment's servers are thrown away, and Ctrl-C must still end the experiment.
+        let mut interrupt = if common.meter.is_some() { Interrupt::default() } else { Interrupt::catch()? };
+        let turns = Turns::new(&plan, self.copies.into());
+        let stop = SetOnce::new();
+        let mut play =
+            Box::pin(self.play(Player { common, plan: &plan, writer: &writer, turns, stop: &stop, revision }));
+        let played = interrupt.or(&mut play).await;
+        if played.is_none() {
+            eprintln!("Deleting the keys under {root}");
+            _ = stop.set(());
+            // A write that is still in flight could arrive after the cleanup.
+            interrupt.or(&mut play).await;
+        }
+        drop(play);
+        let played = played.unwrap_or_else(|| Err(anyhow!("interrupted")));
+        // The user logs in again, because the token may have expired.
+        let clean_up = async { writer.clean_up(&answered(common.channels_of(1)).await?[0]).await };
+        let Err(error) = interrupt.or(clean_up).await.unwrap_or_else(|| Err(anyhow!("interrupted"))) else {
+            return played;
+        };
+        eprintln!("{}", played.map_or_else(|error| format!("{error:#}"), |report| report.text()));
+        Err(error.context(format!("keys may be left; `etcdctl del --prefix {root}` deletes them")))
+    }
+
+    async fn play(&self, mut player: Player<'_>) -> anyhow::Result<Report> {
+        let Player { common, plan, writer, .. } = player;
+        let (loaded, _) = player.send(Phase { end: plan.existing, ..Phase::default() }).await;
+        if let Some(error) = loaded.first_error {
+            return Err(anyhow!(error)).context("putting the keys that existed when the recording began");
+        }
+        ensure!(!player.stop.initialized(), "interrupted");
+        let prefixes: Vec<_> = (0..plan.resources).map(|resource| writer.prefix(resource)).collect();
+        let channels = common.channels_of(self.api_servers).await?;
+        let watchers = Watchers::start(&channels, &prefixes, player.revision).await?;
+        common.start_measuring().await?;
+
+        let (begin, time) = (Instant::now(), common.seconds.map(Duration::from_secs));
+        let phase =
+            Phase { end: plan.steps.len(), is_paced: self.recorded_pace, rate: common.rate, total: common.total, time };
+        let (measured, written) = player.send(phase).await;
+        let sent = begin.elapsed();
+        // A write that failed may still have caused an event, so the watches can't be judged then.
+        let violations = if measured.failed == 0 { Some(watchers.violations(&written).await) } else { None };
+        let elapsed = begin.elapsed();
+        common.stop_measuring()?;
+
+        let mut report = Report::new("replay", "transactions", Measured { elapsed, ..measured });
+        report.figures.insert("events received".to_owned(), watchers.events() as f64);
+        report.figures.insert("wait for the last event ms".to_owned(), (elapsed - sent).as_secs_f64() * 1e3);
+        if let Some(violations) = violations.filter(|_| self.api_servers > 0) {
+            report.violations = Some(violations.len() as u64);
+            report.violations_told = violations.into_iter().take(TOLD_MAX).collect();
+        }
+        Ok(report)
+    }
+}
+
+impl Player<'_> {
+    /// Sends the steps of a phase, and stops early after a failure. Also returns the revisions of each resource.
+    async fn send(&mut self, phase: Phase) -> (Measured, Vec<Tally>) {
+        let (writer, in_flight_max) = (self.writer, self.common.clients.unwrap_or(IN_FLIGHT));
+        let (mut measured, mut written) = (Measured::new(), vec![Tally::default(); self.plan.resources]);
+        let progress = self.common.progress_for("transactions", self.common.seconds);
+        let (mut in_flight, mut count, begin) = (FuturesUnordered::new(), 0, Instant::now());
+        loop {
+            let may_send = in_flight.len() < in_flight_max && measured.failed == 0 && !self.stop.initialized();
+            let due = self.turns.peek().filter(|_| may_send).and_then(|turn| self.due(phase, turn, count, begin));
+            if let Some(due) = due.filter(|due| *due <= Instant::now()) {
+                let turn = self.turns.take().expect("a turn is due");
+                in_flight.push(async move { (turn, due, Instant::now(), writer.write(turn).await) });
+                count += 1;
+                continue;
+            }
+            let (turn, due, left, answer) = tokio::select! {
+                Some(answered) = in_flight.next() => answered,
+                () = async { tokio::time::sleep_until(due.unwrap_or(begin).into()).await }, if due.is_some() => continue,
+                _ = self.stop.wait(), if due.is_some() => continue,
+                else => return (measured, written),
+            };
+            match answer {
+                Ok((revision, bytes)) => {
+                    self.turns.on_written(turn, revision);
+                    self.revision = self.revision.max(revision);
+                    written[self.plan.keys[self.plan.steps[turn.step].key].resource].add(revision);
+                    measured.bytes += bytes;
+                    measured.latency.saturating_record(micros(due));
+                    measured.answer.saturating_record(micros(left));
+                    if phase.is_paced || phase.rate > 0 {
+                        measured.lateness.saturating_record(micros_between(due, left));
+                    }
+                    progress.done.fetch_add(1, Ordering::Relaxed);
+                }
+                Err(error) => {
+                    measured.failed += 1;
+                    measured.first_error.get_or_insert_with(|| format!("{error:#}"));
+                }
+            }
+        }
+    }
+
+    /// Returns when to send `turn` after `count` others, or `None` if the phase doesn't send it.
+    fn due(&self, phase: Phase, turn: Turn, count: u64, begin: Instant) -> Option<Instant> {
+        let offset = match phase.rate {
+            0 if phase.is_paced => self.plan.steps[turn.step].offset,
+            0 => begin.elapsed(),
+            rate => Duration::from_secs_f64(count as f64 / rate as f64),
+        };
+        let is_within = phase.total.is_none_or(|total| count < total) && phase.time.is_none_or(|time| offset < time);
+        (turn.step < phase.end && is_within).then(|| begin + offset)
+    }
+}
