@@ -3,6 +3,8 @@
 //! The benchmark's validator must also detect each fault that a proxy plants: a stale read, and an event that is
 //! dropped, duplicated, reordered or missing its `prev_kv`.
 
+mod replay;
+
 use std::process::Output;
 
 use anyhow::Context;

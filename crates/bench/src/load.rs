@@ -107,3 +107,13 @@ pub(crate) fn micros(since: Instant) -> u64 {
 pub(crate) fn micros_between(from: Instant, to: Instant) -> u64 {
     u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX).max(1)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_prefix_follows_all_of_its_keys() {
+        assert_eq!([&b"/a/"[..], b"a\xff", b"\xff", b""].map(prefix_end), ["/a0", "b", "\0", "\0"]);
+    }
+}
