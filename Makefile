@@ -15,10 +15,10 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
+.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
 
 help: ## What there is to run.
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
 
 prepare:
 	@scripts/prepare.sh
@@ -109,9 +109,18 @@ bench-quick bench-full bench-long: bench-%: build bench-reference
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
 	"$(TARGET)/release/tailwater-bench" suite --size $* --pin --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" \
 	  --out "$(TARGET)/bench" --commit "commit $$(git rev-parse --short=12 HEAD)" $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
-	  $(if $(ROWS),--rows $(ROWS)) $(if $(BEFORE),--before "$(BEFORE)") $(if $(LARGE_GIB),--large-gib $(LARGE_GIB))
+	  $(if $(ROWS),--rows $(ROWS)) $(if $(BEFORE),--before "$(BEFORE)") $(if $(LARGE_GIB),--large-gib $(LARGE_GIB)) \
+	  $(if $(HISTORY),--history "$(HISTORY)")
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	for experiment in shapes 'scale-out --fanouts=4' isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
+	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
+
+CONTROL_PLANE = TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/bench-reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/workload/run.sh
+
+bench-control-plane: build bench-reference ## What a real Kubernetes control plane costs, beside etcd; needs KUBERNETES_DIR (tests/kubernetes/workload/README.md).
+	@$(CONTROL_PLANE) $(FLAGS)
+
+bench-history: build bench-reference ## Record that control plane in target/history.bin, for HISTORY= of the other bench targets.
+	@RECORD="$(or $(HISTORY),$(TARGET)/history.bin)" $(CONTROL_PLANE) $(FLAGS)
