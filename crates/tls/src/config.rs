@@ -77,6 +77,13 @@ impl TlsConfig {
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = ring::default_provider();
         provider.cipher_suites.retain(|suite| self.cipher_suites.allows(suite.suite()));
+        // As in Go, AES-128 comes first, because it is the cheapest.
+        let cheapest = [
+            CipherSuite::TLS13_AES_128_GCM_SHA256,
+            CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+            CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+        ];
+        provider.cipher_suites.sort_by_key(|suite| !cheapest.contains(&suite.suite()));
         Arc::new(provider)
     }
 }

@@ -28,6 +28,7 @@ mod names;
 mod own;
 mod pem;
 mod probe;
+mod reading;
 mod rejection;
 mod reload;
 mod self_signed;

@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use crate::reading;
 use crate::rejection::in_words;
 
 /// A connection with or without TLS.
@@ -49,7 +50,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, into),
             // With TLS 1.3, a client only learns here that its certificate was refused.
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, into).map_err(in_words),
+            Self::Tls(stream) => reading::poll_read(stream, context, into).map_err(in_words),
             Self::Local { stream, .. } => Pin::new(stream).poll_read(context, into).map_err(in_words),
         }
     }
