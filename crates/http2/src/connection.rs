@@ -20,7 +20,7 @@ use crate::frame::{
 };
 use crate::head::{HeadBuilder, Refused};
 use crate::hpack::{self, Decoder, Field};
-use crate::pings::{Due, Keepalive, Strikes};
+use crate::pings::{BDP_PING, Due, Keepalive, Strikes};
 use crate::stream::{GATHER_BYTES, Sending, Service, Stream, Turn};
 use crate::wake::{SlotWaker, Woken};
 
@@ -698,7 +698,9 @@ where
         if self.sending.strikes.add(!self.by_id.is_empty(), Instant::now()) {
             return Err(ConnectionError::TooManyPings);
         }
-        self.sending.out.frame(kind::PING, flag::ACK, 0, payload);
+        if payload != BDP_PING || self.sending.bdp_pings.on_ping() {
+            self.sending.out.frame(kind::PING, flag::ACK, 0, payload);
+        }
         Ok(())
     }
 

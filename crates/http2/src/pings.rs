@@ -1,4 +1,4 @@
-//! Rate limits for client pings, and keepalive pings to silent clients.
+//! Rate limits for client pings, keepalive pings to silent clients, and the pings with which grpc-go measures a link.
 //!
 //! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one. If no call is
 //! open, pings must be at least two hours apart. Sending any part of a response clears all strikes. The third strike
@@ -14,6 +14,40 @@ use tokio::time::{Instant, Sleep, sleep};
 const STRIKES_MAX: u32 = 2;
 /// Minimum interval between pings on a connection with no open calls.
 const IDLE_PINGS_APART: Duration = Duration::from_secs(2 * 3600);
+
+/// The payload of the pings with which grpc-go measures the bandwidth-delay product.
+pub(crate) const BDP_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+/// Half of the smallest window. grpc-go enlarges a window only if two thirds of it arrive within one measurement.
+const BDP_BYTES_MIN: usize = 32 << 10;
+
+/// Decides when a [`BDP_PING`] is answered.
+///
+/// grpc-go sends one whenever data arrives and the last is answered, so each small response would wake both sides once
+/// more. No timer waits for the answer, and a measurement without much data changes nothing. So the answer waits for data.
+#[derive(Debug, Default)]
+pub(crate) struct BdpPings {
+    is_unanswered: bool,
+    /// Bytes of data that were sent since the last answer.
+    sent_bytes: usize,
+}
+
+impl BdpPings {
+    /// Records a ping. Returns whether an answer must be sent now.
+    pub(crate) fn on_ping(&mut self) -> bool {
+        // grpc-go never has two under way. Whoever else uses this payload gets its earlier answer.
+        std::mem::replace(&mut self.is_unanswered, true) || self.on_data(0)
+    }
+
+    /// Records that data was sent. Returns whether an answer must follow it.
+    pub(crate) fn on_data(&mut self, bytes: usize) -> bool {
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
+        let is_due = self.is_unanswered && self.sent_bytes >= BDP_BYTES_MIN;
+        if is_due {
+            *self = Self::default();
+        }
+        is_due
+    }
+}
 
 /// Tracks a client's pings.
 #[derive(Debug)]

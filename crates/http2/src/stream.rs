@@ -16,7 +16,7 @@ use crate::connection::Config;
 use crate::frame::{PAYLOAD_MAX, WINDOW_DEFAULT, flag, kind};
 use crate::hpack;
 use crate::out::Out;
-use crate::pings::Strikes;
+use crate::pings::{BDP_PING, BdpPings, Strikes};
 use crate::wake::SlotWaker;
 
 /// Target size of one write. Response bodies aren't polled while this many bytes are buffered.
@@ -47,11 +47,18 @@ pub(crate) struct Sending {
     /// The initial send window of a new stream, in bytes.
     pub(crate) stream_window: i64,
     pub(crate) strikes: Strikes,
+    pub(crate) bdp_pings: BdpPings,
 }
 
 impl Sending {
     pub(crate) fn new(strikes: Strikes) -> Self {
-        Self { out: Out::default(), window: WINDOW_DEFAULT, stream_window: WINDOW_DEFAULT, strikes }
+        Self {
+            out: Out::default(),
+            window: WINDOW_DEFAULT,
+            stream_window: WINDOW_DEFAULT,
+            strikes,
+            bdp_pings: BdpPings::default(),
+        }
     }
 }
 
@@ -314,7 +321,11 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
             let bytes = i64::try_from(part.len()).expect("below a window's size");
             (self.window, sending.window) = (self.window - bytes, sending.window - bytes);
             let flags = if self.is_last && self.pending.is_empty() { flag::END_STREAM } else { 0 };
+            let ends_measurement = sending.bdp_pings.on_data(part.len());
             sending.out.data(self.id, flags, part);
+            if ends_measurement {
+                sending.out.frame(kind::PING, flag::ACK, 0, &BDP_PING);
+            }
             sending.strikes.forgive();
         }
         None

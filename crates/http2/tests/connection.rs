@@ -288,6 +288,29 @@ async fn too_many_pings_close_the_connection_with_goaway() {
     assert!(matches!(task.await.unwrap(), Err(ConnectionError::TooManyPings)));
 }
 
+/// grpc-go sends the next such ping with the first data after the answer, which would wake the server for each response.
+#[tokio::test]
+async fn a_ping_that_measures_the_link_is_answered_once_there_is_something_to_measure() {
+    let (measuring, ordinary) = ([2, 4, 16, 16, 9, 14, 7, 7], [1; 8]);
+    let (io, _task) = serve(CONFIG, Open::default());
+    let mut raw = Raw::new(io).await;
+    raw.send(&[frame(PING, 0, 0, &measuring), raw.request(1, "/bytes?100", true)].concat()).await;
+    raw.next_of(DATA).await;
+    raw.send(&frame(PING, 0, 0, &ordinary)).await;
+    assert_eq!(raw.next_of(PING).await.1, ordinary);
+    raw.send(&[frame(WINDOW_UPDATE, 0, 0, &[0, 9, 0, 0]), raw.request(3, "/bytes?40000", true)].concat()).await;
+    assert_eq!(raw.next_of(PING).await.1, measuring);
+    // During a transfer, the answer doesn't wait.
+    raw.send(&raw.request(5, "/bytes?40000", true)).await;
+    let mut received = 0;
+    while received < 40_000 {
+        let (stream, data) = raw.next_of(DATA).await;
+        received += if stream == 5 { data.len() } else { 0 };
+    }
+    raw.send(&frame(PING, 0, 0, &measuring)).await;
+    assert_eq!(raw.next_of(PING).await.1, measuring);
+}
+
 #[tokio::test]
 async fn connection_errors_send_goaway_with_the_reason() {
     let big_block = |raw: &Raw| {
