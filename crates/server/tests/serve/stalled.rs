@@ -72,3 +72,26 @@ async fn stalled_streams_hold_one_chunk_each() {
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
     assert!(begun.elapsed() < Duration::from_secs(15), "it took {:?}", begun.elapsed());
 }
+
+/// An operator who saw this time under `rest` would look for the fault in the store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wait_for_a_slow_client_is_a_stage_of_its_own() {
+    let server = Server::start(&["--warning-unary-request-duration=1s"]);
+    let value = Bytes::from(vec![7; 1 << 20]);
+    server.kv().await.put(pb::PutRequest { key: "k".into(), value, ..Default::default() }).await.unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", server.port)).unwrap();
+    let mut client = tonic::client::Grpc::new(endpoint.initial_stream_window_size(1 << 16).connect().await.unwrap());
+    client.ready().await.unwrap();
+    // As a stream, the call returns before its response is read.
+    let request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
+    let codec = tonic_prost::ProstCodec::<_, pb::RangeResponse>::default();
+    let response = client.server_streaming(request, "/etcdserverpb.KV/Range".parse().unwrap(), codec).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert_eq!(response.into_inner().message().await.unwrap().unwrap().kvs.len(), 1);
+    let stages_of_range = || Some(server.log().lines().find(|line| line.contains("walk="))?.to_owned());
+    tailwater_testkit::wait_until("the range is logged", || stages_of_range().is_some());
+    let line = stages_of_range().unwrap();
+    let seconds_of = |stage: &str| line.split_once(stage)?.1.split_once('s')?.0.parse::<f64>().ok();
+    assert!(seconds_of("sent=").is_some_and(|seconds| seconds >= 1.0), "{line}");
+    assert_eq!(seconds_of("rest="), None, "it takes less than a second: {line}");
+}

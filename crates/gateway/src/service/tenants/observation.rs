@@ -29,6 +29,8 @@ pub(crate) struct Observation {
     method: Method,
     pub(crate) credentials: Credentials,
     start: Instant,
+    /// When the response was ready. From then on the call waits for its client.
+    answered: Option<Instant>,
     request: Bytes,
     sent_bytes: u64,
     /// The part of `sent_bytes` that `top` has.
@@ -67,6 +69,7 @@ impl Observation {
                 method,
                 credentials: Credentials::with_origin(head, origin),
                 start: Instant::now(),
+                answered: None,
                 request: Bytes::new(),
                 sent_bytes: 0,
                 counted_bytes: 0,
@@ -104,6 +107,7 @@ impl Observation {
     /// The call has had its effect, whether or not its client reads the response.
     #[inline]
     pub(crate) fn answered(&mut self, answer: Answer) -> Answer {
+        self.answered = Some(Instant::now());
         let is_wanted = self.wanted.as_ref().is_some_and(|wanted| wanted.user.is_some() || wanted.traced.is_some());
         if is_wanted || self.request.len() > KEPT_BYTES_MAX {
             self.conclude(Some(answer.start()), None);
@@ -152,7 +156,7 @@ impl Observation {
         call.stages = self.credentials.stages.passed().map(|(name, at)| (name, at - self.start)).collect();
         tenants.activity.add(&call, calls, calls * (self.sent_bytes - self.counted_bytes));
         if is_slow || call.is_refused() {
-            tenants.log.write(&call, took);
+            tenants.log.write(&call, self.answered.map(|at| at - self.start), took);
         }
         if let Some(Traced(slot)) = self.wanted.take().and_then(|wanted| wanted.traced) {
             slot.get_or_init(|| *call);

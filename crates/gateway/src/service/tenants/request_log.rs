@@ -27,7 +27,8 @@ struct Second {
 }
 
 impl RequestLog {
-    pub(super) fn write(&self, call: &CallRecord, took: Duration) {
+    /// `answered` is how long the call took until its response was ready, if it got that far.
+    pub(super) fn write(&self, call: &CallRecord, answered: Option<Duration>, took: Duration) {
         let Some(omitted) = self.0.lock().admit((call.client().to_owned(), call.remote.ip()), Instant::now()) else {
             return;
         };
@@ -38,7 +39,8 @@ impl RequestLog {
         let content: Vec<_> =
             content.chain(call.fields.iter().map(|(name, value)| format!("{name}:{value}"))).collect();
         let mut last = Duration::ZERO;
-        let stages = call.stages.iter().copied().chain([("rest", took)]);
+        let rest = ("rest", answered.unwrap_or(took));
+        let stages = call.stages.iter().copied().chain([rest]).chain(answered.map(|_| ("sent", took)));
         let stages: Vec<_> = stages
             .map(|(name, end)| format!("{name}={:.1?}", end.saturating_sub(std::mem::replace(&mut last, end))))
             .collect();

@@ -89,7 +89,7 @@ impl WatchCount {
             gateway.check_audit(|| call.clone())?;
             gateway.audit(&call);
             if call.is_refused() {
-                gateway.tenants().log.write(&call, Duration::ZERO);
+                gateway.tenants().log.write(&call, None, Duration::ZERO);
                 gateway.tenants().activity.add(&call, 1, 0);
             }
         }
