@@ -15,6 +15,7 @@ use tailwater_state::machine::measuring::Applying;
 /// Number of keys in the store.
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
+const LARGE_VALUE_BYTES: usize = 20_000;
 
 /// One round of a benchmark. The argument is the number of previous rounds.
 pub type Work = Box<dyn FnMut(u64)>;
@@ -23,8 +24,9 @@ pub type Work = Box<dyn FnMut(u64)>;
 pub type Core = (&'static str, fn() -> Work);
 
 /// All benchmarks.
-pub const CORES: [Core; 8] = [
+pub const CORES: [Core; 9] = [
     ("apply", apply),
+    ("txn-20k", large_txn),
     ("index-insert", index_insert),
     ("index-get", index_get),
     ("match-10", || matching(10)),
@@ -66,6 +68,16 @@ fn apply() -> Work {
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     (0..KEYS).for_each(|number| applying.put(key(number), value.clone()));
     Box::new(move |number| applying.put(key(number), value.clone()))
+}
+
+/// Takes an update of a large value from its request to its stored row.
+fn large_txn() -> Work {
+    let mut applying = Applying::default();
+    (0..KEYS).for_each(|number| applying.put(key(number), Bytes::new()));
+    let value = Bytes::from(vec![b'v'; LARGE_VALUE_BYTES]);
+    let requests: Vec<_> = (0..100).map(|number| Applying::update_request(&key(number), value.clone())).collect();
+    let mut requests = requests.into_iter().cycle();
+    Box::new(move |_| applying.update(requests.next().expect("they repeat")))
 }
 
 fn filled() -> KeyIndex {
