@@ -123,6 +123,19 @@ impl Consensus {
         self.shared.catch_up.subscribe()
     }
 
+    /// Returns a channel with the leader that [`Consensus::status`] names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_changes(&self) -> watch::Receiver<MemberId> {
+        self.shared.leader.subscribe()
+    }
+
+    /// Calls `observe` after each tick, on the replica thread. That spares it a timer of its own. It must not block.
+    #[doc(hidden)]
+    pub fn observe_ticks(&self, observe: impl FnMut() + Send + 'static) {
+        self.shared.observe_ticks(Box::new(observe));
+    }
+
     /// Returns the event log, which stores this member's state and stages incoming copies.
     #[must_use]
     pub fn event_log(&self) -> EventLog {

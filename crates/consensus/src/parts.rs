@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crossbeam::channel;
+use crossbeam::sync::Parker;
 use parking_lot::Mutex;
 use tailwater_raft_log::SimDisk;
 
@@ -13,7 +13,8 @@ use crate::replica::driver::Driver;
 use crate::replica::log::LogWriter;
 use crate::replica::queue::{JOBS_MAX, Receiver};
 use crate::replica::shared::{Shared, spawn};
-use crate::replica::upkeep::Upkeep;
+use crate::replica::turns;
+use crate::replica::upkeep::{PERIOD, Upkeep};
 #[cfg(test)]
 use tailwater_raft_log::RaftLogView;
 
@@ -23,7 +24,14 @@ pub struct Parts {
     storing: Arc<Mutex<Storing>>,
     applier: Applier,
     apply_jobs: Receiver<ApplyJob>,
-    upkeep_end: channel::Sender<()>,
+    wakes: Wakes,
+}
+
+/// What the threads sleep on that have no queue.
+#[derive(Default)]
+pub(crate) struct Wakes {
+    pub(crate) replica: Parker,
+    pub(crate) upkeep: Parker,
 }
 
 /// The parts that write and trim the raft log, while the replica thread reads it.
@@ -37,9 +45,10 @@ impl Parts {
         driver: Driver,
         log: LogWriter,
         (applier, apply_jobs): (Applier, Receiver<ApplyJob>),
-        (upkeep, upkeep_end): (Upkeep, channel::Sender<()>),
+        upkeep: Upkeep,
+        wakes: Wakes,
     ) -> Self {
-        Self { driver, storing: Arc::new(Mutex::new(Storing { log, upkeep })), applier, apply_jobs, upkeep_end }
+        Self { driver, storing: Arc::new(Mutex::new(Storing { log, upkeep })), applier, apply_jobs, wakes }
     }
 
     /// Sets this member's clock, in seconds since 1970. Term numbers are derived from it. The clock may stall or jump.
@@ -69,7 +78,7 @@ impl Parts {
         let on_read = move || {
             if reads == 0 && had.lock().is_none() {
                 let Storing { log, upkeep } = &mut *storing.lock();
-                *had.lock() = Some(upkeep.step().and_then(|_| log.step()));
+                *had.lock() = Some(upkeep.step(PERIOD).and_then(|_| log.step()));
             }
             reads = reads.saturating_sub(1);
         };
@@ -107,7 +116,7 @@ impl Parts {
     /// # Errors
     /// Fails if the member must stop. The error gives the reason.
     pub fn step_upkeep(&mut self) -> Result<(), String> {
-        self.storing.lock().upkeep.step().map(drop)
+        self.storing.lock().upkeep.step(PERIOD).map(drop)
     }
 
     /// The quotas and their use in the applied state.
@@ -122,7 +131,7 @@ impl Parts {
     }
 
     pub(crate) fn spawn(self, shared: &Arc<Shared>) -> Result<Threads, StartError> {
-        let Self { driver, storing, applier, apply_jobs, upkeep_end } = self;
+        let Self { driver, storing, applier, apply_jobs, wakes } = self;
         let Storing { log, upkeep } = Arc::into_inner(storing).expect("shared only during a step").into_inner();
         let mut handles = Vec::new();
         let mut run = |name, run: Box<dyn FnOnce() -> Result<(), String> + Send>| -> Result<(), StartError> {
@@ -132,9 +141,9 @@ impl Parts {
         };
         run("log", Box::new(move || log.run()))?;
         run("apply", Box::new(move || applier.run(&apply_jobs)))?;
-        run("upkeep", Box::new(move || upkeep.run()))?;
-        run("replica", Box::new(move || driver.run()))?;
-        Ok(Threads { handles, upkeep_end })
+        run("upkeep", Box::new(move || upkeep.run(&wakes.upkeep)))?;
+        run("replica", Box::new(move || turns::run(driver, &wakes.replica)))?;
+        Ok(Threads { handles })
     }
 }
 
@@ -157,14 +166,11 @@ impl Drop for Reading<'_> {
 /// The running threads.
 pub(crate) struct Threads {
     handles: Vec<JoinHandle<()>>,
-    /// Dropping this sender stops the upkeep thread.
-    upkeep_end: channel::Sender<()>,
 }
 
 impl Threads {
     /// Waits for the threads to exit. They must already have been asked to stop.
     pub(crate) fn join(self) {
-        drop(self.upkeep_end);
         for handle in self.handles {
             // `spawn` has already reported any panic.
             let _ = handle.join();

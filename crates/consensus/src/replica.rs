@@ -1,7 +1,7 @@
 //! One replica in a cell: raft-rs wrapped in a synchronous core, and the threads that drive it.
 //!
 //! * [`core`]: raft's decisions, without IO, clocks or threads.
-//! * The threads: `driver` (the replica thread), `log` (append and sync), `apply` (machine, event log, tail, responses)
+//! * The threads: `turns` (the replica thread, which runs the `driver`), `log` (append and sync), `apply` (machine, event log, tail, responses)
 //!   and `upkeep` (flush, trim, fold). They report progress through atomics and a wake token, so none of them ever
 //!   waits for the replica thread.
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
@@ -22,6 +22,7 @@ pub(crate) mod question;
 pub(crate) mod queue;
 pub(crate) mod shared;
 mod timeline;
+pub(crate) mod turns;
 pub(crate) mod upkeep;
 pub(crate) mod wall_clock;
 

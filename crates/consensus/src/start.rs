@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::time::Duration;
 
 use crossbeam::channel::{self, bounded};
-use crossbeam::sync::{Parker, Unparker};
 use parking_lot::Mutex;
 use prost::Message;
 use tailwater_api::write::{self, command::Command};
@@ -20,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::config::Chosen;
 use crate::error::raft_log_error;
-use crate::parts::Parts;
+use crate::parts::{Parts, Wakes};
 use crate::recovery::force_new_cluster::{finish, go_on_alone};
 use crate::recovery::log_end::{follow_state, refuse_foreign, refuse_loss, settle_install};
 use crate::replica::apply::Applier;
@@ -30,7 +29,7 @@ use crate::replica::log::LogWriter;
 use crate::replica::progress::Progress;
 use crate::replica::queue::{JOBS_MAX, queue};
 use crate::replica::shared::{Inbox, Shared};
-use crate::replica::upkeep::Upkeep;
+use crate::replica::upkeep::{Demand, Upkeep};
 use crate::replica::wall_clock;
 use crate::status::UpstreamLag;
 use crate::{Consensus, ConsensusConfig, ConsensusStatus, MirrorView, PeerTransport, StartError};
@@ -183,18 +182,16 @@ pub fn assemble_at(
 
     // A removed member whose removal wasn't confirmed before the restart stops as soon as a peer confirms it.
     let removed_ticks = cell.removed.contains(&config.member_id).then_some(config.election_ticks);
-    let wake = Parker::new();
-    let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, wake.unparker().clone()));
+    let wakes = Wakes::default();
+    let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, &wakes));
     shared.note_level(machine.level());
     shared.note_mark(&machine);
     let (log_tx, log_jobs) = queue(JOBS_MAX);
     let (apply, apply_jobs) = queue(JOBS_MAX);
     let (tail_tx, tail) = bounded(1);
-    let (upkeep_end, end) = bounded(1);
     let driver = Driver {
         shared: Arc::clone(&shared),
         core,
-        wake,
         log: log_tx,
         apply: apply.clone(),
         backlog: VecDeque::new(),
@@ -219,9 +216,8 @@ pub fn assemble_at(
         view: view.clone(),
         apply: apply.clone(),
         is_new,
-        end,
-        rounds: 0,
-        unchanged: (0, 0),
+        measure_in: Duration::ZERO,
+        unchanged: (0, Duration::ZERO),
         purge: None,
     };
     let consensus = Consensus {
@@ -233,7 +229,7 @@ pub fn assemble_at(
         apply: Arc::new(Mutex::new(Some(apply))),
     };
     let source = SourceReady { consensus: consensus.clone(), tail };
-    Ok((consensus, Parts::new(driver, log, (applier, apply_jobs), (upkeep, upkeep_end)), source))
+    Ok((consensus, Parts::new(driver, log, (applier, apply_jobs), upkeep, wakes), source))
 }
 
 /// Refuses `--force-new-cluster` if the other members have a leader, because that would create two clusters.
@@ -322,7 +318,7 @@ fn shared(
     machine: &Machine,
     cell: Cell,
     left_behind: Vec<u64>,
-    wake: Unparker,
+    wakes: &Wakes,
 ) -> Shared {
     let tick_ms = u64::try_from(config.heartbeat_interval.as_millis()).unwrap_or(u64::MAX);
     let mut lessor = Lessor::new(tick_ms);
@@ -339,7 +335,10 @@ fn shared(
     Shared {
         proposer_id,
         inbox: Mutex::new(Inbox::default()),
-        wake,
+        wake: wakes.replica.unparker().clone(),
+        turns: Default::default(),
+        // Resume any compaction that a crash or stop interrupted.
+        upkeep: Demand::new(&config, wakes.upkeep.unparker().clone(), state.compacted.0 > 0),
         waiters: Mutex::new(BTreeMap::new()),
         waiting_bytes: AtomicUsize::new(0),
         reserve: Default::default(),
@@ -371,8 +370,7 @@ fn shared(
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),
         sync_micros: AtomicU64::new(0),
-        // Resume any compaction that a crash or stop interrupted.
-        fold_wanted: AtomicBool::new(state.compacted.0 > 0),
+        leader: watch::Sender::new(MemberId(0)),
         status: Mutex::new(status),
         cell: Mutex::new(cell),
         left_behind,

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -247,6 +248,16 @@ impl Source for LocalSource {
         unread_bytes_min: usize,
     ) -> Result<LiveChunk, SourceError> {
         Ok(self.log.live(range, resume_after, bytes_max, Some(unread_bytes_min))?)
+    }
+
+    fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {
+        self.bookmark.get_or_init(|| self.tail.bookmark()).set(cursor.position);
+        let read = self.tail.poll_noticing(cursor, self.noticed.load(Ordering::Relaxed), bytes_max, cx);
+        read.map(|read| {
+            let (frames, noticed) = read?;
+            self.noticed.store(noticed, Ordering::Relaxed);
+            Some(frames)
+        })
     }
 
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {

@@ -28,12 +28,16 @@ use crate::{FanoutConfig, ReadSnapshot, StreamEnd};
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Events evicted per turn, beyond the number just added. A large eviction thus never holds up new frames for long.
 const EVICTED_EVENTS_MAX: usize = 8192;
-/// Timeout of one wait for frames. Limits how long the thread takes to notice a stop.
-const FOLLOW_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout of one wait for frames. Limits how long the thread takes to notice a stop, or a read that waits in vain.
+const FOLLOW_TIMEOUT: Duration = Duration::from_millis(400);
+/// The same for a member's fanout. It has no other source, and its tail ends when it stops.
+const MEMBER_FOLLOW_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same while a read waits, or the state is incomplete.
+const AWAITED_FOLLOW_TIMEOUT: Duration = Duration::from_millis(100);
 /// Minimum delay between attempts to reach an unavailable source. The source may add its own backoff.
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(20);
-/// Once a read has waited this long for a position, the source is asked to check whether another node has it.
-const AWAITED_MAX: Duration = Duration::from_millis(500);
+/// This long after a waiting read was noticed, the source is asked to check whether another node has its position.
+const AWAITED_MAX: Duration = Duration::from_millis(300);
 
 /// The position that is visible to reads, and the fanout's status.
 #[derive(Clone, Copy, Debug, Default)]
@@ -95,7 +99,23 @@ impl Follower {
 
     /// Runs until the fanout stops or its tail ends.
     pub(crate) fn run(mut self) {
-        while self.turn(FOLLOW_TIMEOUT) {}
+        while self.turn(self.timeout()) {}
+    }
+
+    fn timeout(&self) -> Duration {
+        if self.awaited.is_some() || !matches!(self.phase, Phase::Follow) {
+            AWAITED_FOLLOW_TIMEOUT
+        } else if self.hub.config.is_beside_writes {
+            MEMBER_FOLLOW_TIMEOUT
+        } else {
+            FOLLOW_TIMEOUT
+        }
+    }
+
+    /// Changes the fanout's status, and announces that.
+    fn change_status(&self, change: impl FnOnce(&mut Reached)) {
+        self.reached.send_modify(change);
+        self.hub.changes.send_replace(());
     }
 
     /// Runs one step, waiting up to `timeout` for frames. Returns `false` once the fanout has stopped or its tail has
@@ -126,7 +146,7 @@ impl Follower {
         };
         tracing::info!(reason, "fanout has ended");
         self.hub.stop();
-        self.reached.send_modify(|reached| reached.stopped = true);
+        self.change_status(|reached| reached.stopped = true);
         false
     }
 
@@ -134,7 +154,7 @@ impl Follower {
     /// completes.
     fn begin_again(&mut self) {
         self.phase = Phase::Begin;
-        self.reached.send_modify(|reached| reached.ready = false);
+        self.change_status(|reached| reached.ready = false);
     }
 
     /// Advances the current phase: transfer the state, catch up until it is consistent, publish it atomically, then
@@ -214,7 +234,7 @@ impl Follower {
             highest_term: published.highest_term,
             serves: false,
         };
-        self.reached.send_modify(|reached| reached.ready = false);
+        self.change_status(|reached| reached.ready = false);
         self.hub.published.store(Arc::new(lost));
         self.hub.awaited.store(0, Ordering::Relaxed);
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.into()));
@@ -268,9 +288,9 @@ impl Follower {
         }
         self.publish();
         self.start_ring();
-        hub.wakeups.published(groups);
+        hub.wakeups.published(groups, revision);
         let position = self.store.cursor().position;
-        self.reached.send_modify(|reached| (reached.position, reached.ready) = (position, true));
+        self.change_status(|reached| (reached.position, reached.ready) = (position, true));
     }
 
     /// Publishes the store. If keys have gone to another cell, ends all streams, so that their watchers are routed anew.
@@ -278,7 +298,11 @@ impl Follower {
         let published = Arc::new(self.store.publish());
         let ownership = published.snapshot.ownership();
         let compacted = published.snapshot.compacted;
+        let (leader, auth) = (published.snapshot.leader, Arc::clone(&published.snapshot.auth));
         let before = self.hub.published.swap(published);
+        if before.snapshot.leader.is_some() != leader.is_some() || !Arc::ptr_eq(&before.snapshot.auth, &auth) {
+            self.hub.wakeups.wake_all();
+        }
         if before.snapshot.compacted != compacted {
             self.hub.wakeups.compacted();
         }
@@ -368,7 +392,10 @@ impl Follower {
             ring.pass_on(frames.to_vec());
         }
         self.reached.send_modify(|reached| reached.position = position);
-        hub.wakeups.published(groups);
+        hub.wakeups.published(groups, revision);
+        if frames.iter().any(|frame| !frame.facts.is_empty()) {
+            hub.changes.send_replace(());
+        }
         added
     }
 

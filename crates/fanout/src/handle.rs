@@ -133,6 +133,14 @@ impl Fanout {
         reached.ready && !reached.stopped
     }
 
+    /// Returns a channel that signals when [`Fanout::is_ready`] may have changed, or anything in [`Fanout::snapshot`] other
+    /// than the cursor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.hub.changes.subscribe()
+    }
+
     /// Ends all open watch streams with UNAVAILABLE, so that clients resume on another node.
     pub fn end_streams(&self) {
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::ELSEWHERE.into()));

@@ -65,6 +65,8 @@ pub(crate) struct Hub {
     /// See [`crate::Fanout::set_resumes_quiet_watches`].
     pub(crate) resumes_quiet_watches: AtomicBool,
     pub(crate) stopped: AtomicBool,
+    /// See [`crate::Fanout::changes`].
+    pub(crate) changes: tokio::sync::watch::Sender<()>,
     clock: Clock,
 }
 
@@ -95,6 +97,7 @@ impl Hub {
             is_memory_short: AtomicBool::new(false),
             resumes_quiet_watches: AtomicBool::new(true),
             stopped: AtomicBool::new(false),
+            changes: tokio::sync::watch::Sender::new(()),
             clock,
             config,
         }

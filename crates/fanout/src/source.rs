@@ -8,6 +8,7 @@ pub(crate) mod member_source;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -303,6 +304,16 @@ impl Source for RelaySource {
         }
         self.seen.fetch_max(seen, Ordering::Relaxed);
         Ok(chunk)
+    }
+
+    fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {
+        let Some(ring) = self.ring() else { return Poll::Ready(None) };
+        let read = ring.poll_noticing(cursor, self.noticed.load(Ordering::Relaxed), bytes_max, cx);
+        read.map(|read| {
+            let (frames, noticed) = read?;
+            self.noticed.store(noticed, Ordering::Relaxed);
+            Some(frames)
+        })
     }
 
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {

@@ -1,6 +1,7 @@
 //! The source that a fanout follows: the event log in the same process, another node, or another fanout.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,6 +97,14 @@ pub trait Source: History {
     /// [`TailError::Behind`] if the log was compacted past the cursor, and [`TailError::OtherHistory`] if the reader
     /// has followed a log that differs from the source's. In both cases the reader must start a new transfer.
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError>;
+
+    /// Like [`Source::follow`], for a reader that waits in a task. It only returns frames from memory. After `None`, the
+    /// reader must call `follow` on a thread that may block.
+    #[doc(hidden)]
+    fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {
+        let _ = (cursor, bytes_max, cx);
+        Poll::Ready(None)
+    }
 }
 
 /// A chunk of the live keys, in key order.

@@ -17,6 +17,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -29,6 +30,9 @@ mod demand;
 
 pub use demand::Bookmark;
 use demand::{Demand, SPARE_BYTES};
+
+/// Beyond this many waiting tasks, all are woken. That removes those that have ended.
+const WAITING_MAX: usize = 1024;
 
 /// Limits for the in-memory part of the tail.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +96,8 @@ struct Hot {
     terms: Terms,
     demand: Demand,
     closed: bool,
+    /// The tasks that wait for frames. Threads wait on [`Shared::grown`].
+    waiting: Vec<Waker>,
 }
 
 impl Tail {
@@ -112,6 +118,7 @@ impl Tail {
             terms,
             demand: Demand::default(),
             closed: false,
+            waiting: Vec::new(),
         };
         Self { shared: Arc::new(Shared { config, hot: Mutex::new(hot), grown: Condvar::new() }) }
     }
@@ -175,8 +182,7 @@ impl Tail {
         if !is_passed_on {
             metrics::gauge!(crate::metrics::TAIL_HOT_BYTES).set(hot.bytes as f64);
         }
-        drop(hot);
-        self.shared.grown.notify_all();
+        self.wake_readers(hot);
         // Freed here, so that no reader waits for the lock while millions of events are returned to the allocator.
         drop(dropped);
     }
@@ -246,6 +252,28 @@ impl Tail {
         self.wait_for(cursor, noticed, bytes_max, timeout)
     }
 
+    /// Like [`Tail::wait_noticing`], for a task. Returns `None` in place of an error.
+    #[doc(hidden)]
+    pub fn poll_noticing(
+        &self,
+        cursor: Cursor,
+        noticed: u64,
+        bytes_max: usize,
+        cx: &Context<'_>,
+    ) -> Poll<Option<(Vec<Arc<Frame>>, u64)>> {
+        let mut hot = self.shared.hot.lock();
+        if !hot.must_wait(cursor, noticed) {
+            return Poll::Ready(hot.read(cursor, noticed, bytes_max).ok());
+        }
+        if !hot.waiting.iter().any(|task| task.will_wake(cx.waker())) {
+            hot.waiting.push(cx.waker().clone());
+        }
+        if hot.waiting.len() > WAITING_MAX {
+            self.wake_readers(hot);
+        }
+        Poll::Pending
+    }
+
     fn wait_for(
         &self,
         cursor: Cursor,
@@ -255,11 +283,7 @@ impl Tail {
     ) -> Result<(Vec<Arc<Frame>>, u64), TailError> {
         let mut hot: MutexGuard<'_, Hot> = self.shared.hot.lock();
         // A timeout needs no handling: the read below returns whatever is available.
-        let _ = self.shared.grown.wait_while_for(
-            &mut hot,
-            |hot| !hot.is_of_other_past(cursor) && !hot.is_ahead_of(cursor, noticed) && !hot.closed,
-            timeout,
-        );
+        let _ = self.shared.grown.wait_while_for(&mut hot, |hot| hot.must_wait(cursor, noticed), timeout);
         let read = hot.read(cursor, noticed, bytes_max);
         if matches!(read, Err(TailError::Behind(_))) {
             hot.demand.missed(self.shared.config.hot_bytes_max);
@@ -302,15 +326,24 @@ impl Tail {
         }
         hot.facts = LatestFacts::default();
         hot.facts.apply(facts);
-        drop(hot);
-        self.shared.grown.notify_all();
+        self.wake_readers(hot);
         drop(dropped);
     }
 
     /// Closes the tail. Readers get [`TailError::Closed`] once they have read everything.
     pub fn close(&self) {
-        self.shared.hot.lock().closed = true;
+        let mut hot = self.shared.hot.lock();
+        hot.closed = true;
+        self.wake_readers(hot);
+    }
+
+    fn wake_readers(&self, mut hot: MutexGuard<'_, Hot>) {
+        let waiting = std::mem::take(&mut hot.waiting);
+        drop(hot);
         self.shared.grown.notify_all();
+        for task in waiting {
+            task.wake();
+        }
     }
 }
 
@@ -332,6 +365,11 @@ impl Hot {
     /// Whether `cursor` provably comes from a different or diverged log.
     fn is_of_other_past(&self, cursor: Cursor) -> bool {
         cursor.history != self.end.history || self.terms.contradict(cursor)
+    }
+
+    /// Whether a reader at `cursor` would get neither frames nor an error.
+    fn must_wait(&self, cursor: Cursor, noticed: u64) -> bool {
+        !self.is_of_other_past(cursor) && !self.is_ahead_of(cursor, noticed) && !self.closed
     }
 
     /// Whether there is anything new for a reader at `cursor`.

@@ -14,4 +14,5 @@ mod member_readiness;
 mod memory;
 mod mirroring;
 mod remedy;
+pub(crate) mod rounds;
 mod trim;

@@ -136,7 +136,7 @@ pub(crate) async fn watch(
             ..Default::default()
         }));
         known.note(now, seconds_now());
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        crate::node::rounds::next_round(LOOK_INTERVAL).await;
     }
 }
 

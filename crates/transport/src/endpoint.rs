@@ -12,11 +12,11 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tailwater_api::channel::ChannelConfig;
 use tailwater_tls::{ClientTls, HANDSHAKE_MAX, Protocol, Stream, Target};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::Channel;
 
-use crate::watched::{PING_TIMEOUT, Watched};
+use crate::watched::{PING_TIMEOUT, Watched, buffered};
 
 /// Slower traffic isn't progress, because pings alone cause some.
 const BYTES_PER_SECOND_MIN: u64 = 1000;
@@ -224,7 +224,7 @@ async fn dial(
     greeting: DropGuard,
 ) -> io::Result<TokioIo<Cuttable>> {
     let stream = target.dial_within(link.tls.as_ref(), Protocol::Http2, link.connect_timeout).await?;
-    let mut stream = Watched::new(stream, link.keepalive_interval.saturating_add(link.keepalive_timeout));
+    let mut stream = Watched::new(buffered(stream), link.keepalive_interval.saturating_add(link.keepalive_timeout));
     if target.is_secure() {
         stream.allow_at_first(HANDSHAKE_MAX);
     }
@@ -234,7 +234,7 @@ async fn dial(
 /// A connection that can be aborted at any time. Only reads check for an abort, which is enough because HTTP/2 always
 /// has a read pending.
 struct Cuttable {
-    stream: Watched<Stream>,
+    stream: Watched<BufReader<Stream>>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     received: Received,
     /// Dropped when the first read ends.

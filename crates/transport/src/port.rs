@@ -24,7 +24,7 @@ use tower::ServiceExt as _;
 use crate::http_client::{CLUSTER_ID_HEADER, MemberView};
 use crate::listener::{Listener, Listening};
 use crate::peer::count_entries;
-use crate::watched::{PING_TIMEOUT, Watched};
+use crate::watched::{PING_TIMEOUT, Watched, buffered};
 use crate::{Acceptor, Caller, Directory};
 
 /// HTTP/2 receive windows, per stream and per connection. A stream carries at most one window per round trip.
@@ -164,7 +164,7 @@ async fn connection(
         () = stopped(&mut stopping) => return,
     };
     let stream = match entered {
-        Ok(accepted) => Watched::new(accepted.stream, SILENCE_MAX),
+        Ok(accepted) => Watched::new(buffered(accepted.stream), SILENCE_MAX),
         Err(rejected) => return rejected.log_peer(),
     };
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {

@@ -8,18 +8,26 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 /// The ping timeout for the HTTP library, which can't be turned off.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Silence is counted in ticks, so that a pause of this process doesn't count against the other side.
+/// Silence is counted in ticks, so that a pause of this process counts against the other side for only one of them.
+/// Ticks are short while a receipt is due, or little time is left.
 const TICK: Duration = Duration::from_millis(500);
+const LONG_TICK: Duration = Duration::from_secs(2);
 /// An empty frame of an unassigned type, which every receiver must ignore (RFC 9113, section 5.5).
 const RECEIPT: &[u8] = &[0, 0, 0, 0xf7, 0, 0, 0, 0, 0];
 /// Fewer bytes get no receipt, so that receipts don't answer each other.
 const RECEIPT_BYTES_MIN: usize = 1 << 10;
 const AHEAD_BYTES_MAX: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
+
+/// Buffers reads. The HTTP library reads one frame at a time, which would cost a system call for each.
+pub(crate) fn buffered<S: AsyncRead>(stream: S) -> BufReader<S> {
+    BufReader::with_capacity(READ_BYTES, stream)
+}
 
 /// A connection that fails after too long a silence. Its user must flush only between frames.
 pub(crate) struct Watched<S> {
@@ -27,6 +35,8 @@ pub(crate) struct Watched<S> {
     silence_max: Duration,
     /// The connection fails after this much further silence.
     left: Duration,
+    /// When `left` was last set.
+    counted: Instant,
     tick: Pin<Box<Sleep>>,
     /// Known after the first write. HTTP/1 isn't watched.
     is_http2: Option<bool>,
@@ -41,12 +51,13 @@ pub(crate) struct Watched<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
     pub(crate) fn new(stream: S, silence_max: Duration) -> Self {
-        // The first tick may come right after a byte.
+        // A pause of this process uses up one tick.
         let silence_max = silence_max.max(2 * TICK);
         Self {
             stream,
             silence_max,
             left: silence_max,
+            counted: Instant::now(),
             tick: Box::pin(tokio::time::sleep(TICK)),
             is_http2: None,
             unanswered: 0,
@@ -67,19 +78,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
         if into.filled().len() > before {
             self.unanswered += into.filled().len() - before;
             self.left = self.silence_max;
+            self.counted = Instant::now();
         }
         Poll::Ready(Ok(()))
     }
 
     /// Stays pending until the silence has lasted too long.
     fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if self.unanswered >= RECEIPT_BYTES_MIN && self.tick.deadline() > self.counted + TICK {
+            self.tick.as_mut().reset(self.counted + TICK);
+        }
         while self.is_http2 == Some(true) && self.tick.as_mut().poll(context).is_ready() {
-            self.left = self.left.saturating_sub(TICK);
+            self.left = self.left.saturating_sub(self.tick.deadline().saturating_duration_since(self.counted));
             if self.left.is_zero() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the other side is silent")));
             }
             self.is_receipt_due = self.unanswered >= RECEIPT_BYTES_MIN;
-            self.tick.as_mut().reset(Instant::now() + TICK);
+            self.counted = Instant::now();
+            let length = if self.is_receipt_due { TICK } else { (self.left / 2).clamp(TICK, LONG_TICK) };
+            self.tick.as_mut().reset(self.counted + length.min(self.left));
         }
         Poll::Pending
     }

@@ -82,6 +82,7 @@ impl Consensus {
     /// Applies the home's word again and again, whenever this member leads another cell. Runs until dropped.
     pub async fn listen_to_home(&self) {
         let mut last_failure = None;
+        drop(self.table().wait_for(Option::is_some).await);
         loop {
             sleep(LISTEN_INTERVAL).await;
             if self.is_home() || !self.leads() {

@@ -313,10 +313,10 @@ impl Applier {
                 }
             }
             if output.compacted {
-                self.shared.fold_wanted.store(true, Ordering::Release);
+                self.shared.upkeep.want_fold();
             }
             metrics::gauge!(crate::metrics::PROPOSALS_APPLIED).set(state.applied.0 as f64);
-            self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
+            let was_bootstrapped = self.shared.bootstrapped.swap(self.machine.bootstrapped(), Ordering::AcqRel);
             self.shared.note_level(self.machine.level());
             self.shared.note_mark(&self.machine);
             let has_cells = !self.cells.is_empty();
@@ -328,6 +328,8 @@ impl Applier {
             if self.shared.applied.raise(state.applied.0) || has_cells {
                 self.shared.wake();
             }
+            // The state is flushed right after the bootstrap.
+            if was_bootstrapped { self.shared.upkeep.on_applied(entry_bytes) } else { self.shared.upkeep.wake() }
         } else if let Some(tail) = self.tail.as_ref().filter(|_| !self.facts.is_empty()) {
             // Losing the leader produces no entry that could carry the fact, but tail readers must know immediately.
             let (state, facts) = (self.machine.state(), std::mem::take(&mut self.facts));
@@ -390,7 +392,7 @@ impl Applier {
             }
             None => self.make_tail(),
         }
-        self.shared.fold_wanted.store(true, Ordering::Release);
+        self.shared.upkeep.want_fold();
     }
 
     /// Responds to the physical compactions whose background cleanup (folding) is done. Later compactions may still be
@@ -420,7 +422,9 @@ fn count(output: &Output) {
         (crate::metrics::LEASES_GRANTED, granted),
         (crate::metrics::LEASES_REVOKED, gone),
     ] {
-        metrics::counter!(name).increment(number as u64);
+        if number > 0 {
+            metrics::counter!(name).increment(number as u64);
+        }
     }
 }
 

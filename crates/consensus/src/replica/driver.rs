@@ -1,4 +1,4 @@
-//! The replica thread: the loop that connects the raft core to the clock, the network and the other threads.
+//! The driver, which connects the raft core to the clock, the network and the other threads.
 //!
 //! ```text
 //!     clients, peers              clock          log and apply threads
@@ -17,24 +17,22 @@
 //!                          thread          apply thread      their callers
 //! ```
 //!
-//! `Driver` owns `ReplicaCore`, which makes all raft decisions but does no IO. The driver sleeps until another thread
-//! wakes it or a tick is due. It then feeds the tick, the whole inbox and the other threads' progress to the core, and
+//! `Driver` owns `ReplicaCore`, which makes all raft decisions but does no IO. The driver takes a turn when another
+//! thread has news or a tick is due. It then feeds the tick, the whole inbox and the other threads' progress to the core, and
 //! carries out the core's outputs in the order shown. Messages go first, so that a leader replicates entries while it
 //! syncs them. Votes and acknowledgements must wait for the sync, so the log thread sends those.
 //!
-//! This design was chosen for three reasons. First, the core has one owner, so it needs no lock. Second, syncing and
-//! applying run on other threads. Heartbeats continue during a slow sync, and the proposals that arrive meanwhile are
-//! batched into one entry with one sync. Third, only `Driver::run` sleeps or acts on the clock. A simulation calls
-//! `Driver::step` instead, and runs the production code of a whole cell on one thread, reproducibly from a seed.
+//! This design was chosen for three reasons. First, one thread at a time owns the core; `turns.rs` decides which. Second,
+//! syncing and applying run on other threads. Heartbeats continue during a slow sync, and the proposals that arrive
+//! meanwhile are batched into one entry with one sync. Third, the driver neither sleeps nor reads the clock. A simulation
+//! calls `Driver::step`, and runs the production code of a whole cell on one thread, reproducibly from a seed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::TrySendError;
-use crossbeam::sync::Parker;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
@@ -47,17 +45,10 @@ use super::core::{Outputs, Pending, ReplicaCore, Standing};
 use super::log::LogJob;
 use super::queue::Sender;
 use super::shared::{Mismatches, Shared};
-use super::wall_clock;
 use crate::error::REMOVED;
 use crate::peers::send_all;
 use crate::{Difference, DivergedPeer, LogHistory, PeerTransport, ProposeError, Rank};
 
-/// If a sync takes at least this long, the next batch is delayed so that the clients just served can add their next
-/// requests to it.
-const SLOW_SYNC: Duration = Duration::from_millis(4);
-/// After a slow sync, the next batch collects commands for the sync's duration divided by this number. Otherwise
-/// clients split into two alternating sets, and no batch ever includes more than half of them.
-const GATHERING_PART: u32 = 4;
 /// Proposals pause while more than this many bytes of committed entries are waiting to be applied. No call can
 /// overtake them.
 const APPLYING_BYTES_MAX: usize = 4 << 20;
@@ -65,11 +56,10 @@ const APPLYING_BYTES_MAX: usize = 4 << 20;
 /// How many election timeouts a removed member waits for confirmation that the others know of its removal.
 const REMOVED_TIMEOUTS_MAX: usize = 300;
 
-/// Owns the core and runs the replica thread's loop, which the module docs describe.
+/// Owns the core, feeds it, and carries out its outputs, as the module docs describe.
 pub(crate) struct Driver {
     pub(crate) shared: Arc<Shared>,
     pub(crate) core: ReplicaCore,
-    pub(crate) wake: Parker,
     pub(crate) log: Sender<LogJob>,
     pub(crate) apply: Sender<ApplyJob>,
     /// Jobs that didn't fit in the apply thread's queue, oldest first.
@@ -95,42 +85,6 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Runs the loop until a stop is requested.
-    pub(crate) fn run(mut self) -> Result<(), String> {
-        let interval = self.shared.config.heartbeat_interval;
-        let mut next_tick = Instant::now() + interval;
-        let (mut persisted, mut gather_until) = (0, Instant::now());
-        self.perform()?;
-        loop {
-            let gathering = Instant::now() < gather_until;
-            // Sleep until woken, or until the next tick or the end of gathering.
-            self.wake.park_deadline(if gathering { gather_until.min(next_tick) } else { next_tick });
-            if self.shared.stopping() {
-                break;
-            }
-            let now = Instant::now();
-            let is_tick = now >= next_tick;
-            if is_tick {
-                if self.standing.is_leader && now >= next_tick + interval {
-                    metrics::counter!(crate::metrics::LATE_HEARTBEATS).increment(1);
-                }
-                self.core.set_now(wall_clock::seconds());
-                // Don't catch up on ticks missed during a pause, so that the pause can't expire anything.
-                next_tick = (next_tick + interval).max(now);
-            }
-            let newest = self.shared.persisted.get();
-            let sync = Duration::from_micros(self.shared.sync_micros.load(Ordering::Relaxed));
-            if std::mem::replace(&mut persisted, newest) != newest && sync >= SLOW_SYNC {
-                gather_until = now + sync / GATHERING_PART;
-            }
-            self.core.gather(now < gather_until);
-            self.set_clock(wall_clock::milliseconds);
-            self.step(is_tick)?;
-            self.await_progress();
-        }
-        Ok(())
-    }
-
     /// Passes the time of day to the core, if the cell keeps notes.
     pub(crate) fn set_clock(&mut self, unix_ms: impl FnOnce() -> u64) {
         if self.shared.keeps_notes.load(Ordering::Relaxed) {
@@ -138,8 +92,9 @@ impl Driver {
         }
     }
 
-    /// Tells the log and apply threads whether to wake this thread when they make progress.
-    fn await_progress(&self) {
+    /// Tells the other threads which of their news need a turn of the driver.
+    pub(super) fn await_progress(&self) {
+        self.shared.inbox.lock().awaits_sync = self.core.awaits_batch();
         let awaits_applied = self.core.awaits_applied() || self.apply_is_behind();
         let applied = self.shared.applied.set_awaited(awaits_applied, self.core.applied().0);
         let persisted = self.shared.persisted.set_awaited(self.core.awaits_persisted(), self.core.persisted());
@@ -301,7 +256,7 @@ impl Driver {
     }
 
     /// Carries out the core's outputs until there are none left.
-    fn perform(&mut self) -> Result<(), String> {
+    pub(super) fn perform(&mut self) -> Result<(), String> {
         // Clear the flag before sending any message that could help another member become leader.
         if !self.core.serves_alone() {
             self.shared.serves_alone.store(false, Ordering::SeqCst);
@@ -447,11 +402,17 @@ impl Driver {
         self.shared.serves_alone.store(self.core.serves_alone(), Ordering::SeqCst);
         self.shared.committed.store(committed, Ordering::Relaxed);
         self.shared.replicated.store(self.core.replicated(), Ordering::Relaxed);
-        metrics::gauge!(crate::metrics::PROPOSALS_COMMITTED).set(committed as f64);
         let mut status = self.shared.status.lock();
         status.leader = self.standing.leader;
         status.term = self.standing.term;
-        status.committed = committed;
+        let has_committed = std::mem::replace(&mut status.committed, committed) != committed;
+        drop(status);
+        if has_committed {
+            metrics::gauge!(crate::metrics::PROPOSALS_COMMITTED).set(committed as f64);
+        }
+        if *self.shared.leader.borrow() != self.standing.leader {
+            self.shared.leader.send_replace(self.standing.leader);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks the size of a command, encodes it, and queues it for the replica thread.
+//! Checks the size of a command, encodes it, and queues it for the driver.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,8 @@ use crate::{Applied, ConsensusConfig, ProposeError};
 /// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
 /// a generated lease ID.
 const ENVELOPE_BYTES_MAX: usize = 64;
+/// Raft copies a command several times. The replica thread does that for a larger one, so that other clients go on.
+const OWN_TURN_BYTES_MAX: usize = 128 << 10;
 
 /// Whether a command with this cost would exhaust the quota.
 pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
@@ -81,12 +83,22 @@ pub(crate) fn enqueue(
     }
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
-    shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes, _reserved: reserved });
+    let is_alone = {
+        let mut waiters = shared.waiters.lock();
+        waiters.insert(proposal_id, Waiter { answer, deadline, bytes, _reserved: reserved });
+        waiters.len() == 1
+    };
     let mut encoded = Vec::with_capacity(bytes);
     envelope.encode_raw(&mut encoded);
     command.encode(&mut encoded);
-    shared.inbox.lock().proposals.push((flow, Pending { proposal_id, command: encoded.into(), change }));
-    shared.wake();
+    let awaits_sync = {
+        let mut inbox = shared.inbox.lock();
+        inbox.proposals.push((flow, Pending { proposal_id, command: encoded.into(), change }));
+        inbox.awaits_sync
+    };
+    if !awaits_sync {
+        if is_alone && bytes <= OWN_TURN_BYTES_MAX { shared.take_turn() } else { shared.wake() }
+    }
     if shared.stopping() {
         shared.fail_waiter(proposal_id, ProposeError::Stopped);
     }

@@ -84,11 +84,12 @@ impl LogWriter {
             self.shared.sync_micros.store(micros, Ordering::Relaxed);
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
-        if number > 0 && self.shared.persisted.raise(number) {
-            self.shared.wake();
-        }
+        let is_awaited = number > 0 && self.shared.persisted.raise(number);
         // Votes and acknowledgements can be sent now that the data they depend on is synced.
         send_all(&*self.peers, messages);
+        if is_awaited {
+            self.shared.take_turn();
+        }
         Ok(())
     }
 }

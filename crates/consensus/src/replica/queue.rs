@@ -58,6 +58,11 @@ impl<T> Sender<T> {
         Ok(())
     }
 
+    /// The number of queued items.
+    pub(crate) fn len(&self) -> usize {
+        self.sender.len()
+    }
+
     /// Sends an item without blocking.
     pub(crate) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.sender.try_send(item)?;

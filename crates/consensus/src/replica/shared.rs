@@ -23,6 +23,8 @@ use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending};
 use super::progress::Progress;
 use super::question::Question;
 use super::timeline::Timeline;
+use super::turns::Turns;
+use super::upkeep::Demand;
 use crate::error::REMOVED;
 use crate::replica::cells::CellsState;
 use crate::status::{LeaderReport, UpstreamLag};
@@ -38,6 +40,8 @@ pub(crate) const INBOX_MESSAGE_BYTES_MAX: usize = 128 << 20;
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub(crate) proposals: Vec<(Flow, Pending)>,
+    /// Whether the end of a sync will bring the next turn, so that new proposals needn't ask for one.
+    pub(crate) awaits_sync: bool,
     pub(crate) barriers: Vec<BarrierWaiter>,
     pub(crate) messages: Vec<Message>,
     /// The encoded size of `messages` in bytes.
@@ -79,14 +83,16 @@ pub(crate) struct Waiter {
     pub(crate) _reserved: Option<Box<Reserved>>,
 }
 
-/// State shared by the handle and all threads. Each lock is a leaf in the lock order, and is held for only a few
-/// instructions.
+/// State shared by the handle and all threads. Outside of [`Turns`], each lock is a leaf in the lock order, and is
+/// held for only a few instructions.
 pub(crate) struct Shared {
     pub(crate) config: ConsensusConfig,
     /// Identifies this run of the process, so that it only responds to its own proposals.
     pub(crate) proposer_id: u64,
     pub(crate) inbox: Mutex<Inbox>,
     pub(crate) wake: Unparker,
+    pub(crate) turns: Turns,
+    pub(crate) upkeep: Demand,
     /// Waiting callers, ordered by proposal ID and therefore by deadline.
     pub(crate) waiters: Mutex<BTreeMap<u64, Waiter>>,
     pub(crate) waiting_bytes: AtomicUsize,
@@ -136,8 +142,7 @@ pub(crate) struct Shared {
     pub(crate) syncs: AtomicU64,
     /// How long the last sync of the raft log took.
     pub(crate) sync_micros: AtomicU64,
-    /// Whether a compaction is waiting for its background cleanup (folding).
-    pub(crate) fold_wanted: AtomicBool,
+    pub(crate) leader: watch::Sender<MemberId>,
     pub(crate) status: Mutex<ConsensusStatus>,
     /// The applied membership, for use by the handle.
     pub(crate) cell: Mutex<Cell>,
@@ -262,12 +267,26 @@ impl Shared {
         self.stop();
     }
 
+    /// Runs the work of the thread `name`. An error, or a panic, stops the replica with that reason.
+    pub(crate) fn or_fail(&self, name: &str, work: impl FnOnce() -> Result<(), String>) {
+        match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
+            Ok(Ok(())) => {}
+            Ok(Err(reason)) => self.fail(reason),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic");
+                self.fail(format!("thread {name}: {text}"));
+            }
+        }
+    }
+
     /// Asks the threads to stop.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         // Later callers see the flag and add no more questions.
         self.questions.lock().clear();
         self.wake();
+        self.upkeep.wake();
     }
 
     /// Whether the threads have been asked to stop.
@@ -282,16 +301,5 @@ pub(crate) fn spawn(
     shared: Arc<Shared>,
     run: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let end = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
-        match end {
-            Ok(Ok(())) => {}
-            Ok(Err(reason)) => shared.fail(reason),
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic");
-                shared.fail(format!("thread {name}: {text}"));
-            }
-        }
-    })
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || shared.or_fail(name, run))
 }

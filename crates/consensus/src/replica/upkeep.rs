@@ -1,32 +1,72 @@
 //! The upkeep thread: flushes the state, evicts raft entries from memory, trims the raft log up to the flushed state,
 //! and folds compacted history.
+//!
+//! The thread sleeps until the apply thread has work for it ([`Demand`]), or the disk must be measured.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
-use crossbeam::channel::{self, RecvTimeoutError};
+use crossbeam::sync::{Parker, Unparker};
 use tailwater_eventlog::{EventLog, FoldProgress};
 use tailwater_raft_log::RaftLogView;
 
 use super::apply::ApplyJob;
 use super::queue::Sender;
 use super::shared::Shared;
+use crate::ConsensusConfig;
 
-/// The interval between upkeep rounds.
-const PERIOD: Duration = Duration::from_millis(20);
+/// The interval between rounds while they wait for a peer or for RocksDB, and in a simulation.
+pub(crate) const PERIOD: Duration = Duration::from_millis(20);
 /// Number of events processed in one step of the cleanup after a compaction (folding).
 const FOLD_EVENTS: usize = 1000;
 /// For a slow peer, the raft log may grow to this multiple of its size limit.
 const SLOW_PEER_FACTOR: u64 = 4;
-/// Number of rounds between disk usage measurements.
-const DISK_PERIODS: u32 = 25;
-/// Memtables may always grow to this size, unless their limit is lower.
-const MEMTABLE_BYTES_MIN: usize = 4 << 20;
+/// The interval between measurements of the disk. RocksDB's background work changes its size without notice.
+const DISK_INTERVAL: Duration = Duration::from_millis(500);
+/// A round is due after this many bytes of entries, or sooner if the memtables or the raft log have a small limit.
+const ROUND_BYTES: usize = 1 << 20;
+/// Memtables may always grow to this size, unless their limit is lower. With smaller ones, RocksDB merges the files of a
+/// small store again and again.
+const MEMTABLE_BYTES_MIN: usize = 16 << 20;
 /// Above that, they may hold the store's size divided by this number.
 const MEMTABLE_PART: u64 = 16;
-/// After this many rounds without a write, the member counts as idle.
-const IDLE_PERIODS: u32 = 500;
+/// After this long without a write, the member counts as idle, and keeps only this much in its memtables.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
+const IDLE_MEMTABLE_BYTES: usize = 4 << 20;
+
+/// The work that the apply thread has made for the upkeep thread.
+pub(crate) struct Demand {
+    wake: Unparker,
+    round_bytes: usize,
+    /// Bytes of entries that were applied since the last round.
+    applied_bytes: AtomicUsize,
+    /// Whether a compaction is waiting for its background cleanup (folding).
+    is_fold_wanted: AtomicBool,
+}
+
+impl Demand {
+    pub(crate) fn new(config: &ConsensusConfig, wake: Unparker, is_fold_wanted: bool) -> Self {
+        let log_bytes = usize::try_from(config.raft_log_bytes).unwrap_or(usize::MAX);
+        let round_bytes = ROUND_BYTES.min(config.memtable_bytes.min(log_bytes) / 8);
+        Self { wake, round_bytes, applied_bytes: AtomicUsize::new(0), is_fold_wanted: is_fold_wanted.into() }
+    }
+
+    pub(crate) fn wake(&self) {
+        self.wake.unpark();
+    }
+
+    pub(crate) fn on_applied(&self, bytes: usize) {
+        if self.applied_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.round_bytes {
+            self.wake();
+        }
+    }
+
+    pub(crate) fn want_fold(&self) {
+        self.is_fold_wanted.store(true, Ordering::Release);
+        self.wake();
+    }
+}
 
 /// The thread's state.
 pub(crate) struct Upkeep {
@@ -36,11 +76,10 @@ pub(crate) struct Upkeep {
     pub(crate) apply: Sender<ApplyJob>,
     /// Whether the first flush after the cell's bootstrap is still to come.
     pub(crate) is_new: bool,
-    /// Disconnects when the thread should stop.
-    pub(crate) end: channel::Receiver<()>,
-    pub(crate) rounds: u32,
-    /// The applied position in the last round, and for how many rounds it has been the same.
-    pub(crate) unchanged: (u64, u32),
+    /// The time that is left until the disk is measured again.
+    pub(crate) measure_in: Duration,
+    /// The applied position in the last round, and for how long it has been the same.
+    pub(crate) unchanged: (u64, Duration),
     pub(crate) purge: Option<Purge>,
 }
 
@@ -54,37 +93,42 @@ pub(crate) struct Purge {
 }
 
 impl Upkeep {
-    /// Runs until `end` disconnects.
-    pub(crate) fn run(mut self) -> Result<(), String> {
-        let mut wait = PERIOD;
-        loop {
-            if let Err(RecvTimeoutError::Disconnected) = self.end.recv_timeout(wait) {
-                return Ok(());
+    /// Runs until a stop is requested.
+    pub(crate) fn run(mut self, wake: &Parker) -> Result<(), String> {
+        let mut began = Instant::now();
+        while !self.shared.stopping() {
+            let before = std::mem::replace(&mut began, Instant::now());
+            match self.step(began - before)? {
+                // Nothing shortens this pause, because it leaves the disk to the writes.
+                Some(pause) => std::thread::sleep(pause),
+                None => wake.park_deadline(began + self.measure_in),
             }
-            wait = self.step()?;
         }
+        Ok(())
     }
 
-    /// Runs one round, and returns the delay before the next.
-    pub(crate) fn step(&mut self) -> Result<Duration, String> {
+    /// Runs one round, `elapsed` after the last. Returns the pause before the next, if work is left.
+    pub(crate) fn step(&mut self, elapsed: Duration) -> Result<Option<Duration>, String> {
         let Self { shared, events, view, is_new, .. } = self;
         // Stop rather than return errors to clients, since other members have the same data.
         if let Some(reason) = events.unreadable() {
             return Err(format!("this member can't read its data: {reason}"));
         }
-        if self.rounds.is_multiple_of(DISK_PERIODS) {
+        shared.upkeep.applied_bytes.store(0, Ordering::Relaxed);
+        self.measure_in = self.measure_in.saturating_sub(elapsed);
+        if self.measure_in.is_zero() {
             events.measure_disk();
+            self.measure_in = DISK_INTERVAL;
         }
-        self.rounds = self.rounds.wrapping_add(1);
         // Entries that are applied here and replicated to all active peers are only read again for a returning peer.
         view.release(shared.applied.get().min(shared.replicated.load(Ordering::Relaxed)));
         let log_is_long = view.held_bytes() > shared.config.raft_log_bytes;
         // Flush right after bootstrap. If the raft log's directory or disk is lost later, the state proves that a log
         // existed.
         let is_founded = *is_new && shared.bootstrapped.load(Ordering::Acquire);
-        let (applied, (before, rounds)) = (shared.applied.get(), self.unchanged);
-        let is_quiet = applied == before && !shared.fold_wanted.load(Ordering::Relaxed);
-        self.unchanged = (applied, if is_quiet { rounds.saturating_add(1) } else { 0 });
+        let (applied, (before, quiet)) = (shared.applied.get(), self.unchanged);
+        let is_quiet = applied == before && !shared.upkeep.is_fold_wanted.load(Ordering::Relaxed);
+        self.unchanged = (applied, if is_quiet { quiet + elapsed } else { Duration::ZERO });
         let bytes_max = flush_bytes(shared.config.memtable_bytes, events.disk_bytes().0, self.unchanged.1);
         let is_full = events.unflushed_bytes() >= bytes_max;
         if is_founded || is_full || log_is_long && trimmable(shared, view) {
@@ -97,7 +141,7 @@ impl Upkeep {
             }
         }
         self.advance_purge()?;
-        self.fold()
+        Ok(self.fold()?.or(self.purge.as_ref().map(|_| PERIOD)))
     }
 
     /// Starts a new segment when a purge is requested. Trims the older segments once all their entries are in the
@@ -124,36 +168,34 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Runs one step of the cleanup after a compaction (folding), and returns the delay before the next round.
-    fn fold(&self) -> Result<Duration, String> {
+    /// Runs one step of the cleanup after a compaction (folding). Returns the pause before the next, unless it is done.
+    fn fold(&self) -> Result<Option<Duration>, String> {
         let Self { shared, events, .. } = self;
-        if !shared.fold_wanted.swap(false, Ordering::AcqRel) {
-            return Ok(PERIOD);
+        if !shared.upkeep.is_fold_wanted.swap(false, Ordering::AcqRel) {
+            return Ok(None);
         }
         let progress = if events.is_merging_behind() { Ok(FoldProgress::Held) } else { events.fold_step(FOLD_EVENTS) };
-        match progress.map_err(|error| error.to_string())? {
-            FoldProgress::More => {
-                shared.fold_wanted.store(true, Ordering::Release);
-                Ok(Duration::from_millis(1))
-            }
+        let pause = match progress.map_err(|error| error.to_string())? {
+            FoldProgress::More => Duration::from_millis(1),
             // A peer is copying this member's state, or RocksDB's compactions are lagging.
-            FoldProgress::Held => {
-                shared.fold_wanted.store(true, Ordering::Release);
-                Ok(PERIOD)
-            }
+            FoldProgress::Held => PERIOD,
             FoldProgress::Done => {
                 let _ = self.apply.send(ApplyJob::Folded);
-                Ok(PERIOD)
+                return Ok(None);
             }
-        }
+        };
+        shared.upkeep.is_fold_wanted.store(true, Ordering::Release);
+        Ok(Some(pause))
     }
 }
 
 /// Returns the size at which memtables are flushed. Large memtables save merging in a large, busy store. In a small or
 /// idle one, they would only take memory.
-fn flush_bytes(limit: usize, store_bytes: u64, quiet_rounds: u32) -> usize {
-    let needed = if quiet_rounds >= IDLE_PERIODS { 0 } else { store_bytes / MEMTABLE_PART };
-    usize::try_from(needed).unwrap_or(usize::MAX).max(MEMTABLE_BYTES_MIN).min(limit)
+fn flush_bytes(limit: usize, store_bytes: u64, quiet: Duration) -> usize {
+    if quiet >= IDLE_AFTER {
+        return IDLE_MEMTABLE_BYTES.min(limit);
+    }
+    usize::try_from(store_bytes / MEMTABLE_PART).unwrap_or(usize::MAX).max(MEMTABLE_BYTES_MIN).min(limit)
 }
 
 /// Returns the index to trim to once the log exceeds its size limit. The newest entries, up to half the limit, are kept
@@ -182,7 +224,7 @@ mod tests {
     #[test]
     fn memtables_grow_with_the_store_and_shrink_when_idle() {
         let mib = |limit: usize, store: u64, quiet| flush_bytes(limit << 20, store << 20, quiet) >> 20;
-        assert_eq!([mib(64, 0, 0), mib(64, 256, 0), mib(64, 12_000, 0)], [4, 16, 64]);
-        assert_eq!([mib(64, 12_000, IDLE_PERIODS), mib(1, 0, 0)], [4, 1]);
+        assert_eq!([mib(64, 0, PERIOD), mib(64, 512, PERIOD), mib(64, 12_000, PERIOD)], [16, 32, 64]);
+        assert_eq!([mib(64, 12_000, IDLE_AFTER), mib(1, 0, PERIOD)], [4, 1]);
     }
 }

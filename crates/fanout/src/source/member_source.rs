@@ -4,6 +4,7 @@
 //! A member without a fanout (`--roles=consensus`) serves everything from its log.
 
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,6 +79,10 @@ impl Source for MemberSource {
             Some(memory) => memory.transfer(range, resume_after, bytes_max),
             None => self.log.transfer(range, resume_after, bytes_max),
         }
+    }
+
+    fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {
+        self.log.poll_follow(cursor, bytes_max, cx)
     }
 
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {

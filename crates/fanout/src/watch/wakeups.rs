@@ -1,7 +1,9 @@
 //! The delivery worker. It wakes the streams affected by a published batch, so that the tail thread doesn't have to.
+//! Only if they are few does the tail thread wake them itself, because that is cheaper than waking the worker.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,10 @@ use crate::watch::inbox::Inbox;
 
 /// How often the stream gauges are updated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The tail thread wakes at most this many watchers itself.
+const FEW_WATCHERS_MAX: u32 = 16;
+/// Periodic progress may be late by this part of its interval, as in etcd. Streams that are due together share a wake-up.
+const TICK_SLACK_PART: u32 = 10;
 
 #[derive(Default)]
 struct Work {
@@ -24,9 +30,18 @@ struct Work {
     published: bool,
     /// Whether the compacted revision has risen.
     compacted: bool,
+    /// Whether every stream must check that it may go on.
+    wakes_all: bool,
     /// If set, all streams must end with this status.
     end: Option<StreamEnd>,
     stopped: bool,
+}
+
+impl Work {
+    fn is_empty(&self) -> bool {
+        let Self { groups, published, compacted, wakes_all, end, stopped } = self;
+        groups.is_empty() && end.is_none() && !(*published || *compacted || *wakes_all || *stopped)
+    }
 }
 
 /// What the worker waits for.
@@ -34,6 +49,8 @@ struct Work {
 struct Queued {
     work: Work,
     follow_ups: FollowUps<Arc<Inbox>>,
+    /// When the sleeping worker wakes by itself.
+    sleeps_until: Option<Instant>,
 }
 
 struct Stream {
@@ -59,7 +76,11 @@ pub(crate) struct Wakeups {
 impl Wakeups {
     pub(crate) fn add_stream(&self, id: u64, inbox: Arc<Inbox>, shared: Weak<Shared>, next_tick: Instant) {
         self.streams.lock().insert(id, Stream { inbox, shared, next_tick, follows_compactions: false });
+        let mut queued = self.queued.lock();
         self.ticks.lock().insert((next_tick, id), ());
+        if queued.sleeps_until.take_if(|until| next_tick < *until).is_some() {
+            self.changed.notify_one();
+        }
     }
 
     pub(crate) fn remove_stream(&self, id: u64) {
@@ -94,6 +115,12 @@ impl Wakeups {
         self.changed.notify_one();
     }
 
+    /// Queues wake-ups for all streams, because watchers may have lost their leader or their rights.
+    pub(crate) fn wake_all(&self) {
+        self.queued.lock().work.wakes_all = true;
+        self.changed.notify_one();
+    }
+
     /// Returns the streams with undelivered events, each with its oldest undelivered revision.
     pub(crate) fn behind(&self) -> Vec<(Revision, Weak<Shared>)> {
         let streams = self.streams.lock();
@@ -118,12 +145,21 @@ impl Wakeups {
         self.awaiting.lock().remove(&(revision, inbox.stream(), watch_id));
     }
 
-    /// Queues wake-ups for the groups that a newly published batch matched.
-    pub(crate) fn published(&self, groups: impl IntoIterator<Item = SharedGroup>) {
+    /// Wakes the groups that a newly published batch matched, or queues that. The batch ends at `revision`.
+    pub(crate) fn published(&self, groups: impl IntoIterator<Item = SharedGroup>, revision: Revision) {
+        let mut groups: Vec<_> = groups.into_iter().filter(|group| group.mark()).collect();
+        let are_few = groups
+            .iter()
+            .try_fold(FEW_WATCHERS_MAX, |left, group| left.checked_sub(group.watchers.load(Ordering::Relaxed).max(1)));
+        if are_few.is_some() {
+            for group in groups.drain(..) {
+                group.wake(revision);
+            }
+        }
         // A watcher that starts waiting after this check already sees the published revision.
         let awaited = !self.awaiting.lock().is_empty();
-        let Queued { work, follow_ups } = &mut *self.queued.lock();
-        work.groups.extend(groups.into_iter().filter(|group| group.mark()));
+        let Queued { work, follow_ups, .. } = &mut *self.queued.lock();
+        work.groups.append(&mut groups);
         work.published |= awaited;
         if follow_ups.on_published() || !work.groups.is_empty() || work.published {
             self.changed.notify_one();
@@ -145,7 +181,7 @@ impl Wakeups {
     pub(crate) fn run(&self, interval: Duration, revision: impl Fn() -> Revision, report: impl Fn()) {
         let mut reported = Instant::now();
         loop {
-            self.wait();
+            self.wait(reported + REPORT_INTERVAL, interval / TICK_SLACK_PART);
             let stopped = self.step(Instant::now(), interval, &revision);
             if reported.elapsed() >= REPORT_INTERVAL {
                 report();
@@ -179,6 +215,11 @@ impl Wakeups {
                 stream.inbox.compacted();
             }
         }
+        if work.wakes_all {
+            for stream in self.streams.lock().values() {
+                stream.inbox.wake();
+            }
+        }
         if let Some(end) = work.end {
             for stream in self.streams.lock().values() {
                 stream.inbox.end(end.clone());
@@ -190,22 +231,21 @@ impl Wakeups {
 
     /// Returns the queued work, and the streams whose follow-up is due.
     fn take(&self, now: Instant) -> (Work, Vec<Arc<Inbox>>) {
-        let Queued { work, follow_ups } = &mut *self.queued.lock();
+        let Queued { work, follow_ups, .. } = &mut *self.queued.lock();
         let left = Work { stopped: work.stopped, ..Work::default() };
         (std::mem::replace(work, left), follow_ups.take_round(now))
     }
 
-    fn wait(&self) {
-        let next_tick = self.ticks.lock().keys().next().map(|(at, _)| *at);
-        // A stream opened during the wait isn't due for a whole interval. So a short, bounded wait only needs to
-        // consider the known streams.
-        let now = Instant::now();
-        let bound = now + Duration::from_millis(50);
+    /// Waits for work, at most until `bound`. A progress tick may be late by `slack`.
+    fn wait(&self, bound: Instant, slack: Duration) {
         let mut queued = self.queued.lock();
-        let Queued { work, follow_ups } = &*queued;
-        let until = next_tick.into_iter().chain(follow_ups.due_at(now)).fold(bound, Instant::min);
-        if work.groups.is_empty() && !work.published && !work.compacted && work.end.is_none() && !work.stopped {
+        let next_tick = self.ticks.lock().keys().next().map(|(at, _)| *at + slack);
+        let Queued { work, follow_ups, .. } = &*queued;
+        let until = next_tick.into_iter().chain(follow_ups.due_at(Instant::now())).fold(bound, Instant::min);
+        if work.is_empty() {
+            queued.sleeps_until = Some(until);
             self.changed.wait_until(&mut queued, until);
+            queued.sleeps_until = None;
         }
     }
 

@@ -27,8 +27,8 @@ mod calls;
 
 /// How long calls gather while the replica is busy.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// The length of a tick. A stream ends after one or two such periods without calls, so that its connection can rest or close.
-const IDLE: Duration = Duration::from_millis(100);
+/// The length of a tick of [`Calls`].
+const TICK: Duration = Duration::from_millis(500);
 
 /// `None` means that the call must be sent by itself. It had no effect, or is a read.
 pub(super) type Outcome = Result<Option<Response<Body>>, Unanswered>;
@@ -68,10 +68,19 @@ impl Batcher {
         Some(Queued { outcome, must_open: added == Added::Open })
     }
 
+    /// Whether the replica has so many calls of this stream that another core should serve the next ones.
+    pub(super) fn is_busy(&self) -> bool {
+        self.0.lock().calls.is_busy()
+    }
+
     /// Runs one stream until it is idle or breaks. `open` sends its request. `on_stall` is called while calls get no
-    /// answer.
-    pub(super) async fn run<F>(self: Arc<Self>, open: impl FnOnce(Request<Body>) -> F, on_stall: impl Fn())
-    where
+    /// answer. `is_retired` says whether the connection waits to close.
+    pub(super) async fn run<F>(
+        self: Arc<Self>,
+        open: impl FnOnce(Request<Body>) -> F,
+        on_stall: impl Fn(),
+        is_retired: impl Fn() -> bool,
+    ) where
         F: Future<Output = Result<Response<Body>, Unanswered>>,
     {
         let signals = Arc::clone(&self.0.lock().signals);
@@ -82,7 +91,7 @@ impl Batcher {
         let end = tokio::select! {
             biased;
             end = self.exchange(open(call_of(batch::PATH, Body::from_stream(batches)))) => end,
-            is_idle = self.tick_until_over(on_stall) => if is_idle { return } else { Err(Unanswered::Unreached) },
+            is_idle = self.tick_until_over(on_stall, is_retired) => if is_idle { return } else { Err(Unanswered::Unreached) },
         };
         let unanswered = {
             let mut state = self.0.lock();
@@ -117,11 +126,13 @@ impl Batcher {
     async fn next_batch(&self, signals: &Arc<Signals>) -> Option<Bytes> {
         signals.queued.notified().await;
         let less_busy = signals.less_busy.notified();
-        if self.0.lock().calls.is_busy() {
+        if self.is_busy() {
             tokio::time::timeout(GATHER_MAX, less_busy).await.ok();
         }
-        // Let the other waiting calls have their turn first.
-        tokio::task::yield_now().await;
+        // Let the other waiting calls have their turn first, unless this one seems to be alone.
+        if self.0.lock().calls.has_company() {
+            tokio::task::yield_now().await;
+        }
         let mut state = self.0.lock();
         Arc::ptr_eq(&state.signals, signals).then(|| state.calls.take_batch())
     }
@@ -156,11 +167,12 @@ impl Batcher {
     }
 
     /// Returns `true` if the stream was closed as idle, and `false` if it is lost.
-    async fn tick_until_over(&self, on_stall: impl Fn()) -> bool {
+    async fn tick_until_over(&self, on_stall: impl Fn(), is_retired: impl Fn() -> bool) -> bool {
         loop {
-            tokio::time::sleep(IDLE).await;
+            tokio::time::sleep(TICK).await;
+            let is_retired = is_retired();
             let mut state = self.0.lock();
-            match state.calls.tick() {
+            match state.calls.tick(is_retired) {
                 Tick::Working => {}
                 Tick::Stalled => on_stall(),
                 Tick::Lost => return false,

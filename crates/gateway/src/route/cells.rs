@@ -190,6 +190,7 @@ impl Cells {
     pub async fn run(&self) {
         let mut closed = Instant::now();
         loop {
+            self.first_table().await;
             tokio::time::sleep(REFRESH_INTERVAL).await;
             let Some(routes) = self.current_routes() else { continue };
             let mut floor = 0;
@@ -213,6 +214,19 @@ impl Cells {
             }
             *self.shared.told.lock() = told;
             self.shared.has_heard.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until there is a table.
+    async fn first_table(&self) {
+        let mut routed = self.others();
+        let mut followed = self.shared.here.as_ref().map(|gateway| gateway.fanout().changes());
+        while self.current_routes().is_none() {
+            // `self` holds the senders.
+            match &mut followed {
+                Some(followed) => followed.changed().await.ok(),
+                None => routed.changed().await.ok(),
+            };
         }
     }
 

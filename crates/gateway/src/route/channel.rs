@@ -121,6 +121,7 @@ impl Connection {
         on_silence: impl FnOnce() + Send + 'static,
     ) -> Result<Self, h2::Error> {
         let wire = Arc::new(Wire::new());
+        let (socket, sending) = batched(socket, Arc::clone(&wire));
         let handshake = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(ENFORCED_WINDOW_BYTES)
@@ -128,7 +129,7 @@ impl Connection {
             .initial_max_send_streams(EARLY_STREAMS_MAX)
             // Frames that were in flight for cancelled calls must not add up to an error of the connection.
             .max_local_error_reset_streams(None)
-            .handshake(batched(socket, Arc::clone(&wire)));
+            .handshake(socket);
         let (sender, mut connection) = handshake.await?;
         let pings = connection.ping_pong().expect("nobody has taken it yet");
         let shared = Arc::new(Shared {
@@ -154,6 +155,7 @@ impl Connection {
                     Some(error) if error.kind() == io::ErrorKind::TimedOut => on_silence(),
                     _ => tracing::debug!(?ended, "a connection to a replica ended"),
                 },
+                () = sending => {}
                 () = watched.check_until_silent(pings, checker) => on_silence(),
             }
             drop(connection);

@@ -47,6 +47,8 @@ pub(super) struct Connections {
     /// By purpose.
     pools: [[Pool; POOLS]; Purpose::Streams as usize + 1],
     turn: AtomicUsize,
+    /// Batches stay with one pool until that is busy, which makes them larger and leaves the other streams closed.
+    batches_turn: AtomicUsize,
 }
 
 /// The newest connection is the last. The lock is held during an attempt to connect, so that other calls wait for it.
@@ -61,24 +63,43 @@ impl Purpose {
 impl Connections {
     /// The current runtime will drive the connections.
     pub(super) fn new(origin: Uri, probe: Arc<Probe>, memory: Memory) -> Self {
-        Self { origin, probe, memory, runtime: Handle::current(), pools: Default::default(), turn: AtomicUsize::new(0) }
+        Self {
+            origin,
+            probe,
+            memory,
+            runtime: Handle::current(),
+            pools: Default::default(),
+            turn: AtomicUsize::new(0),
+            batches_turn: AtomicUsize::new(0),
+        }
     }
 
     /// Sends a call, and waits for the response headers.
     pub(super) async fn call(&self, purpose: Purpose, request: Request<Body>) -> Result<Response<Body>, Unanswered> {
-        let call = self.find(purpose, Connection::reserve).await?;
+        let call = self.find(purpose, self.turn.fetch_add(1, Ordering::Relaxed), Connection::reserve).await?;
         call.send(request, Pace::Client).await
     }
 
     /// Returns a connection for a stream of batches. That needs no room, since only brief health checks share it.
     pub(super) async fn for_batches(&self) -> Result<Connection, Unanswered> {
-        self.find(Purpose::Batches, |connection| Some(connection.clone())).await
+        let turn = self.batches_turn.load(Ordering::Relaxed);
+        let connection = self.find(Purpose::Batches, turn, |connection| Some(connection.clone())).await?;
+        if connection.batcher().is_busy() {
+            self.batches_turn.store(turn.wrapping_add(1), Ordering::Relaxed);
+        }
+        Ok(connection)
     }
 
-    /// Returns what `take` gets from the first open connection that suits it, or else from a new one.
-    async fn find<T>(&self, purpose: Purpose, take: impl Fn(&Connection) -> Option<T>) -> Result<T, Unanswered> {
+    /// Returns what `take` gets from the first open connection that suits it, or else from a new one. `turn` chooses the
+    /// pool.
+    async fn find<T>(
+        &self,
+        purpose: Purpose,
+        turn: usize,
+        take: impl Fn(&Connection) -> Option<T>,
+    ) -> Result<T, Unanswered> {
         let width = if matches!(purpose, Purpose::Batches | Purpose::SharedWatches) { *BUSY_POOLS } else { POOLS };
-        let pool = &self.pools[purpose as usize][self.turn.fetch_add(1, Ordering::Relaxed) % width];
+        let pool = &self.pools[purpose as usize][turn % width];
         let mut pool = Arc::clone(pool).lock_owned().await;
         if let Some(taken) = pool.last().filter(|newest| newest.is_open()).and_then(&take) {
             return Ok(taken);

@@ -356,7 +356,7 @@ impl Replica {
                 let Some(queued) = batcher.enqueue(kind, headers, message) else { return Ok(None) };
                 if queued.must_open {
                     let serve = Arc::clone(serve);
-                    self.spawn(Arc::clone(batcher).run(move |request| serve(request).map(Ok), || {}));
+                    self.spawn(Arc::clone(batcher).run(move |request| serve(request).map(Ok), || {}, || false));
                 }
                 queued.outcome
             }
@@ -367,7 +367,8 @@ impl Replica {
                     let call = connection.open_call();
                     let open = |request| call.send(request, Pace::Replica);
                     let connections = Arc::clone(connections);
-                    self.spawn(Arc::clone(connection.batcher()).run(open, move || connections.check_stalled()));
+                    let on_stall = move || connections.check_stalled();
+                    self.spawn(Arc::clone(connection.batcher()).run(open, on_stall, move || !connection.is_open()));
                 }
                 queued.outcome
             }

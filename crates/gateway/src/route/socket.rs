@@ -1,25 +1,20 @@
 //! The socket of a connection to a replica: keeps it alive, batches its writes, and adds our window updates.
 //!
 //! h2 writes and flushes each message of 256 bytes or more by itself. That would cost both nodes a system call per
-//! request. So h2 writes to memory, and a task sends whatever has gathered there. No timer holds anything back.
+//! request. So h2 writes to memory, and its task then sends whatever has gathered there. No timer holds anything back.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::BufMut as _;
-use futures_util::FutureExt as _;
 use h2::StreamId;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tailwater_tls::Stream;
-use tokio::io::{
-    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, DuplexStream, Join, ReadBuf, ReadHalf,
-};
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf, ReadHalf};
 use tokio::time::{Instant, sleep_until};
 
 use self::frames::{Frames, GREETING, put_update};
@@ -28,37 +23,57 @@ mod frames;
 pub(super) mod fuzzing;
 
 /// The size of one batch. A connection holds at most two: one gathers while the other is sent.
-const BATCH_BYTES_MAX: usize = 32 << 10;
+const BATCH_BYTES_MAX: usize = 64 << 10;
 /// h2 reads one frame at a time, which would cost a system call and an acknowledgement for each 16 KiB.
 const READ_BYTES: usize = 128 << 10;
+/// For this long after a write, the next one first lets other calls add their requests.
+const BUSY_FOR: Duration = Duration::from_micros(500);
 
-/// A socket whose writes are batched. Dropping it closes the socket, even if bytes are still waiting.
-pub(super) type Batched<S> = Join<Reader<S>, DuplexStream>;
-
-/// Reads from the socket, and owns the task that writes to it.
-pub(super) struct Reader<S> {
+/// A socket whose writes gather in memory.
+pub(super) struct Batched<S> {
     socket: BufReader<ReadHalf<S>>,
     wire: Arc<Wire>,
-    _writer: JoinSet<io::Result<()>>,
 }
 
 /// Access to a socket that bypasses h2.
 pub(super) struct Wire {
     heard_at: Mutex<Instant>,
-    /// Window updates that wait to be sent. A stream adds only a few before the replica must have received one.
-    updates: Mutex<Vec<u8>>,
-    updated: Notify,
+    gathered: Mutex<Gathered>,
+}
+
+/// What waits to be sent.
+struct Gathered {
+    frames: Frames,
+    batch: Vec<u8>,
+    /// Window updates that wait for the end of a frame. A stream adds only a few before the replica must have received one.
+    updates: Vec<u8>,
+    /// Wakes the sender for an update, and h2 when there is room again.
+    sender: Option<Waker>,
+    blocked: Option<Waker>,
+    has_failed: bool,
 }
 
 impl Wire {
     pub(super) fn new() -> Self {
-        Self { heard_at: Instant::now().into(), updates: Mutex::default(), updated: Notify::new() }
+        let gathered = Gathered {
+            frames: Frames::new(),
+            batch: GREETING.to_vec(),
+            updates: Vec::new(),
+            sender: None,
+            blocked: None,
+            has_failed: false,
+        };
+        Self { heard_at: Instant::now().into(), gathered: gathered.into() }
     }
 
     /// Lets the replica send this many more bytes on a stream.
     pub(super) fn grant(&self, stream: StreamId, bytes: usize) {
-        put_update(&mut self.updates.lock(), stream.into(), bytes.try_into().expect("no more than a window"));
-        self.updated.notify_one();
+        let mut gathered = self.gathered.lock();
+        put_update(&mut gathered.updates, stream.into(), bytes.try_into().expect("no more than a window"));
+        gathered.add(&[]);
+        if let Some(sender) = gathered.sender.take() {
+            sender.wake();
+        }
     }
 
     /// Waits until no byte has arrived for this long.
@@ -66,6 +81,26 @@ impl Wire {
         let due = || *self.heard_at.lock() + time;
         while Instant::now() < due() {
             sleep_until(due()).await;
+        }
+    }
+}
+
+impl Gathered {
+    fn add(&mut self, written: &[u8]) {
+        self.frames.edit(written, &mut self.updates, &mut self.batch);
+    }
+
+    fn poll_batch(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if !self.batch.is_empty() {
+            return Poll::Ready(());
+        }
+        self.sender.get_or_insert_with(|| cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn unblock(&mut self) {
+        if let Some(blocked) = self.blocked.take() {
+            blocked.wake();
         }
     }
 }
@@ -85,52 +120,104 @@ pub(super) fn keep_alive(stream: &Stream, interval: Duration, timeout: Duration)
     Ok(())
 }
 
-/// Starts the writing task. It ends when the socket fails, and all later writes fail too.
-pub(super) fn batched<S: AsyncRead + AsyncWrite + Send + 'static>(socket: S, wire: Arc<Wire>) -> Batched<S> {
+/// Returns the socket for h2, and the future that sends what h2 writes. Writes don't wake that future, so h2's task must
+/// poll it after h2, each time. It never ends: once the socket has failed, all later writes fail.
+pub(super) fn batched<S: AsyncRead + AsyncWrite>(socket: S, wire: Arc<Wire>) -> (Batched<S>, impl Future<Output = ()>) {
     let (socket, out) = tokio::io::split(socket);
-    let (gathering, gathered) = tokio::io::duplex(BATCH_BYTES_MAX);
-    let mut writer = JoinSet::new();
-    writer.spawn(send(gathered, out, Arc::clone(&wire)));
-    tokio::io::join(Reader { socket: BufReader::with_capacity(READ_BYTES, socket), wire, _writer: writer }, gathering)
+    let batched = Batched { socket: BufReader::with_capacity(READ_BYTES, socket), wire: Arc::clone(&wire) };
+    let sending = async move {
+        let Err(error) = send(out, &wire).await;
+        tracing::debug!(%error, "a write to a replica failed");
+        wire.gathered.lock().has_failed = true;
+        wire.gathered.lock().unblock();
+        std::future::pending().await
+    };
+    (batched, sending)
 }
 
-impl<S: AsyncRead> AsyncRead for Reader<S> {
+impl<S: AsyncRead> AsyncRead for Batched<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_read(cx, buffer).map_ok(|()| *self.wire.heard_at.lock() = Instant::now())
     }
 }
 
-async fn send(mut gathered: DuplexStream, mut socket: impl AsyncWrite + Unpin, wire: Arc<Wire>) -> io::Result<()> {
-    let (mut batch, mut edited, mut frames) = (Vec::with_capacity(BATCH_BYTES_MAX), GREETING.to_vec(), Frames::new());
-    loop {
-        tokio::select! {
-            read = gathered.read_buf(&mut batch) => if read? == 0 { break },
-            () = wire.updated.notified() => {}
+impl<S> AsyncWrite for Batched<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let mut gathered = self.wire.gathered.lock();
+        if gathered.has_failed {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        // tokio runs a woken task next, so the other waiting calls haven't had their turn yet.
-        tokio::task::yield_now().await;
-        let room = BATCH_BYTES_MAX - batch.len();
-        gathered.read_buf(&mut (&mut batch).limit(room)).now_or_never().transpose()?;
-        frames.edit(&batch, &mut wire.updates.lock(), &mut edited);
-        socket.write_all(&edited).await?;
+        let room = BATCH_BYTES_MAX.saturating_sub(gathered.batch.len());
+        if room == 0 {
+            gathered.blocked = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let taken = &bytes[..bytes.len().min(room)];
+        gathered.add(taken);
+        Poll::Ready(Ok(taken.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// The socket closes when it is dropped, even if bytes are still waiting.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+async fn send(mut socket: impl AsyncWrite + Unpin, wire: &Wire) -> io::Result<std::convert::Infallible> {
+    let mut batch = Vec::new();
+    let mut busy_until = Instant::now();
+    loop {
+        poll_fn(|cx| wire.gathered.lock().poll_batch(cx)).await;
+        if Instant::now() < busy_until {
+            let_others_run().await;
+        }
+        {
+            let mut gathered = wire.gathered.lock();
+            std::mem::swap(&mut batch, &mut gathered.batch);
+            gathered.unblock();
+        }
+        socket.write_all(&batch).await?;
         // TLS may keep the end of a batch until it is flushed.
         socket.flush().await?;
         batch.clear();
-        edited.clear();
+        busy_until = Instant::now() + BUSY_FOR;
     }
-    socket.shutdown().await
+}
+
+/// Puts this task behind all that are ready. After `tokio::task::yield_now`, the next call would bring it to the front.
+async fn let_others_run() {
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-    use tokio::io::{BufWriter, duplex};
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, BufWriter, duplex};
 
     use super::*;
 
-    fn batched<S: AsyncRead + AsyncWrite + Send + 'static>(socket: S) -> Batched<S> {
-        super::batched(socket, Arc::new(Wire::new()))
+    /// Runs `work` on a batched socket, as a connection's task runs h2.
+    async fn beside_sender<S: AsyncRead + AsyncWrite>(socket: S, work: impl AsyncFnOnce(Batched<S>)) {
+        let (socket, sending) = batched(socket, Arc::new(Wire::new()));
+        tokio::select! {
+            biased;
+            () = work(socket) => {}
+            () = sending => unreachable!("it never ends"),
+        }
     }
 
     /// Returns the start of a connection, up to the payload of a very long DATA frame.
@@ -153,43 +240,52 @@ mod tests {
     #[tokio::test]
     async fn waiting_writes_leave_together_even_if_the_socket_buffers() {
         let (socket, mut replica) = duplex(100);
-        let (mut socket, mut read) = (batched(BufWriter::new(socket)), Vec::new());
-        for message in [&start()[..], b"one", b"two"] {
-            socket.write_all(message).await.unwrap();
-            socket.flush().await.unwrap();
-        }
-        assert!(replica.read_u8().now_or_never().is_none());
-        replica.read_buf(&mut read).await.unwrap();
-        assert_eq!(read, [&start()[..], b"onetwo"].concat());
+        beside_sender(BufWriter::new(socket), async |mut socket| {
+            for message in [&start()[..], b"one", b"two"] {
+                socket.write_all(message).await.unwrap();
+                socket.flush().await.unwrap();
+            }
+            assert!(replica.read_u8().now_or_never().is_none());
+            let mut read = Vec::new();
+            replica.read_buf(&mut read).await.unwrap();
+            assert_eq!(read, [&start()[..], b"onetwo"].concat());
+        })
+        .await;
     }
 
     #[tokio::test]
     async fn a_large_message_arrives_whole_through_a_slow_socket() {
         let (socket, mut replica) = duplex(1000);
         let message: Vec<u8> = start().into_iter().chain((0..251).cycle()).take(5 * BATCH_BYTES_MAX).collect();
-        let (mut socket, mut read) = (batched(socket), Vec::new());
-        let sending = async { socket.write_all(&message).await.and(socket.shutdown().await) };
-        tokio::try_join!(sending, replica.read_to_end(&mut read)).unwrap();
+        let mut read = vec![0; message.len()];
+        beside_sender(socket, async |mut socket| {
+            tokio::try_join!(socket.write_all(&message), replica.read_exact(&mut read)).unwrap();
+        })
+        .await;
         assert_eq!(read, message);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_stalled_connection_takes_two_batches_and_closes_when_dropped() {
         let (socket, mut replica) = duplex(1);
-        let mut socket = batched(socket);
-        socket.write_all(&vec![0; 2 * BATCH_BYTES_MAX]).await.unwrap();
-        tokio::task::yield_now().await;
-        assert!(socket.write_u8(0).now_or_never().is_none());
-        replica.write_u8(7).await.unwrap();
-        assert_eq!(socket.read_u8().await.unwrap(), 7);
-        drop(socket);
+        let message = [start(), vec![0; 2 * BATCH_BYTES_MAX - start().len()]].concat();
+        beside_sender(socket, async |mut socket| {
+            socket.write_all(&message).await.unwrap();
+            assert!(tokio::time::timeout(Duration::from_secs(1), socket.write_u8(0)).await.is_err());
+            replica.write_u8(7).await.unwrap();
+            assert_eq!(socket.read_u8().await.unwrap(), 7);
+        })
+        .await;
         assert!(replica.read_to_end(&mut Vec::new()).await.unwrap() <= 1);
     }
 
     #[tokio::test]
     async fn writes_fail_once_the_socket_has_failed() {
-        let mut socket = batched(duplex(1).0);
-        let error = socket.write_all(&vec![0; 3 * BATCH_BYTES_MAX]).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+        let socket = duplex(1).0;
+        beside_sender(socket, async |mut socket| {
+            let error = socket.write_all(&vec![0; 3 * BATCH_BYTES_MAX]).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+        })
+        .await;
     }
 }

@@ -22,7 +22,7 @@ use tailwater_api::write::Caller;
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
 use tailwater_model::{KeyRange, Revision};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, Sleep};
 
 use crate::Gateway;
 use crate::service::auth::{AuthView, Credentials};
@@ -39,8 +39,8 @@ use crate::wire::ticket::TICKET;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-/// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
-const LEADERLESS_TICKS_MAX: u32 = 3;
+/// A stream that requires a leader ends after this many election timeouts without one. etcd takes between two and three.
+const LEADERLESS_TIMEOUTS_MAX: f32 = 2.5;
 /// Delay before another attempt to raise the cell to a progress request's floor.
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -87,9 +87,10 @@ struct Waiting {
 }
 
 /// Tracks how long there has been no leader, for streams with the `hasleader` metadata.
+#[derive(Default)]
 struct LeaderWatch {
-    interval: Interval,
-    leaderless_ticks: u32,
+    /// Runs while there is no leader.
+    patience: Option<Pin<Box<Sleep>>>,
 }
 
 impl WatchCall {
@@ -106,11 +107,6 @@ impl WatchCall {
         if credentials.origin.via == Via::Node {
             control.follow_compactions();
         }
-        let leader = requires_leader.then(|| {
-            let mut interval = tokio::time::interval(gateway.config().election_timeout);
-            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            LeaderWatch { interval, leaderless_ticks: 0 }
-        });
         Self {
             requests: RequestStream::new(body, gateway.config().message_bytes_max()),
             view: gateway.auth(),
@@ -129,7 +125,7 @@ impl WatchCall {
             is_ending: false,
             polling: Some(Polling::default()),
             wants_follow_ups: false,
-            leader,
+            leader: requires_leader.then(LeaderWatch::default),
             fault: None,
         }
     }
@@ -286,13 +282,15 @@ impl WatchCall {
 
     fn poll_leader(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         let Some(leader) = &mut self.leader else { return Ok(()) };
-        while leader.interval.poll_tick(cx).is_ready() {
-            let is_known = self.gateway.fanout().snapshot().leader.is_some();
-            leader.leaderless_ticks = if is_known { 0 } else { leader.leaderless_ticks + 1 };
-            if leader.leaderless_ticks >= LEADERLESS_TICKS_MAX {
-                self.control.end_without_leader();
-                return Err(Fault::NoLeader);
-            }
+        // The fanout wakes all streams when this changes.
+        if self.gateway.fanout().peek().leader.is_some() {
+            leader.patience = None;
+            return Ok(());
+        }
+        let patience = self.gateway.config().election_timeout.mul_f32(LEADERLESS_TIMEOUTS_MAX);
+        if leader.patience.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience))).as_mut().poll(cx).is_ready() {
+            self.control.end_without_leader();
+            return Err(Fault::NoLeader);
         }
         Ok(())
     }

@@ -58,6 +58,7 @@ pub(crate) struct Front {
     version: String,
     ui: Ui,
     metrics: PrometheusHandle,
+    sample: Arc<OnceLock<Sample>>,
     tracer: Option<Tracer>,
     pub(super) watching: Option<Watching>,
     tier: Arc<str>,
@@ -67,6 +68,9 @@ pub(crate) struct Front {
 
 /// Returns the current status of this process.
 type Describe = Box<dyn Fn() -> Status + Send + Sync>;
+
+/// Sets the gauges that change without an event.
+type Sample = Box<dyn Fn() + Send + Sync>;
 
 /// Health and metrics of a process that has no gateway.
 pub(crate) trait Plain: Send + Sync {
@@ -109,6 +113,7 @@ impl Front {
             version,
             ui,
             metrics,
+            sample: Arc::default(),
             watching: config.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),
             tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, control)),
@@ -197,7 +202,21 @@ impl Front {
     /// Returns a function that renders the body of `/metrics`.
     pub(crate) fn render_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let metrics = self.metrics.clone();
-        move || exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
+        let sample = Arc::downgrade(&self.sample);
+        move || {
+            if let Some(sample) = sample.upgrade().as_deref().and_then(OnceLock::get) {
+                sample();
+            }
+            exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
+        }
+    }
+
+    /// Calls `sample` before each scrape.
+    ///
+    /// # Panics
+    /// Panics if called twice.
+    pub(crate) fn sample_with(&self, sample: impl Fn() + Send + Sync + 'static) {
+        assert!(self.sample.set(Box::new(sample)).is_ok(), "a process is sampled in one way");
     }
 
     /// Reserves memory for the send buffer of a new connection.

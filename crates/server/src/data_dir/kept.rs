@@ -14,7 +14,7 @@ pub(super) const MEMBER: &str = "kept-member-";
 pub(crate) const MIRROR: &str = "kept-mirror-";
 
 const SUMMARY: &str = "keeps old data that the cluster may lack";
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports kept data as a problem for as long as there is any. Runs until dropped.
 pub(crate) async fn report(data_dir: PathBuf, problems: Problems) {
@@ -32,7 +32,7 @@ pub(crate) async fn report(data_dir: PathBuf, problems: Problems) {
             problems.set("kept-data", SUMMARY, detail.clone());
             told = detail;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        crate::node::rounds::next_round(LOOK_INTERVAL).await;
     }
 }
 

@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::node::freshness::{self, STUCK};
 use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
+use crate::node::rounds::next_round;
 use crate::node::{archiving, loading};
 use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
@@ -32,8 +33,9 @@ const WAITING: &str = "tailwater: waiting for an upstream";
 const TRANSFERRING: &str = "tailwater: the state is being transferred";
 const NOT_LIVE: &str = "tailwater: no live tail from any upstream";
 
-/// Interval for checking the tail.
+/// Interval for checking the tail while this node is unready, or may turn so before the next of the usual checks.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
+const USUAL_WATCH_PERIOD: Duration = Duration::from_secs(1);
 /// The tail stream no longer counts as live after this many election timeouts without a message.
 const SILENT_TIMEOUTS_MAX: u32 = 3;
 
@@ -45,7 +47,7 @@ pub(crate) struct FanoutNode {
     host: Host,
     front: Front,
     peer_listeners: parking_lot::Mutex<Vec<Bound>>,
-    /// Runs the streams to the leader and the services for other nodes.
+    /// Runs the services for other nodes, and their stream to the leader.
     peers: Runtime,
     started: OnceLock<Started>,
     turned_away: Known,
@@ -164,14 +166,15 @@ impl FanoutNode {
         let greeter = Greeter::new(MemberId(0), directory.clone());
         let router_config =
             RouterConfig { link: self.config.link(), ..RouterConfig::new(self.config.request_timeout()) };
-        let router = Router::with_plane(None, greeter, router_config, self.peers.handle().clone());
+        let router = Router::with_plane(None, greeter.clone(), router_config.clone(), self.peers.handle().clone());
+        // With a stream on their own runtime, the writes of this node's clients change threads less often.
+        let clients_router = Router::with_plane(None, greeter, router_config, self.host.clients.handle().clone());
         let inside = self.host.clients.enter();
         let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
         self.config.set_up(&fanout);
         drop(inside);
-        let (router, remote) = (router.clone(), remote.clone());
         let write_plane =
-            Arc::new(TierPlane { router: router.clone(), fanout: fanout.clone(), remote: remote.clone() });
+            Arc::new(TierPlane { router: clients_router.clone(), fanout: fanout.clone(), remote: remote.clone() });
         let render = Box::new(self.front.render_metrics());
         let gateway = Gateway::with_plane(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
         gateway.accept_forwarded_names(&self.config.forwarding_secret);
@@ -191,6 +194,7 @@ impl FanoutNode {
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
         let routes = RouteKeeper {
             router,
+            clients_router,
             directory,
             fanout: fanout.clone(),
             remote: remote.clone(),
@@ -272,24 +276,30 @@ impl FanoutNode {
         let began = Instant::now();
         let (mut quiet_since, mut leaderless_until) = (began, began);
         let mut given_up = GivenUp::new(self.turned_away.clone(), self.id, self.config.name.clone());
+        let remote = started.remote.clone();
+        self.front.sample_with(move || freshness::export_age(&remote.freshness().report(Instant::now()), began));
+        let (mut changes, mut period) = (started.fanout.changes(), WATCH_PERIOD);
         loop {
-            tokio::time::sleep(WATCH_PERIOD).await;
+            tokio::select! {
+                () = next_round(period) => {}
+                _ = changes.changed() => {}
+            }
             let snapshot = started.fanout.snapshot();
             let word = started.remote.core_word();
             let (freshness, looked) = (started.remote.freshness(), Instant::now());
             let report = freshness.report(looked);
-            // Set the gauge here rather than on receipt, because the age keeps growing while nothing arrives.
-            freshness::export_age(&report, began);
             let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
             given_up.look(&snapshot, MemberId(source));
             if snapshot.leader.is_none() || report.is_leaderless {
                 // A new leader is named in a frame, and only a later heartbeat has the new age.
                 leaderless_until = looked + silence_max;
             }
-            let is_quiet = word.is_none_or(|word| {
-                let silence = started.remote.silence().unwrap_or(silence_max);
-                is_cut_off(silence, word.age, looked < leaderless_until, silence_max)
-            });
+            let silence = started.remote.silence().unwrap_or(silence_max);
+            let is_quiet_after = |time: Duration| {
+                let is_leaderless = looked + time < leaderless_until;
+                word.as_ref().is_none_or(|word| is_cut_off(silence + time, word.age + time, is_leaderless, silence_max))
+            };
+            let is_quiet = is_quiet_after(Duration::ZERO);
             if !is_quiet {
                 quiet_since = Instant::now();
             }
@@ -308,6 +318,9 @@ impl FanoutNode {
             if now.is_none() {
                 history = Some(snapshot.cursor.history);
             }
+            let is_well = now.is_none() && snapshot.leader.is_some() && !report.is_leaderless;
+            let stays_well = !is_quiet_after(USUAL_WATCH_PERIOD) && !freshness.is_stalled(looked + USUAL_WATCH_PERIOD);
+            period = if is_well && stays_well { USUAL_WATCH_PERIOD } else { WATCH_PERIOD };
             if now == unready {
                 continue;
             }

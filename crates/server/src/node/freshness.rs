@@ -9,6 +9,7 @@ use tailwater_consensus::{Consensus, MemberFreshness};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Freshness, FreshnessReport, Position};
 use tailwater_transport::{ClusterReport, DescribeClient, LinkConfig, Peers, tail_metrics};
+use tokio::sync::Notify;
 
 /// The error message that clients and probes get from a stuck node.
 pub(crate) const STUCK: &str = "tailwater: this node is stuck behind the leader; use another one";
@@ -46,6 +47,8 @@ pub(crate) struct MemberAge {
     fanout: Arc<OnceLock<Fanout>>,
     of_log: Arc<Mutex<MemberFreshness>>,
     of_fanout: Arc<Mutex<MemberFreshness>>,
+    /// Notified whenever this member is found to have no leader.
+    leaderless: Arc<Notify>,
 }
 
 impl MemberAge {
@@ -56,7 +59,7 @@ impl MemberAge {
         stuck_timeout: Duration,
     ) -> Self {
         let new = || Arc::new(Mutex::new(MemberFreshness::new(stuck_timeout, Instant::now())));
-        Self { consensus, peers, fanout, of_log: new(), of_fanout: new() }
+        Self { consensus, peers, fanout, of_log: new(), of_fanout: new(), leaderless: Arc::default() }
     }
 
     /// Returns the freshness of the event log, which other nodes follow.
@@ -67,7 +70,10 @@ impl MemberAge {
     /// Returns the freshness of what clients see, and whether the member is stuck.
     pub(crate) fn for_clients(&self) -> (FreshnessReport, bool) {
         let of_log = self.update(&self.of_log, None);
-        match self.fanout.get().map(|fanout| fanout.snapshot().cursor.position) {
+        if of_log.0.is_leaderless {
+            self.leaderless.notify_one();
+        }
+        match self.fanout.get().map(|fanout| fanout.peek().cursor.position) {
             // No client is served before the fanout has loaded its first state.
             None | Some(Position(0)) => of_log,
             served => self.update(&self.of_fanout, served),
@@ -79,6 +85,7 @@ impl MemberAge {
     pub(crate) async fn ask_others(self, link: LinkConfig) {
         let (client, directory) = (DescribeClient::new(&link), self.peers.directory());
         loop {
+            self.leaderless.notified().await;
             tokio::time::sleep(ASK_INTERVAL).await;
             if !self.for_readers().is_leaderless {
                 continue;

@@ -7,12 +7,14 @@ use tailwater_text::size::binary;
 use tailwater_transport::{RemoteSource, fetch_report};
 
 use super::memory::soft_limit;
+use super::rounds::next_round;
 use crate::config::Config;
 use crate::metrics::process::resident_bytes;
 use crate::peers::upstream::{Found, TELL_INTERVAL};
 
 /// A transfer adds at most about 100 MB in this time.
 const PERIOD: Duration = Duration::from_millis(100);
+const READY_PERIOD: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// What a key takes in memory besides its row.
 const KEY_BYTES: u64 = 200;
@@ -22,8 +24,12 @@ const REMEDY: &str = "give it more memory, or split the keys over several fanout
 pub(super) async fn report(config: &Config, fanout: &Fanout, remote: &RemoteSource, found: &Found) {
     let limit = soft_limit(config.soft_memory_bytes);
     let (mut told, mut warned, mut keys) = (Instant::now(), None::<Instant>, None);
+    let mut changes = fanout.changes();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::select! {
+            () = next_round(if keys.is_none() && fanout.is_ready() { READY_PERIOD } else { PERIOD }) => {}
+            _ = changes.changed(), if fanout.is_ready() => {}
+        }
         let is_loading = !fanout.is_ready();
         keys = match keys {
             None if is_loading => Some(keys_in_all(config, found).await),

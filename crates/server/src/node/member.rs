@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use tailwater_api::tail;
@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, kept, log_label, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
-use crate::node::{archiving, member_readiness, mirroring, remedy};
+use crate::node::{archiving, freshness, member_readiness, mirroring, remedy};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
@@ -164,11 +164,15 @@ impl MemberNode {
             own_plane.bypass_mirror();
         }
         peer.serve_tail(source.clone());
-        let write_plane: Arc<dyn Plane> = Arc::new(peer.router(&own_plane, config));
+        let router = peer.router(&own_plane, config);
+        router.look_after(consensus.leader_changes());
+        let write_plane: Arc<dyn Plane> = Arc::new(router);
         let plain = Arc::new(MemberFront::new(config, &consensus, &source, peer.age(&consensus)));
         let reporting = consensus.clone();
         host.control.spawn(async move { reporting.report_tenants().await });
         let front = Front::new(plain, metrics, config, host.control.handle());
+        let (age, started) = (peer.age(&consensus), Instant::now());
+        front.sample_with(move || freshness::export_age(&age.for_clients().0, started));
         front.describe_with(peer.description(&consensus, &mirror));
         let read = config.roles.serves_clients().then(|| {
             let _inside = host.clients.enter();

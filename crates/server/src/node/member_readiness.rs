@@ -1,18 +1,23 @@
 //! Decides whether a running member serves. It doesn't while its data has diverged ([`aside`]), or while it is stuck.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tailwater_consensus::Consensus;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::Gateway;
 use tailwater_transport::TailService;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::node::aside;
 use crate::node::freshness::{self, MemberAge, STUCK};
+use crate::node::rounds::next_round;
 use crate::peers::upstream::TELL_INTERVAL;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Each tick of the replica brings the member's age up to date, and asks for a look if something is wrong. This interval
+/// matters only if the ticks have stopped.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const UNREADY_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Keeps the member's readiness current. `stands_aside` changes after that has taken effect for clients. Never returns.
 pub(super) async fn watch(
@@ -22,14 +27,14 @@ pub(super) async fn watch(
     read: Option<(Fanout, Gateway)>,
     stands_aside: watch::Sender<bool>,
 ) {
-    let started = Instant::now();
-    let (mut unready, mut logged) = (None, started);
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut unready, mut logged) = (None, Instant::now());
+    let unwell = check_at_each_tick(&consensus, age.clone());
     loop {
-        looks.tick().await;
+        tokio::select! {
+            () = next_round(if unready.is_some() { UNREADY_LOOK_INTERVAL } else { LOOK_INTERVAL }) => {}
+            () = unwell.notified() => {}
+        }
         let (rival, (report, is_stuck)) = (consensus.rival(), age.for_clients());
-        freshness::export_age(&report, started);
         let reason = if rival.is_some() { Some(aside::REASON) } else { is_stuck.then_some(STUCK) };
         let before = std::mem::replace(&mut unready, reason);
         if let Some(rival) = &rival
@@ -61,4 +66,18 @@ pub(super) async fn watch(
             (_, Some(_)) => {}
         }
     }
+}
+
+/// Returns what is notified at once, and then at each tick at which the member must not serve.
+fn check_at_each_tick(consensus: &Consensus, age: MemberAge) -> Arc<Notify> {
+    let unwell = Arc::new(Notify::new());
+    unwell.notify_one();
+    let (replica, notified) = (consensus.clone(), Arc::clone(&unwell));
+    consensus.observe_ticks(move || {
+        let (_, is_stuck) = age.for_clients();
+        if is_stuck || replica.rival().is_some() {
+            notified.notify_one();
+        }
+    });
+    unwell
 }

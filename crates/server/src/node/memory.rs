@@ -6,13 +6,18 @@ use std::time::Duration;
 use tailwater_fanout::Fanout;
 
 use crate::metrics::process::resident_bytes;
+use crate::node::rounds::next_round;
 
-/// The interval between checks. Lists load at most about 100 MB per core in this time.
+/// The shortest interval between checks, and about the most that lists load in that time for each core.
 const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD_BYTES: u64 = 100_000_000;
+/// Far below the limit, checks are this many periods apart.
+const PERIODS_MAX: u64 = 20;
 
 /// Compares the process's memory with `limit`, or else with three quarters of the available memory. Never returns.
 pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
     let limit = soft_limit(limit);
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let mut has_warned = false;
     loop {
         let resident = resident_bytes();
@@ -20,8 +25,13 @@ pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
         if resident > limit && !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(resident, limit, "memory exceeds --soft-memory-bytes; further values are read from disk");
         }
-        tokio::time::sleep(PERIOD).await;
+        next_round(pause(limit.saturating_sub(resident), cores)).await;
     }
+}
+
+/// Returns a time in which the process can't fill `room` bytes.
+fn pause(room: u64, cores: u64) -> Duration {
+    PERIOD * (room / PERIOD_BYTES / cores).clamp(1, PERIODS_MAX) as u32
 }
 
 /// Returns the value of `--soft-memory-bytes`, or its default, and exports it.
@@ -57,6 +67,12 @@ mod tests {
 
     fn available(files: &[(&str, &str)]) -> u64 {
         available_bytes(|path| files.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned()))
+    }
+
+    #[test]
+    fn checks_come_closer_as_the_memory_fills() {
+        let millis = |room, cores| pause(room, cores).as_millis();
+        assert_eq!([millis(1 << 40, 2), millis(1 << 30, 2), millis(1 << 30, 16), millis(0, 1)], [2000, 500, 100, 100]);
     }
 
     #[test]

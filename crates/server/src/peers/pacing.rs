@@ -41,14 +41,12 @@ pub(crate) async fn run(tail: TailService, fixed: u64, plane: Arc<dyn Plane>, la
     }
     let mut pace = Pace::new();
     loop {
+        tail.transfer_begun().await;
         let due = Instant::now() + PERIOD;
         sleep_until(due).await;
-        if tail.is_transferring()
-            && let Ok(Ok(_)) = tokio::time::timeout(PERIOD * 10, plane.ask_leader(Request::Barrier)).await
-        {
-            pace.on_delay(due.elapsed() + last_sync());
-        } else {
-            pace = Pace::new();
+        match tokio::time::timeout(PERIOD * 10, plane.ask_leader(Request::Barrier)).await {
+            Ok(Ok(_)) if tail.is_transferring() => pace.on_delay(due.elapsed() + last_sync()),
+            _ => pace = Pace::new(),
         }
         tail.set_transfer_rate(pace.bytes_per_second);
     }

@@ -10,8 +10,12 @@ use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, fetch_report};
 
-/// Interval for checking whether the source or the leader has changed.
-const PERIOD: Duration = Duration::from_millis(50);
+use crate::node::rounds::next_round;
+
+/// Interval for checking whether the source has changed. A new one nearly always names the leader, which is noticed at once.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The same while the leader or the relay is unknown.
+const SEARCH_PERIOD: Duration = Duration::from_millis(50);
 /// Delay between attempts to find the URL of the relay that this node follows.
 const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for fetching a node's description.
@@ -55,10 +59,11 @@ impl Plane for TierPlane {
     }
 }
 
-/// Keeps the router's target up to date. While this node follows a member, the target is the leader. While it follows a
+/// Keeps the routers' target up to date. While this node follows a member, the target is the leader. While it follows a
 /// relay, the target is that relay, because the members may be on an unreachable network. Runs until dropped.
 pub(crate) struct RouteKeeper {
     pub(crate) router: Router,
+    pub(crate) clients_router: Router,
     pub(crate) directory: Arc<Directory>,
     pub(crate) fanout: Fanout,
     pub(crate) remote: Arc<RemoteSource>,
@@ -73,6 +78,7 @@ impl RouteKeeper {
         let mut known: Option<(Vec<Member>, MemberId, Term)> = None;
         let mut relay: Option<Member> = None;
         let mut searched: Option<Instant> = None;
+        let mut changes = self.fanout.changes();
         loop {
             let snapshot = self.fanout.snapshot();
             let mut members = match snapshot.members.is_empty() {
@@ -93,14 +99,19 @@ impl RouteKeeper {
                     leader = relay.id;
                 }
             }
+            let is_found = source.is_some() && leader != MemberId(0) && (is_member || source == Some(leader));
             // Update only on a change, because the router may have newer information than the tail.
             let now = (members, leader, snapshot.term);
             if known.as_ref() != Some(&now) {
                 self.directory.set_members(&now.0);
                 self.router.set_leader(leader);
+                self.clients_router.set_leader(leader);
                 known = Some(now);
             }
-            tokio::time::sleep(PERIOD).await;
+            tokio::select! {
+                () = next_round(if is_found { PERIOD } else { SEARCH_PERIOD }) => {}
+                _ = changes.changed() => {}
+            }
         }
     }
 

@@ -17,6 +17,7 @@ mod flags;
 mod grpc;
 mod healing;
 mod http;
+mod idle;
 mod kept;
 mod lifecycle;
 mod limits;

@@ -194,6 +194,17 @@ impl Server {
         stats.map(thread).collect()
     }
 
+    /// Returns how often the running threads have gone to sleep.
+    pub(crate) fn wake_ups(&self) -> u32 {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        let statuses = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("status")).ok());
+        let count = |status: String| {
+            let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+            line.unwrap().trim().parse::<u32>().unwrap()
+        };
+        statuses.map(count).sum()
+    }
+
     /// The value of a metric whose line begins with `prefix`.
     pub(crate) fn metric(&self, prefix: &str) -> f64 {
         self.find_metric(prefix).unwrap_or_else(|| panic!("no {prefix} in the metrics"))

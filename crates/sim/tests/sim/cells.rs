@@ -41,7 +41,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 6,
+        CellsBug::Page => 2,
         CellsBug::Create => 3,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
@@ -55,7 +55,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::UsersForgotten => 2,
         CellsBug::SentTwice => 2,
         CellsBug::QuietForgotten => 1,
-        CellsBug::SwapNeedsToken => 3,
+        CellsBug::SwapNeedsToken => 4,
         CellsBug::PollingUntold => 4,
     }
 }

@@ -14,6 +14,8 @@ pub(super) const PROTOCOL_VERSION: u32 = 1;
 pub(super) const COPY_ONLY: &str = "tailwater-copy-only";
 /// Metadata of a transfer: the reader's description, by which `tailwater status` finds it.
 pub(super) const READER: &str = "tailwater-reader-bin";
+/// Metadata of a follower: the milliseconds that may pass between heartbeats. Releases up to 0.2.0 neither send nor read it.
+pub(super) const HEARTBEAT_MS: &str = "tailwater-heartbeat-ms";
 /// Maximum response size, which is the limit of gRPC's framing. A row is never split across messages, and neither is
 /// the set of users and roles, but both have far lower size limits. Sources are trusted: a reader accepts whatever they
 /// send.

@@ -14,18 +14,21 @@ use tailwater_api::tail::tail_server::{Tail, TailServer};
 use tailwater_consensus::{Shown, Vouched};
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
 use tailwater_model::{Background, FreshnessReport, KeyRange, MemberId, Position, Revision, Scope, Source};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
 
-use super::codec::{ANSWER_BYTES_MAX, COPY_ONLY, PROTOCOL_VERSION, QUESTION_BYTES_MAX, READER, cursor_in, range_in};
+use super::codec::{
+    ANSWER_BYTES_MAX, COPY_ONLY, HEARTBEAT_MS, PROTOCOL_VERSION, QUESTION_BYTES_MAX, READER, cursor_in, range_in,
+};
 use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::metrics;
 use super::rate::ByteRate;
-use super::serving::{self, Messages, Serving};
+use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
 use super::vouch::{shown_in, vouched_out};
+use follow::{Follower, Wanted};
 use hold::{Handovers, Hold};
 use secrets::{Marked, Needs};
 
@@ -42,9 +45,9 @@ mod transfer;
 pub struct TailServiceConfig {
     /// This node's cluster ID. Readers from other clusters are rejected. Default 0, which disables the check.
     pub cluster_id: u64,
-    /// Maximum interval between messages to a follower. Default 100 ms.
+    /// Maximum interval between messages to a follower, unless the follower asks for a longer one. Default 100 ms.
     pub heartbeat_interval: Duration,
-    /// Maximum concurrent followers. Each uses a mostly idle thread. Default 256.
+    /// Maximum concurrent followers. Each uses a thread while it catches up. Default 256.
     pub followers_max: usize,
     /// Maximum concurrent transfers. State copies between members have a separate limit of the same size. Default 4.
     pub transfers_max: usize,
@@ -112,6 +115,8 @@ pub type VouchAnswerer =
 /// Maximum number of history reads that use the CPU at once. Their combined scheduling weight is less than that of one
 /// write plane thread.
 const HISTORY_TURNS: usize = 2;
+/// The longest interval between heartbeats that a follower can ask for. Each hop adds up to this much to a node's age.
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Limit for a reader's description of itself, in bytes.
 const ANNOUNCED_BYTES_MAX: usize = 64 << 10;
 
@@ -139,6 +144,8 @@ struct Inner {
     history_reads: Arc<Semaphore>,
     /// Limits how many history reads scan for events at once. Reads that are waiting for their reader don't count.
     history_turns: Semaphore,
+    /// Notified when a transfer or copy begins.
+    transferring: Notify,
     transfer_rate: Arc<ByteRate>,
     history_rate: Arc<ByteRate>,
     stopping: watch::Sender<bool>,
@@ -176,6 +183,7 @@ impl TailService {
             copies: semaphore(config.transfers_max),
             history_reads: semaphore(config.history_reads_max),
             history_turns: Semaphore::new(HISTORY_TURNS),
+            transferring: Notify::new(),
             transfer_rate: Arc::new(ByteRate::new(config.transfer_bytes_per_second)),
             history_rate: Arc::new(ByteRate::new(config.history_bytes_per_second)),
             stopping: watch::Sender::new(false),
@@ -260,6 +268,14 @@ impl TailService {
         transfers.available_permits().min(copies.available_permits()) < config.transfers_max
     }
 
+    /// Waits until [`TailService::is_transferring`]. Only one caller may wait at a time.
+    #[doc(hidden)]
+    pub async fn transfer_begun(&self) {
+        while !self.is_transferring() {
+            self.inner.transferring.notified().await;
+        }
+    }
+
     /// Replaces [`TailServiceConfig::transfer_bytes_per_second`].
     pub fn set_transfer_rate(&self, bytes_per_second: u64) {
         self.inner.transfer_rate.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
@@ -304,7 +320,9 @@ impl TailService {
     fn bulk(&self, kind: &'static str, slots: &Arc<Semaphore>) -> Result<Serving, Status> {
         let rate = Some(Arc::clone(&self.inner.transfer_rate));
         let stall_max = Some(self.inner.config.stall_max);
-        Ok(Serving { background: Some(Background::Transfer), rate, stall_max, ..self.serving(kind, slots)? })
+        let serving = self.serving(kind, slots)?;
+        self.inner.transferring.notify_one();
+        Ok(Serving { background: Some(Background::Transfer), rate, stall_max, ..serving })
     }
 }
 
@@ -317,6 +335,9 @@ impl Tail for TailService {
     type SnapshotStream = SnapshotMessages;
 
     async fn follow(&self, request: Request<wire::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+        let asked = request.metadata().get(HEARTBEAT_MS).and_then(|asked| asked.to_str().ok()?.parse().ok());
+        let asked = Duration::from_millis(asked.unwrap_or(0)).min(HEARTBEAT_INTERVAL_MAX);
+        let heartbeat_interval = self.inner.config.heartbeat_interval.max(asked);
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let cursor = request.cursor.as_ref().map(cursor_in).ok_or_else(|| Status::invalid_argument("no cursor"))?;
@@ -329,8 +350,9 @@ impl Tail for TailService {
         let inner = Arc::clone(&self.inner);
         let announced = request.reader.map(NodeReport::from_wire).unwrap_or_default();
         let reader = inner.topology.register(NodeReport { id: MemberId(request.reader_id), ..announced });
-        let messages =
-            serving::spawn(serving, move |sink| follow::serve(&inner, &reader, cursor, (ranges, needs), sink))?;
+        let (sink, messages) = Sink::new(serving);
+        let wanted = Wanted { cursor, ranges, needs, heartbeat_interval };
+        tokio::spawn(Follower::new(inner, reader, wanted, sink).serve());
         Ok(Response::new(messages))
     }
 

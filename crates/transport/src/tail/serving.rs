@@ -1,4 +1,5 @@
-//! Runs each stream on a dedicated thread, because reading the source blocks and the reader may be slow.
+//! Runs a stream on a thread of its own, because reading the source blocks and the reader may be slow. A follower that
+//! keeps up reads only from memory, so a task serves it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ pub(super) struct Gone;
 /// The messages for a reader.
 pub(super) type Messages<T> = tokio_stream::wrappers::ReceiverStream<Result<T, Status>>;
 
-/// The thread's side of a stream.
+/// The serving side of a stream.
 pub(super) struct Sink<T> {
     messages: mpsc::Sender<Result<T, Status>>,
     runtime: Handle,
@@ -32,6 +33,8 @@ pub(super) struct Sink<T> {
     stall_max: Option<Duration>,
     kind: &'static str,
     _permit: OwnedSemaphorePermit,
+    /// Must be dropped after everything that holds the source.
+    _served: TaskTrackerToken,
 }
 
 /// Settings and resources for one stream.
@@ -40,7 +43,7 @@ pub(super) struct Serving {
     /// Set if the thread should run at a lower priority than the write plane.
     pub(super) background: Option<Background>,
     pub(super) permit: OwnedSemaphorePermit,
-    /// Tracks the thread. Must be dropped last.
+    /// Lets the service wait for the stream's end.
     pub(super) thread: TaskTrackerToken,
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) rate: Option<Arc<ByteRate>>,
@@ -52,30 +55,28 @@ pub(super) fn spawn<T: Send + 'static>(
     serving: Serving,
     serve: impl FnOnce(&mut Sink<T>) -> Result<(), Gone> + Send + 'static,
 ) -> Result<Messages<T>, Status> {
-    let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
-    let Serving { kind, background, permit, thread, stopping, rate, stall_max } = serving;
-    let mut sink = Sink { messages, runtime: Handle::current(), stopping, rate, stall_max, kind, _permit: permit };
+    let (kind, background) = (serving.kind, serving.background);
+    let (mut sink, messages) = Sink::new(serving);
     let run = move || {
         background.into_iter().for_each(Background::lower_this_thread);
-        let streams = ::metrics::gauge!(metrics::STREAMS, "kind" => kind);
-        streams.increment(1.0);
         // There is nothing to report: the reader is gone or has already been sent the error.
         let _ = serve(&mut sink);
-        streams.decrement(1.0);
-        drop(sink);
-        drop(thread);
     };
     std::thread::Builder::new()
         .name(format!("tail-{kind}"))
         .spawn(run)
         .map_err(|error| Status::resource_exhausted(format!("a thread can't be started: {error}")))?;
-    Ok(receiver.into())
+    Ok(messages)
 }
 
 impl<T: Send> Sink<T> {
-    /// Waits until there is room for a message.
-    pub(super) fn ready(&mut self) -> Result<(), Gone> {
-        self.wait_for_room().map(drop)
+    /// Returns both sides of a new stream.
+    pub(super) fn new(serving: Serving) -> (Self, Messages<T>) {
+        let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
+        let Serving { kind, permit, thread, stopping, rate, stall_max, .. } = serving;
+        ::metrics::gauge!(metrics::STREAMS, "kind" => kind).increment(1.0);
+        let runtime = Handle::current();
+        (Self { messages, runtime, stopping, rate, stall_max, kind, _permit: permit, _served: thread }, receiver.into())
     }
 
     /// Waits for a permit from `turns`, or until the stream ends.
@@ -129,28 +130,45 @@ impl<T: Send> Sink<T> {
     }
 
     fn wait_for_room(&mut self) -> Result<mpsc::Permit<'_, Result<T, Status>>, Gone> {
-        let Self { messages, runtime, stopping, stall_max, kind, .. } = self;
-        runtime.block_on(async {
-            let stalled = async {
-                match stall_max {
-                    Some(stall_max) => tokio::time::sleep(*stall_max).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                biased;
-                () = stopped(stopping) => {
-                    // The reader may be gone too.
-                    drop(messages.try_send(Err(Status::unavailable("the source is shutting down"))));
-                    Err(Gone)
-                }
-                room = messages.reserve() => room.map_err(|_| Gone),
-                () = stalled => {
-                    tracing::warn!(kind, "disconnecting a stalled reader");
-                    Err(Gone)
-                }
+        self.runtime.clone().block_on(self.room())
+    }
+
+    /// Returns the room for one message, once there is any.
+    pub(super) async fn room(&mut self) -> Result<mpsc::Permit<'_, Result<T, Status>>, Gone> {
+        let Self { messages, stopping, stall_max, kind, .. } = self;
+        let stalled = async {
+            match stall_max {
+                Some(stall_max) => tokio::time::sleep(*stall_max).await,
+                None => std::future::pending().await,
             }
-        })
+        };
+        tokio::select! {
+            biased;
+            () = stopped(stopping) => {
+                // The reader may be gone too.
+                drop(messages.try_send(Err(Status::unavailable("the source is shutting down"))));
+                Err(Gone)
+            }
+            room = messages.reserve() => room.map_err(|_| Gone),
+            () = stalled => {
+                tracing::warn!(kind, "disconnecting a stalled reader");
+                Err(Gone)
+            }
+        }
+    }
+
+    /// Resolves when the reader is gone, or the service stops.
+    pub(super) async fn ended(&mut self) {
+        tokio::select! {
+            () = self.messages.closed() => {}
+            () = stopped(&mut self.stopping) => {}
+        }
+    }
+}
+
+impl<T> Drop for Sink<T> {
+    fn drop(&mut self) {
+        ::metrics::gauge!(metrics::STREAMS, "kind" => self.kind).decrement(1.0);
     }
 }
 

@@ -3,27 +3,43 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tailwater_consensus::plane::Plane;
 use tailwater_model::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// How often the local replica is polled. Waiters learn of a new leader within this time.
+/// How often a local replica is polled if it doesn't announce its changes. Waiters learn of a new leader within this time.
 const PERIOD: Duration = Duration::from_millis(10);
 
 /// The leader according to the local replica or, if there is no replica, according to other nodes.
 pub(super) struct LeaderWatch {
     replica: Option<Arc<dyn Plane>>,
     leader: watch::Sender<MemberId>,
-    task: Option<AbortHandle>,
+    task: Mutex<Option<AbortHandle>>,
 }
 
 impl LeaderWatch {
     pub(super) fn start(replica: Option<Arc<dyn Plane>>, handle: &Handle) -> Self {
         let leader = watch::channel(MemberId(0)).0;
         let task = replica.clone().map(|replica| handle.spawn(look(replica, leader.clone())).abort_handle());
-        Self { replica, leader, task }
+        Self { replica, leader, task: Mutex::new(task) }
+    }
+
+    /// Looks at the replica after each of `changes`, and no longer polls it.
+    pub(super) fn look_after(&self, mut changes: watch::Receiver<MemberId>, handle: &Handle) {
+        let Some(replica) = self.replica.clone() else { return };
+        let sender = self.leader.clone();
+        changes.mark_changed();
+        let looking = handle.spawn(async move {
+            while changes.changed().await.is_ok() {
+                publish(&*replica, &sender);
+            }
+        });
+        if let Some(polling) = self.task.lock().replace(looking.abort_handle()) {
+            polling.abort();
+        }
     }
 
     /// Returns the current leader, or 0 if none is known.
@@ -31,7 +47,9 @@ impl LeaderWatch {
         let Some(replica) = &self.replica else { return *self.leader.borrow() };
         let leader = replica.status().leader;
         // Publish the value to waiters too, so that it is never compared with an older view.
-        set(&self.leader, leader);
+        if *self.leader.borrow() != leader {
+            publish(&**replica, &self.leader);
+        }
         leader
     }
 
@@ -70,7 +88,7 @@ impl LeaderWatch {
 
 impl Drop for LeaderWatch {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        self.task.get_mut().iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -80,10 +98,18 @@ fn set(sender: &watch::Sender<MemberId>, leader: MemberId) {
     }
 }
 
+/// Reads the replica's leader under the channel's lock, so that an older view never replaces a newer one.
+fn publish(replica: &dyn Plane, sender: &watch::Sender<MemberId>) {
+    sender.send_if_modified(|known| {
+        let leader = replica.status().leader;
+        std::mem::replace(known, leader) != leader
+    });
+}
+
 async fn look(replica: Arc<dyn Plane>, sender: watch::Sender<MemberId>) {
     let mut period = tokio::time::interval(PERIOD);
     loop {
         period.tick().await;
-        set(&sender, replica.status().leader);
+        publish(&*replica, &sender);
     }
 }

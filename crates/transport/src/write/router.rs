@@ -156,6 +156,12 @@ impl Router {
         Self { inner: Arc::new(inner) }
     }
 
+    /// Makes the router learn of its replica's new leaders from `changes`, rather than by polling.
+    #[doc(hidden)]
+    pub fn look_after(&self, changes: tokio::sync::watch::Receiver<MemberId>) {
+        self.inner.leader.look_after(changes, &self.inner.handle);
+    }
+
     /// Sets the current leader. For nodes without a replica, which learn of the leader from the tail.
     pub fn set_leader(&self, leader: MemberId) {
         self.inner.leader.hint(leader);

@@ -85,6 +85,23 @@ impl ReplicaCore {
         self.gathering = gathering;
     }
 
+    /// Whether commands wait to be proposed.
+    pub(crate) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Whether this member leads, and can propose nothing until its last batch is synced.
+    pub(crate) fn awaits_batch(&self) -> bool {
+        self.standing().is_leader && self.persisted < self.batch
+    }
+
+    /// Whether this member serves as leader, and has sent its whole log to all others.
+    pub(crate) fn has_sent_all(&self) -> bool {
+        let raft = &self.node.raft;
+        let last = raft.raft_log.last_index();
+        self.serves() && !self.held_back && raft.prs().iter().all(|(id, peer)| *id == raft.id || peer.next_idx > last)
+    }
+
     /// Proposes queued commands, one batch at a time. Commands that arrive while a batch is being synced form the next
     /// batch.
     ///

@@ -17,13 +17,14 @@ const WAITING_BYTES_MAX: usize = 256 << 10;
 /// While the replica has this many calls, further ones should gather. Each batch of reads costs the replica a round trip
 /// to the leader, and it makes only one at a time anyway.
 const BUSY_CALLS: usize = 32;
-/// A stream is stalled after this many ticks without an answer, and again after each four times as many.
-const STALLED_TICKS: u32 = 5;
+/// A stream is stalled after a whole tick without an answer, and again after each so many ticks.
+const STALLED_TICKS: u32 = 4;
 /// A stream is given up after this many ticks without an answer. A replica accepts it at once, and times its calls out
 /// much sooner. But a proxy may lose one stream silently, and still pass the checks of its connection on.
-const UNACCEPTED_TICKS_MAX: u32 = 80;
-const UNANSWERED_TICKS_MAX: u32 = 600;
-const BATCH_BYTES: usize = 16 << 10;
+const UNACCEPTED_TICKS_MAX: u32 = 16;
+const UNANSWERED_TICKS_MAX: u32 = 120;
+/// A stream closes after this many ticks without a call, so that its connection can rest. An idle Kubernetes keeps it open.
+const IDLE_TICKS_MAX: u32 = 4;
 
 /// `A` takes the answer to a call.
 pub(super) struct Calls<A> {
@@ -33,8 +34,8 @@ pub(super) struct Calls<A> {
     batch: Vec<u8>,
     sent: BTreeMap<u32, A>,
     last_id: u32,
-    /// `last_id` at the last tick.
-    ticked_id: Option<u32>,
+    /// The ticks since the last call was added.
+    idle_ticks: u32,
     /// The ticks for which sent calls have waited since the last answer.
     waited_ticks: u32,
 }
@@ -67,7 +68,7 @@ pub(super) enum Tick {
     Stalled,
     /// They have had none for so long that it must end.
     Lost,
-    /// It was idle since the last tick, and is closed now.
+    /// It was idle, and is closed now.
     Closed,
 }
 
@@ -87,7 +88,7 @@ impl<A> Default for Calls<A> {
             batch: Vec::new(),
             sent: BTreeMap::new(),
             last_id: 0,
-            ticked_id: None,
+            idle_ticks: 0,
             waited_ticks: 0,
         }
     }
@@ -96,6 +97,11 @@ impl<A> Default for Calls<A> {
 impl<A> Calls<A> {
     pub(super) fn is_busy(&self) -> bool {
         self.sent.len() >= BUSY_CALLS
+    }
+
+    /// Whether there is more than one call.
+    pub(super) fn has_company(&self) -> bool {
+        self.waiting.len() + self.sent.len() > 1
     }
 
     /// Queues a call. Returns `None` if it must be sent by itself.
@@ -112,6 +118,7 @@ impl<A> Calls<A> {
             self.phase = Phase::Opening;
         }
         self.last_id = self.last_id.wrapping_add(1);
+        self.idle_ticks = 0;
         self.waiting.push((self.last_id, answer));
         put_head(&mut self.batch, self.last_id, kind, headers);
         grpc::put_prefix(&mut self.batch, message.len());
@@ -122,7 +129,9 @@ impl<A> Calls<A> {
     /// Returns the requests of all waiting calls, which count as sent from now on.
     pub(super) fn take_batch(&mut self) -> Bytes {
         self.sent.extend(self.waiting.drain(..));
-        std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_BYTES)).into()
+        // The next batch is likely to be of a similar size.
+        let next = Vec::with_capacity(self.batch.len() + self.batch.len() / 4);
+        std::mem::replace(&mut self.batch, next).into()
     }
 
     pub(super) fn on_accepted(&mut self) {
@@ -135,9 +144,10 @@ impl<A> Calls<A> {
         self.sent.remove(&id)
     }
 
-    pub(super) fn tick(&mut self) -> Tick {
-        let has_no_new_call = self.ticked_id.replace(self.last_id) == Some(self.last_id);
-        if has_no_new_call && self.waiting.is_empty() && self.sent.is_empty() {
+    /// `is_retired` says that the connection takes no further calls, and only waits for this stream to end.
+    pub(super) fn tick(&mut self, is_retired: bool) -> Tick {
+        self.idle_ticks += 1;
+        if (is_retired || self.idle_ticks > IDLE_TICKS_MAX) && self.waiting.is_empty() && self.sent.is_empty() {
             *self = Self::default();
             return Tick::Closed;
         }
@@ -145,7 +155,7 @@ impl<A> Calls<A> {
         if self.waited_ticks >= if self.phase == Phase::Open { UNANSWERED_TICKS_MAX } else { UNACCEPTED_TICKS_MAX } {
             return Tick::Lost;
         }
-        if self.waited_ticks % (4 * STALLED_TICKS) == STALLED_TICKS { Tick::Stalled } else { Tick::Working }
+        if self.waited_ticks % STALLED_TICKS == 2 { Tick::Stalled } else { Tick::Working }
     }
 
     /// Closes the stream after it was refused, or has broken. Returns all calls that have no answer.
@@ -207,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_stream_without_answers_is_given_up() {
-        let ticks_until_lost = |mut calls: Calls<char>| (1..).find(|_| calls.tick() == Tick::Lost);
+        let ticks_until_lost = |mut calls: Calls<char>| (1..).find(|_| calls.tick(false) == Tick::Lost);
         assert_eq!(ticks_until_lost(begun()), Some(UNACCEPTED_TICKS_MAX));
         let mut accepted = begun();
         accepted.on_accepted();
@@ -220,9 +230,19 @@ mod tests {
         assert_eq!(calls.on_answer(2), None, "it isn't sent yet");
         calls.take_batch();
         assert_eq!(calls.on_answer(2), Some('b'));
-        let ticks: Vec<_> = (0..STALLED_TICKS).map(|_| calls.tick()).collect();
-        assert_eq!(ticks, [Tick::Working, Tick::Working, Tick::Working, Tick::Working, Tick::Stalled]);
+        assert_eq!(
+            [calls.tick(true), calls.tick(true), calls.tick(true)],
+            [Tick::Working, Tick::Stalled, Tick::Working]
+        );
         assert_eq!(calls.on_answer(1), Some('a'));
-        assert_eq!(calls.tick(), Tick::Closed);
+        assert_eq!(calls.tick(true), Tick::Closed);
+    }
+
+    #[test]
+    fn an_idle_stream_waits_a_little_for_the_next_call() {
+        let mut calls = begun();
+        calls.take_batch();
+        assert_eq!((calls.on_answer(1), calls.on_answer(2)), (Some('a'), Some('b')));
+        assert_eq!((1..).find(|_| calls.tick(false) == Tick::Closed), Some(IDLE_TICKS_MAX + 1));
     }
 }

@@ -16,7 +16,7 @@ use tower::ServiceExt as _;
 
 use super::reports::Reports;
 use super::{Contact, Shared};
-use crate::tail::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, cursor_out, range_out};
+use crate::tail::codec::{ANSWER_BYTES_MAX, HEARTBEAT_MS, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeReport;
 use crate::tail::pieces::Assembly;
 use crate::tail::server::CoreWord;
@@ -28,6 +28,8 @@ const PART_BYTES_MIN: u64 = 1 << 10;
 /// A source that was left for its silence is only tried again after the others. It then gets this many silence timeouts
 /// for its first frame, because it may be reading a huge record, or be behind a congested link.
 const SECOND_TRY_TIMEOUTS: u32 = 8;
+/// A reader asks for this many heartbeats in each silence timeout.
+const HEARTBEATS_PER_TIMEOUT: u32 = 5;
 
 /// State kept between calls.
 #[derive(Default)]
@@ -223,6 +225,9 @@ fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
         reader: Some(announced.to_wire()),
         without_secrets: shared.config.without_secrets,
     };
+    let mut request = tonic::Request::new(request);
+    let heartbeat_ms = u64::try_from((shared.config.silence_max / HEARTBEATS_PER_TIMEOUT).as_millis());
+    request.metadata_mut().insert(HEARTBEAT_MS, heartbeat_ms.unwrap_or(u64::MAX).into());
     let (partial_bytes, silence_max) = (Arc::new(AtomicU64::new(0)), first_silence_max(shared, &source));
     let bytes = partial_bytes.clone();
     let count = move |response: http::Response<Body>| response.map(|body| counted(body, bytes));

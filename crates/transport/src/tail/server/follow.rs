@@ -1,79 +1,193 @@
 //! Serves one follower: sends the frames after its cursor, and periodic heartbeats.
+//!
+//! A task serves a follower that keeps up, so a write wakes no further thread. Reads of the log and large frames go to a
+//! thread that may block, because the task shares its thread with raft's messages.
 
-use std::time::{Duration, Instant};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, Fact, KeyRange, TailError};
+use tailwater_model::{Cursor, Fact, Frame, KeyRange, Position, Source, TailError};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, Sleep};
 use tonic::Status;
 
+use super::hold::Hold;
 use super::secrets::Needs;
 use super::{Inner, covers};
 use crate::tail::codec::{cursor_out, fact_out, sealed};
+use crate::tail::metrics;
 use crate::tail::pieces::{PIECE_BYTES, Pieces};
 use crate::tail::serving::{Gone, Sink, behind, bytes_of};
 use crate::tail::topology::Reader;
 
-/// Runs until the reader disconnects or can no longer be served.
-pub(super) fn serve(
-    inner: &Inner,
-    reader: &Reader,
-    mut cursor: Cursor,
-    (ranges, needs): (Vec<KeyRange>, Needs),
-    sink: &mut Sink<wire::FollowResponse>,
-) -> Result<(), Gone> {
-    let source = (inner.source)();
-    let mut hold = inner.holds.take(cursor);
-    let id = format!("{:x}", reader.id().0);
-    tracing::info!(reader = id, revision = cursor.revision.0, "serving the tail to a reader");
-    covers(&*source, &ranges).map_err(|status| sink.fail(status))?;
-    // Fail early on a relay that has no state yet, rather than keep the reader waiting.
-    let begin = source.transfer_begin().map_err(|error| sink.fail(Status::unavailable(error.to_string())))?;
-    let newest = begin.0.position;
-    // A restarted member replays its log, so its readers may be ahead of it. They miss everything that it publishes
-    // until it has overtaken them.
-    let mut is_behind = newest < cursor.position;
-    sink.send(greeting(inner, begin, cursor))?;
-    let mut heartbeat = Instant::now();
-    loop {
-        // Later frames are in memory, so the hold is no longer needed.
-        hold.take_if(|_| cursor.position >= newest);
-        if let Some(hold) = &hold {
-            hold.renew();
-        }
-        // Wait for room first, so that nothing is read for a stalled reader.
-        sink.ready()?;
-        let frames = match source.follow(cursor, PIECE_BYTES, inner.config.heartbeat_interval) {
-            Ok(frames) => frames,
-            Err(TailError::Behind(_)) => return resync(Reason::Compacted, sink),
-            Err(TailError::OtherHistory) => return resync(Reason::OtherHistory, sink),
-            Err(TailError::Closed) => return Err(sink.fail(Status::unavailable("the tail has ended"))),
-            Err(error @ TailError::Storage(_)) => return Err(sink.fail(Status::internal(error.to_string()))),
-        };
-        let frames = inner.frames_for(needs, frames);
-        let may_jump = source.has_jumps();
-        for (index, mut frames) in Pieces::new(&frames, &ranges, PIECE_BYTES).enumerate() {
-            frames.iter_mut().for_each(|frame| frame.may_jump = may_jump);
-            // A huge record takes seconds to send, and the reader must not consider its tail dead meanwhile.
-            let heartbeat = (index > 0).then(|| word(inner, cursor));
-            let bytes = frames.iter().map(|frame| bytes_of(&frame.rows)).sum();
-            sink.send_rows(wire::FollowResponse { frames, heartbeat, resync: None }, bytes)?;
-        }
-        cursor = behind(cursor, &frames);
-        reader.reached(cursor);
-        if is_behind && !frames.is_empty() {
-            is_behind = false;
-            let now = source.transfer_begin().map_err(|error| sink.fail(Status::unavailable(error.to_string())))?;
-            sink.send(greeting(inner, now, cursor))?;
-        }
-        // Send heartbeats on a busy stream too, because frames don't carry the time since the last contact with the
-        // cell.
-        if frames.is_empty() || heartbeat.elapsed() >= inner.config.heartbeat_interval {
-            heartbeat = Instant::now();
-            let heartbeat = Some(word(inner, cursor));
-            sink.send(wire::FollowResponse { heartbeat, ..Default::default() })?;
+/// A task encodes frames with at most this many events and bytes.
+const SMALL_EVENTS_MAX: usize = 256;
+const SMALL_BYTES_MAX: usize = 256 << 10;
+
+type Frames = Vec<Arc<Frame>>;
+
+/// What a reader has asked for.
+pub(super) struct Wanted {
+    pub(super) cursor: Cursor,
+    pub(super) ranges: Vec<KeyRange>,
+    pub(super) needs: Needs,
+    pub(super) heartbeat_interval: Duration,
+}
+
+/// One follower's stream.
+pub(super) struct Follower {
+    inner: Arc<Inner>,
+    reader: Reader,
+    source: Arc<dyn Source>,
+    /// Its cursor moves with the frames that are sent.
+    wanted: Wanted,
+    hold: Option<Hold>,
+    /// The source's position when the stream began.
+    newest: Position,
+    /// A restarted member replays its log, so its readers may be ahead of it. They miss everything that it publishes
+    /// until it has overtaken them.
+    is_behind: bool,
+    /// Ends when the next heartbeat is due.
+    heartbeat: Pin<Box<Sleep>>,
+    sent_bytes: ::metrics::Counter,
+    /// Declared last, so that the stream counts as open until the source is released.
+    sink: Sink<wire::FollowResponse>,
+}
+
+impl Follower {
+    pub(super) fn new(inner: Arc<Inner>, reader: Reader, wanted: Wanted, sink: Sink<wire::FollowResponse>) -> Self {
+        let id = format!("{:x}", reader.id().0);
+        tracing::info!(reader = id, revision = wanted.cursor.revision.0, "serving the tail to a reader");
+        Self {
+            source: (inner.source)(),
+            hold: inner.holds.take(wanted.cursor),
+            newest: Position(0),
+            is_behind: false,
+            heartbeat: Box::pin(tokio::time::sleep(wanted.heartbeat_interval)),
+            sent_bytes: ::metrics::counter!(metrics::SENT_BYTES, "kind" => "follow"),
+            inner,
+            reader,
+            wanted,
+            sink,
         }
     }
+
+    /// Runs until the reader disconnects or can no longer be served.
+    pub(super) async fn serve(mut self) -> Result<(), Gone> {
+        if let Err(status) = covers(&*self.source, &self.wanted.ranges) {
+            return self.end(Err(status)).await;
+        }
+        // Fail early on a relay that has no state yet, rather than keep the reader waiting.
+        self.newest = self.greet().await?;
+        self.is_behind = self.newest < self.wanted.cursor.position;
+        loop {
+            // Later frames are in memory, so the hold is no longer needed.
+            self.hold.take_if(|_| self.wanted.cursor.position >= self.newest);
+            if let Some(hold) = &self.hold {
+                hold.renew();
+            }
+            // Wait for room first, so that nothing is read for a stalled reader.
+            drop(self.sink.room().await?);
+            match self.frames_in_memory().await {
+                Some(frames) if is_small(&frames) => self.send_frames(frames).await?,
+                frames => {
+                    let sending = tokio::task::spawn_blocking(move || self.send_blocking(frames));
+                    self = sending.await.map_err(|_| Gone)??;
+                }
+            }
+        }
+    }
+
+    /// Waits for frames, or until a heartbeat is due. Returns `None` if the source can't serve from memory.
+    async fn frames_in_memory(&mut self) -> Option<Frames> {
+        tokio::select! {
+            biased;
+            frames = poll_fn(|cx| self.source.poll_follow(self.wanted.cursor, PIECE_BYTES, cx)) => frames,
+            () = &mut self.heartbeat => Some(Vec::new()),
+            () = self.sink.ended() => Some(Vec::new()),
+        }
+    }
+
+    /// Sends `frames`, or else reads the next ones first. Blocks.
+    fn send_blocking(mut self, frames: Option<Frames>) -> Result<Self, Gone> {
+        let Wanted { cursor, heartbeat_interval, .. } = self.wanted;
+        let frames = frames.map_or_else(|| self.source.follow(cursor, PIECE_BYTES, heartbeat_interval), Ok);
+        Handle::current().block_on(async {
+            match frames {
+                Ok(frames) => self.send_frames(frames).await,
+                Err(TailError::Behind(_)) => self.end(Ok(resync(Reason::Compacted))).await,
+                Err(TailError::OtherHistory) => self.end(Ok(resync(Reason::OtherHistory))).await,
+                Err(TailError::Closed) => self.end(Err(Status::unavailable("the tail has ended"))).await,
+                Err(error @ TailError::Storage(_)) => self.end(Err(Status::internal(error.to_string()))).await,
+            }
+        })?;
+        Ok(self)
+    }
+
+    /// Sends frames, or a heartbeat if there are none.
+    async fn send_frames(&mut self, frames: Frames) -> Result<(), Gone> {
+        let Wanted { cursor, needs, heartbeat_interval, .. } = self.wanted;
+        let now = Instant::now();
+        // A busy stream needs heartbeats too, because frames don't carry the time since the last contact with the cell.
+        // One that is nearly due leaves with the frames, which saves a message.
+        let is_due = frames.is_empty() || now + heartbeat_interval / 2 >= self.heartbeat.deadline();
+        if is_due {
+            self.heartbeat.as_mut().reset(now + heartbeat_interval);
+        }
+        if frames.is_empty() {
+            let heartbeat = Some(word(&self.inner, cursor));
+            self.sink.room().await?.send(Ok(wire::FollowResponse { heartbeat, ..Default::default() }));
+            return Ok(());
+        }
+        let frames = self.inner.frames_for(needs, frames);
+        let may_jump = self.source.has_jumps();
+        for (index, mut frames) in Pieces::new(&frames, &self.wanted.ranges, PIECE_BYTES).enumerate() {
+            for frame in &mut frames {
+                frame.may_jump = may_jump;
+                self.sent_bytes.increment(bytes_of(&frame.rows) as u64);
+            }
+            // A huge record takes seconds to send, and the reader must not consider its tail dead meanwhile.
+            let heartbeat = (is_due || index > 0).then(|| word(&self.inner, cursor));
+            self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None }));
+        }
+        self.wanted.cursor = behind(cursor, &frames);
+        self.reader.reached(self.wanted.cursor);
+        if std::mem::take(&mut self.is_behind) {
+            self.greet().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the [`greeting`], and returns the source's position.
+    async fn greet(&mut self) -> Result<Position, Gone> {
+        let room = self.sink.room().await?;
+        match self.source.transfer_begin() {
+            Ok(begin) => {
+                let position = begin.0.position;
+                room.send(Ok(greeting(&self.inner, begin, self.wanted.cursor)));
+                Ok(position)
+            }
+            Err(error) => {
+                room.send(Err(Status::unavailable(error.to_string())));
+                Err(Gone)
+            }
+        }
+    }
+
+    /// Sends the last message. Always fails, because that ends the stream.
+    async fn end(&mut self, last: Result<wire::FollowResponse, Status>) -> Result<(), Gone> {
+        self.sink.room().await?.send(last);
+        Err(Gone)
+    }
+}
+
+fn is_small(frames: &[Arc<Frame>]) -> bool {
+    let events: usize = frames.iter().map(|frame| frame.events.len()).sum();
+    events <= SMALL_EVENTS_MAX && frames.iter().map(|frame| frame.memory_bytes()).sum::<usize>() <= SMALL_BYTES_MAX
 }
 
 /// Builds the first message to a reader, with a heartbeat and the leader known to this source. The message is sent
@@ -109,7 +223,6 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
     }
 }
 
-fn resync(reason: Reason, sink: &mut Sink<wire::FollowResponse>) -> Result<(), Gone> {
-    let resync = Some(wire::Resync { reason: reason.into() });
-    sink.send(wire::FollowResponse { resync, ..Default::default() })
+fn resync(reason: Reason) -> wire::FollowResponse {
+    wire::FollowResponse { resync: Some(wire::Resync { reason: reason.into() }), ..Default::default() }
 }

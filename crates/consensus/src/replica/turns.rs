@@ -1,0 +1,135 @@
+//! Decides which thread runs the driver, and when.
+//!
+//! The replica thread keeps the clock, and takes every turn that nobody else does. Waking it costs more than a turn. So a
+//! thread that brings the leader a lone proposal or a finished sync takes the turn itself, unless that could block it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crossbeam::sync::Parker;
+use parking_lot::Mutex;
+
+use super::driver::Driver;
+use super::queue::JOBS_MAX;
+use super::shared::Shared;
+use super::wall_clock;
+
+/// If a sync takes at least this long, the next batch is delayed so that the clients just served can add their next
+/// requests to it.
+const SLOW_SYNC: Duration = Duration::from_millis(4);
+/// After a slow sync, the next batch collects commands for the sync's duration divided by this number. Otherwise
+/// clients split into two alternating sets, and no batch ever includes more than half of them.
+const GATHERING_PART: u32 = 4;
+
+/// Runs after each tick, on the replica thread.
+type TickObserver = Box<dyn FnMut() + Send>;
+
+/// Holds the driver while the replica thread runs. A simulation steps the driver itself, and leaves this empty.
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// Held for a whole turn. Only the replica thread waits for it.
+    running: Mutex<Option<Running>>,
+    observer: Mutex<Option<TickObserver>>,
+}
+
+struct Running {
+    driver: Driver,
+    /// The newest durable append as of the last turn.
+    persisted: u64,
+    gather_until: Instant,
+}
+
+/// Drops the driver however the replica thread ends, and with it all that refers back to [`Shared`].
+struct Ending(Arc<Shared>);
+
+/// Runs the replica thread until a stop is requested.
+pub(crate) fn run(mut driver: Driver, wake: &Parker) -> Result<(), String> {
+    let ending = Ending(Arc::clone(&driver.shared));
+    let shared = &*ending.0;
+    let interval = shared.config.heartbeat_interval;
+    let mut next_tick = Instant::now() + interval;
+    let mut deadline = next_tick;
+    driver.perform()?;
+    *shared.turns.running.lock() = Some(Running { driver, persisted: 0, gather_until: Instant::now() });
+    loop {
+        wake.park_deadline(deadline);
+        let mut held = shared.turns.running.lock();
+        let Some(running) = held.as_mut().filter(|_| !shared.stopping()) else { return Ok(()) };
+        let now = Instant::now();
+        let is_tick = now >= next_tick;
+        if is_tick {
+            if running.driver.standing.is_leader && now >= next_tick + interval {
+                metrics::counter!(crate::metrics::LATE_HEARTBEATS).increment(1);
+            }
+            running.driver.core.set_now(wall_clock::seconds());
+            // Don't catch up on ticks missed during a pause, so that the pause can't expire anything.
+            next_tick = (next_tick + interval).max(now);
+        }
+        // A failure stops the replica before the lock is free, so no other thread takes a further turn.
+        shared.or_fail("replica", || running.turn(now, is_tick));
+        deadline = if now < running.gather_until { running.gather_until.min(next_tick) } else { next_tick };
+        drop(held);
+        if is_tick && let Some(observe) = &mut *shared.turns.observer.lock() {
+            observe();
+        }
+    }
+}
+
+impl Running {
+    fn turn(&mut self, now: Instant, is_tick: bool) -> Result<(), String> {
+        let shared = &self.driver.shared;
+        let newest = shared.persisted.get();
+        let sync = Duration::from_micros(shared.sync_micros.load(Ordering::Relaxed));
+        if std::mem::replace(&mut self.persisted, newest) != newest && sync >= SLOW_SYNC {
+            self.gather_until = now + sync / GATHERING_PART;
+        }
+        self.driver.core.gather(now < self.gather_until);
+        self.driver.set_clock(wall_clock::milliseconds);
+        self.driver.step(is_tick)?;
+        self.driver.await_progress();
+        Ok(())
+    }
+
+    /// Whether a turn neither reads old entries from the disk, nor waits for room in the log thread's queue.
+    fn is_quick(&self) -> bool {
+        self.driver.core.has_sent_all() && self.driver.log.len() < JOBS_MAX / 4
+    }
+}
+
+impl Shared {
+    /// Runs a turn of the driver on this thread if that is quick, and otherwise wakes the replica thread.
+    pub(crate) fn take_turn(&self) {
+        // A message may ask for old entries.
+        let has_messages = !self.inbox.lock().messages.is_empty();
+        let mut held = self.turns.running.try_lock().filter(|_| !has_messages && !self.stopping());
+        let Some(running) = held.as_mut().and_then(|held| held.as_mut()).filter(|running| running.is_quick()) else {
+            drop(held);
+            return self.wake();
+        };
+        let now = Instant::now();
+        self.or_fail("replica", || running.turn(now, false));
+        // Only the replica thread can wait for the end of gathering.
+        let is_gathering = now < running.gather_until && running.driver.core.has_queued();
+        drop(held);
+        if is_gathering {
+            self.wake();
+        }
+    }
+
+    /// Replaces the function that runs after each tick.
+    pub(crate) fn observe_ticks(&self, observe: TickObserver) {
+        let mut observer = self.turns.observer.lock();
+        if !self.stopping() {
+            *observer = Some(observe);
+        }
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        let running = self.0.turns.running.lock().take();
+        drop(running);
+        self.0.turns.observer.lock().take();
+    }
+}

@@ -1,0 +1,28 @@
+//! Makes the periodic tasks of a process wake together. A wake-up costs more than most of them do.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+static FIRST_ROUND: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Waits at most `period`, for the next of its multiples since the first call in this process.
+pub(crate) async fn next_round(period: Duration) {
+    sleep_until(*FIRST_ROUND + next_multiple(FIRST_ROUND.elapsed(), period)).await;
+}
+
+fn next_multiple(elapsed: Duration, period: Duration) -> Duration {
+    elapsed + period - Duration::from_nanos_u128(elapsed.as_nanos() % period.as_nanos())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_that_begin_apart_wake_together() {
+        let next = |elapsed, period| next_multiple(Duration::from_millis(elapsed), Duration::from_millis(period));
+        assert_eq!([next(1500, 500), next(1001, 1000), next(7, 2000)], [Duration::from_secs(2); 3]);
+    }
+}
