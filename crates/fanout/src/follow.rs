@@ -301,7 +301,7 @@ impl Follower {
         let (leader, auth) = (published.snapshot.leader, Arc::clone(&published.snapshot.auth));
         let before = self.hub.published.swap(published);
         if before.snapshot.leader.is_some() != leader.is_some() || !Arc::ptr_eq(&before.snapshot.auth, &auth) {
-            self.hub.wakeups.wake_all();
+            self.hub.wakeups.review();
         }
         if before.snapshot.compacted != compacted {
             self.hub.wakeups.compacted();

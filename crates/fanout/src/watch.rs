@@ -193,6 +193,12 @@ impl WatchControl {
         self.shared.hub.wakeups.follow_compactions(self.shared.inbox.stream());
     }
 
+    /// Wakes the stream whenever the cell loses or gains its leader, or the rights change.
+    #[doc(hidden)]
+    pub fn require_leader(&self) {
+        self.shared.hub.wakeups.require_leader(self.shared.inbox.stream());
+    }
+
     /// Whether a running watcher has this ID and exactly this range.
     #[must_use]
     pub fn is_watching(&self, watch_id: i64, range: &KeyRange) -> bool {

@@ -30,8 +30,8 @@ struct Work {
     published: bool,
     /// Whether the compacted revision has risen.
     compacted: bool,
-    /// Whether every stream must check that it may go on.
-    wakes_all: bool,
+    /// Whether the leader or the rights have changed.
+    reviews: bool,
     /// If set, all streams must end with this status.
     end: Option<StreamEnd>,
     stopped: bool,
@@ -39,8 +39,8 @@ struct Work {
 
 impl Work {
     fn is_empty(&self) -> bool {
-        let Self { groups, published, compacted, wakes_all, end, stopped } = self;
-        groups.is_empty() && end.is_none() && !(*published || *compacted || *wakes_all || *stopped)
+        let Self { groups, published, compacted, reviews, end, stopped } = self;
+        groups.is_empty() && end.is_none() && !(*published || *compacted || *reviews || *stopped)
     }
 }
 
@@ -59,6 +59,8 @@ struct Stream {
     next_tick: Instant,
     /// Whether the stream gets progress after each compaction.
     follows_compactions: bool,
+    /// Whether the stream is woken when the leader or the rights change.
+    requires_leader: bool,
 }
 
 /// The delivery worker's state: work queued by the tail thread, and all open streams.
@@ -75,7 +77,9 @@ pub(crate) struct Wakeups {
 
 impl Wakeups {
     pub(crate) fn add_stream(&self, id: u64, inbox: Arc<Inbox>, shared: Weak<Shared>, next_tick: Instant) {
-        self.streams.lock().insert(id, Stream { inbox, shared, next_tick, follows_compactions: false });
+        self.streams
+            .lock()
+            .insert(id, Stream { inbox, shared, next_tick, follows_compactions: false, requires_leader: false });
         let mut queued = self.queued.lock();
         self.ticks.lock().insert((next_tick, id), ());
         if queued.sleeps_until.take_if(|until| next_tick < *until).is_some() {
@@ -115,9 +119,15 @@ impl Wakeups {
         self.changed.notify_one();
     }
 
-    /// Queues wake-ups for all streams, because watchers may have lost their leader or their rights.
-    pub(crate) fn wake_all(&self) {
-        self.queued.lock().work.wakes_all = true;
+    pub(crate) fn require_leader(&self, id: u64) {
+        if let Some(stream) = self.streams.lock().get_mut(&id) {
+            stream.requires_leader = true;
+        }
+    }
+
+    /// Queues wake-ups for the streams that require a leader, because they may have lost it, or their rights.
+    pub(crate) fn review(&self) {
+        self.queued.lock().work.reviews = true;
         self.changed.notify_one();
     }
 
@@ -215,8 +225,8 @@ impl Wakeups {
                 stream.inbox.compacted();
             }
         }
-        if work.wakes_all {
-            for stream in self.streams.lock().values() {
+        if work.reviews {
+            for stream in self.streams.lock().values().filter(|stream| stream.requires_leader) {
                 stream.inbox.wake();
             }
         }

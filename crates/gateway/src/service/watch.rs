@@ -107,6 +107,9 @@ impl WatchCall {
         if credentials.origin.via == Via::Node {
             control.follow_compactions();
         }
+        if requires_leader {
+            control.require_leader();
+        }
         Self {
             requests: RequestStream::new(body, gateway.config().message_bytes_max()),
             view: gateway.auth(),
@@ -282,7 +285,7 @@ impl WatchCall {
 
     fn poll_leader(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         let Some(leader) = &mut self.leader else { return Ok(()) };
-        // The fanout wakes all streams when this changes.
+        // The fanout wakes this stream when this changes.
         if self.gateway.fanout().peek().leader.is_some() {
             leader.patience = None;
             return Ok(());
