@@ -23,10 +23,9 @@ pub type Work = Box<dyn FnMut(u64)>;
 /// A benchmark's name and setup function.
 pub type Core = (&'static str, fn() -> Work);
 
-/// All benchmarks.
-pub const CORES: [Core; 9] = [
+/// The benchmarks of single steps.
+pub const CORES: [Core; 8] = [
     ("apply", apply),
-    ("txn-20k", large_txn),
     ("index-insert", index_insert),
     ("index-get", index_get),
     ("match-10", || matching(10)),
@@ -35,6 +34,10 @@ pub const CORES: [Core; 9] = [
     ("encode-key-only", encode_key_only),
     ("encode-head", encode_head),
 ];
+
+/// The benchmarks of a whole request.
+#[doc(hidden)]
+pub const REQUESTS: &[Core] = &[("txn-20k", large_txn)];
 
 fn key(number: u64) -> Bytes {
     // Stepping by a prime that does not divide the key count visits every key before repeating any.

@@ -1,7 +1,7 @@
 //! `tailwater-micro NAME ROUNDS` runs one benchmark ROUNDS times, in [`counted`]. Without arguments it lists the names.
 
 use anyhow::Context;
-use tailwater_micro::{CORES, Work};
+use tailwater_micro::{CORES, REQUESTS, Work};
 
 /// Runs the measured work. The instruction counter selects this function by name.
 #[inline(never)]
@@ -12,12 +12,13 @@ fn counted(work: &mut Work, rounds: u64) {
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
+    let mut all = CORES.iter().chain(REQUESTS);
     let Some(name) = arguments.next() else {
-        CORES.iter().for_each(|(name, _)| println!("{name}"));
+        all.for_each(|(name, _)| println!("{name}"));
         return Ok(());
     };
     let rounds = arguments.next().context("usage: tailwater-micro NAME ROUNDS")?.parse()?;
-    let (_, prepare) = CORES.iter().find(|(known, _)| *known == name).context("there is no such work")?;
+    let (_, prepare) = all.find(|(known, _)| *known == name).context("there is no such work")?;
     counted(&mut prepare(), rounds);
     Ok(())
 }
