@@ -130,3 +130,18 @@ async fn other_streams_get_only_the_progress_that_they_ask_for() {
     }
     join_all(pollers.iter_mut().map(|(poller, requests)| poller.assert_no_follow_ups(*requests))).await;
 }
+
+/// A node may acknowledge a write before its fanout shows it.
+#[tokio::test]
+async fn progress_covers_a_write_that_was_just_acknowledged() {
+    let tier = Tier::start(&[], &[]).await;
+    for node in [&tier.member, &tier.fanout, &tier.gateway] {
+        let Poller { mut stream, writer, other } = Poller::new(node.client(), key("quiet"), "other").await;
+        let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        for _ in 0..300 {
+            let written = writer.put(other, 1).await.unwrap();
+            stream.send(&pb::WatchRequest { request_union: request_union.clone() });
+            assert_eq!(stream.response().await.header.unwrap().revision, written);
+        }
+    }
+}

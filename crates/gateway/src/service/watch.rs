@@ -59,7 +59,7 @@ pub(crate) struct WatchCall {
     control: WatchControl,
     count: WatchCount,
     stream: Pin<Box<WatchStream>>,
-    /// A create request that is waiting for this node to reach the highest position that clients have seen.
+    /// A request that is waiting for this node to reach the highest position that clients have seen.
     waiting: Option<Waiting>,
     /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
     has_floors: bool,
@@ -82,8 +82,13 @@ pub(crate) struct WatchCall {
 
 struct Waiting {
     reached: Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>,
-    create: CreateWatch,
-    replaces: Option<i64>,
+    request: Deferred,
+}
+
+enum Deferred {
+    /// A new watcher, and the ID of the one that it replaces.
+    Create(CreateWatch, Option<i64>),
+    Progress,
 }
 
 /// Tracks how long there has been no leader, for streams with the `hasleader` metadata.
@@ -149,8 +154,10 @@ impl WatchCall {
                     Poll::Pending => return Ok(()),
                     Poll::Ready(reached) => reached?,
                 }
-                if let Some(waiting) = self.waiting.take() {
-                    self.begin(waiting.create, waiting.replaces)?;
+                match self.waiting.take().map(|waiting| waiting.request) {
+                    Some(Deferred::Create(create, replaces)) => self.begin(create, replaces)?,
+                    Some(Deferred::Progress) => self.progress(),
+                    None => {}
                 }
             }
             if self.half_closed {
@@ -194,10 +201,17 @@ impl WatchCall {
             }
             None => marks.wants_follow_ups,
         };
-        if floor == Revision(0) {
+        let answered = self.gateway.answered();
+        if floor != Revision(0) {
+            self.progress_floor = self.progress_floor.max(Some(floor));
+        } else if self.is_ending || self.gateway.is_visible(answered) {
             self.progress();
         } else {
-            self.progress_floor = self.progress_floor.max(Some(floor));
+            // As in etcd, the answer covers every write that this node has acknowledged. After a timeout, older progress
+            // is still correct.
+            let gateway = self.gateway.clone();
+            let reached = Box::pin(async move { gateway.reach(answered).await.or(Ok(())) });
+            self.waiting = Some(Waiting { reached, request: Deferred::Progress });
         }
     }
 
@@ -220,6 +234,7 @@ impl WatchCall {
             let Some(floor) = self.progress_floor.take() else { return };
             let gateway = self.gateway.clone();
             self.raising = Some(Box::pin(async move {
+                gateway.reach(gateway.answered()).await.ok();
                 while gateway.raise(floor).await.is_err() {
                     tokio::time::sleep(RAISE_PAUSE).await;
                 }
@@ -238,7 +253,7 @@ impl WatchCall {
             gateway.reach(answered).await?;
             gateway.raise(floor).await
         });
-        self.waiting = Some(Waiting { reached, create, replaces });
+        self.waiting = Some(Waiting { reached, request: Deferred::Create(create, replaces) });
         Ok(())
     }
 
