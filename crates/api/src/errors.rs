@@ -16,6 +16,13 @@ pub const STOPPED: &str = "etcdserver: server stopped";
 pub const NO_LEADER: &str = "etcdserver: no leader";
 /// A node answers on its peer URLs, but can't describe itself yet.
 pub const NO_DESCRIPTION: &str = "this node does not know yet what it is";
+/// The answer of a member with `--roles=consensus` to every call.
+#[doc(hidden)]
+pub const NO_CLIENTS: &str =
+    "tailwater: this member serves no clients (--roles=consensus); use a node with the role gateway";
+/// Only the leader can hand leadership over.
+#[doc(hidden)]
+pub const NOT_LEADER: &str = "etcdserver: not leader";
 /// How each line of a mirror's job begins that `tailwater move` wants confirmed.
 pub const WARNING_PREFIX: &str = "Warning: ";
 /// Auth is enabled, and the call names no user.

@@ -20,6 +20,9 @@ use http_body_util::BodyExt as _;
 
 /// Size of the prefix before each message: a compression flag and the big-endian length.
 pub const PREFIX_BYTES: usize = 5;
+/// The metadata with which Status, HashKV and Defragment name the member that they are for, by its ID in hex.
+#[doc(hidden)]
+pub const MEMBER: &str = "tailwater-member";
 
 /// Appends the prefix of an uncompressed message of `len` bytes.
 ///

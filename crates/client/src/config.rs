@@ -21,6 +21,7 @@ pub struct Builder {
     pub(crate) unseen_retry: Duration,
     pub(crate) request_bytes_max: usize,
     pub(crate) is_any_certificate_accepted: bool,
+    pub(crate) member: Option<u64>,
 }
 
 /// TLS files in PEM format. They are reloaded when they change, so certificates can be renewed while the client runs.
@@ -75,7 +76,17 @@ impl Builder {
             unseen_retry: Duration::ZERO,
             request_bytes_max: usize::MAX,
             is_any_certificate_accepted: false,
+            member: None,
         }
+    }
+
+    /// Asks the endpoints to pass Status, HashKV and Defragment on to this member. etcd and Tailwater 0.2.0 ignore
+    /// that, so check the member in the answer's header.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_member(mut self, id: u64) -> Self {
+        self.member = Some(id);
+        self
     }
 
     /// Uses TLS for `https://` endpoints and for endpoints without a scheme.

@@ -50,7 +50,7 @@ pub struct ConsensusConfig {
     pub request_timeout: Duration,
     /// Shortest TTL of a lease, in seconds: ceil(3 × election ticks ÷ 2 × heartbeat). 2 with the defaults.
     pub lease_ttl_min: i64,
-    /// Bytes of storage above which the NOSPACE alarm is raised. Default 0, which means no quota.
+    /// Bytes of keys and their history above which the NOSPACE alarm is raised. Default 0, which means no quota.
     pub quota_bytes: u64,
     /// The state is flushed when its memtables reach this many bytes, or earlier in a small or idle store. Default 64
     /// MiB.

@@ -141,7 +141,13 @@ impl Parts {
         };
         run("log", Box::new(move || log.run()))?;
         run("apply", Box::new(move || applier.run(&apply_jobs)))?;
-        run("upkeep", Box::new(move || upkeep.run(&wakes.upkeep)))?;
+        run(
+            "upkeep",
+            Box::new(move || {
+                upkeep.run(&wakes.upkeep);
+                Ok(())
+            }),
+        )?;
         run("replica", Box::new(move || turns::run(driver, &wakes.replica)))?;
         Ok(Threads { handles })
     }

@@ -6,6 +6,7 @@
 //!   waits for the replica thread.
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
 //! * `enqueue`: how a command gets to the replica thread. `shared`: the state that all threads see.
+//! * `quota`: the storage quota and its alarm. `garbage`: when space goes back to the disk.
 //! * `leader_report`: what the leader has committed, for members that lag.
 //! * `wall_clock`: the time of day, for hints and term numbers.
 
@@ -14,12 +15,14 @@ pub(crate) mod cells;
 pub(crate) mod core;
 pub(crate) mod driver;
 pub(crate) mod enqueue;
+pub(crate) mod garbage;
 pub(crate) mod leader_report;
 pub(crate) mod level;
 pub(crate) mod log;
 pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod queue;
+pub(crate) mod quota;
 pub(crate) mod shared;
 mod timeline;
 pub(crate) mod turns;

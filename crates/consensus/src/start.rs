@@ -28,6 +28,7 @@ use crate::replica::driver::Driver;
 use crate::replica::log::LogWriter;
 use crate::replica::progress::Progress;
 use crate::replica::queue::{JOBS_MAX, queue};
+use crate::replica::quota::Quota;
 use crate::replica::shared::{Inbox, Shared};
 use crate::replica::upkeep::{Demand, Upkeep};
 use crate::replica::wall_clock;
@@ -186,6 +187,7 @@ pub fn assemble_at(
     let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, &wakes));
     shared.note_level(machine.level());
     shared.note_mark(&machine);
+    shared.quota.load(&events, &machine)?;
     let (log_tx, log_jobs) = queue(JOBS_MAX);
     let (apply, apply_jobs) = queue(JOBS_MAX);
     let (tail_tx, tail) = bounded(1);
@@ -339,6 +341,8 @@ fn shared(
         turns: Default::default(),
         // Resume any compaction that a crash or stop interrupted.
         upkeep: Demand::new(&config, wakes.upkeep.unparker().clone(), state.compacted.0 > 0),
+        quota: Quota::new(config.member_id, config.quota_bytes),
+        throttle: Default::default(),
         waiters: Mutex::new(BTreeMap::new()),
         waiting_bytes: AtomicUsize::new(0),
         reserve: Default::default(),

@@ -22,6 +22,7 @@ mod move_leader;
 mod put;
 mod role;
 mod snapshot;
+mod targets;
 mod txn;
 mod user;
 mod version;

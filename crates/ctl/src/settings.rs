@@ -139,7 +139,12 @@ impl Settings {
     /// # Errors
     /// Fails if the TLS files can't be used, an endpoint is not a valid URL, or the login fails.
     pub(crate) async fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
-        let client = self.builder(endpoints).build().map_err(|error| Failure::arguments(failure::reason(&error)))?;
+        self.connect(self.builder(endpoints)).await
+    }
+
+    /// Builds a client, and logs in if there is a user.
+    pub(crate) async fn connect(&self, builder: Builder) -> Result<Client, Failure> {
+        let client = builder.build().map_err(|error| Failure::arguments(failure::reason(&error)))?;
         if self.user.is_some() {
             let log_in = within(self.dial_timeout, client.log_in()).await;
             log_in.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;

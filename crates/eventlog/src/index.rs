@@ -7,6 +7,7 @@
 //! a put.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -37,10 +38,18 @@ pub struct KeyMeta {
 /// The index as other threads see it.
 pub(crate) type SharedTree = Arc<Mutex<CountedTree<KeyHistory>>>;
 
+/// The bytes of all versions that the index has ever taken and dropped; see [`Version::bytes`].
+#[derive(Debug, Default)]
+pub(crate) struct IndexBytes {
+    pub(crate) added: AtomicU64,
+    pub(crate) dropped: AtomicU64,
+}
+
 /// An ordered index of all keys and their uncompacted revisions, with range counts. Owned by the apply thread.
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     tree: SharedTree,
+    bytes: Arc<IndexBytes>,
     newest: Revision,
     sweep: Option<Sweep>,
 }
@@ -70,6 +79,7 @@ impl KeyIndex {
     pub fn insert_envelope(&mut self, key: &[u8], envelope: &Envelope, value_bytes: usize) {
         self.newest = self.newest.max(envelope.revision);
         let version = Version::of(envelope, value_bytes);
+        self.bytes.added.fetch_add(version.bytes(key.len()), Ordering::Relaxed);
         let live = envelope.kind == EventKind::Put;
         self.tree.lock().upsert(key, |history| match history {
             None => (Some(KeyHistory::new(version)), live),
@@ -166,7 +176,9 @@ impl KeyIndex {
             visited += 1;
             last = Some(key);
             if history.has_outdated(compacted) {
-                outdated.push(key.to_vec());
+                let key = key.to_vec();
+                self.bytes.dropped.fetch_add(history.outdated_bytes(compacted, key.len()), Ordering::Relaxed);
+                outdated.push(key);
             }
         }
         let after = last.map(|last| Bytes::from(last.to_vec()));
@@ -196,6 +208,10 @@ impl KeyIndex {
     /// The tree, for snapshots on other threads.
     pub(crate) fn shared_tree(&self) -> SharedTree {
         Arc::clone(&self.tree)
+    }
+
+    pub(crate) fn shared_bytes(&self) -> Arc<IndexBytes> {
+        Arc::clone(&self.bytes)
     }
 }
 

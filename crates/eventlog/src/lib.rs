@@ -27,13 +27,13 @@ pub mod metrics;
 mod source;
 
 pub use index::{KeyIndex, KeyMeta};
-#[doc(hidden)]
-pub use log::fuzzing;
 pub use log::{
     Backup, BackupConfig, BackupEvents, CopyError, CopyPoint, CopyStep, EventLog, EventLogConfig, FoldHold,
     FoldProgress, Founder, HashError, Installed, LogCopy, LogState, RestoredPut, Staged, Staging, StateRow, StoreHash,
     WriteBatch, prioritize_background, storage_files_max,
 };
+#[doc(hidden)]
+pub use log::{Space, fuzzing};
 pub use source::LocalSource;
 // Released versions export these types from here.
 pub use tailwater_model::{

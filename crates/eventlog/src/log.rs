@@ -2,6 +2,7 @@
 //!
 //! Column families:
 //! * `log`: (revision, sub), both big endian → the event's row; every event above the fold point.
+//!   Readers ignore older rows, which stay until their files are deleted.
 //! * `base`: user key → the row of the version live at the fold point, unless the record at the compacted revision
 //!   supersedes it.
 //! * `heads`: user key → the `base` row without its value. Read at startup.
@@ -12,8 +13,8 @@
 //! position therefore matches the stored events and state exactly. The raft log replays the rest.
 //!
 //! Each part of the state has one writer. [`EventLog::fold_step`] writes the fold point, `base` and `heads`;
-//! [`EventLog::write`] (the apply thread) writes everything else. A fold moves the fold point, updates `base` and
-//! `heads`, and removes the folded log rows in one batch, so a reader that checks `log` first and then `base` misses
+//! [`EventLog::write`] (the apply thread) writes everything else. A fold moves the fold point and updates `base` and
+//! `heads` in one batch. The folded log rows go later, so a reader that checks `log` first and then `base` misses
 //! nothing.
 //!
 //! Live keys are read in key order through the key index, whose tree is shared with the apply thread. A reader takes a
@@ -26,7 +27,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -54,8 +54,10 @@ mod open;
 mod open_files;
 mod rebuild;
 mod scan;
+mod space;
 mod sparse;
 mod staging;
+mod transfer;
 mod usage;
 
 pub use backup::{Backup, BackupConfig, BackupEvents};
@@ -69,8 +71,10 @@ pub use hash::{HashError, StoreHash};
 pub use hold::FoldHold;
 pub use open_files::storage_files_max;
 pub(crate) use scan::Scan;
+pub use space::Space;
 pub(crate) use sparse::Places;
 pub use staging::{CopyStep, Staged, Staging};
+pub(crate) use transfer::LiveRevisions;
 
 /// Folding should pause once this many bytes in the `base` column family are waiting for RocksDB to merge them.
 const UNMERGED_BYTES_MAX: u64 = 512 << 20;
@@ -239,7 +243,8 @@ impl EventLog {
         unread_bytes_min: Option<usize>,
     ) -> Result<LiveChunk, StorageError> {
         let log = self.current.load();
-        live::read(&log, range, resume_after, bytes_max, unread_bytes_min.map(|min| live::Omitted::of(&log, min)))
+        let omitted = unread_bytes_min.map(|min| live::Omitted::of(&log, min));
+        live::read(&log, range, resume_after, .., bytes_max, omitted)
     }
 
     /// Returns a value from the apply machine's own state.
@@ -286,7 +291,7 @@ impl EventLog {
     }
 
     /// Folds about `events_max` more events below `LogState::compacted` into the `base` column family. The same write
-    /// batch moves the fold point and drops the folded log rows. Resumes automatically after a crash. A record is never
+    /// batch moves the fold point. Resumes automatically after a crash. A record is never
     /// split, even if it has more than `events_max` events.
     ///
     /// # Errors
@@ -321,49 +326,8 @@ impl EventLog {
         files::write_flushed(current.path(), &flushed)?;
         // Drop files only after the flush. Otherwise a crash could restore a fold point below rows whose files are
         // deleted.
-        fold::drop_files(&current.engine, flushed.fold_point)?;
+        current.engine.drop_log_to(flushed.fold_point)?;
         Ok(flushed.applied)
-    }
-
-    /// Returns the last measured size on disk and in memtables, and the estimated size of live data, both in bytes.
-    /// Cheap.
-    #[must_use]
-    pub fn disk_bytes(&self) -> (u64, u64) {
-        let (bytes, in_use) = &self.home.disk_bytes;
-        (bytes.load(Ordering::Relaxed), in_use.load(Ordering::Relaxed))
-    }
-
-    /// Refreshes [`EventLog::disk_bytes`]. Waits for a running flush, whose rows would otherwise count twice.
-    pub fn measure_disk(&self) {
-        let current = self.current();
-        let (_no_flush, engine) = (current.flushing.lock(), &current.engine);
-        // Excludes obsolete files pinned by a running read. They are deleted when it ends, so they must not block
-        // writes.
-        let files = engine.property_sum("rocksdb.live-sst-files-size");
-        let in_use = engine.property_sum("rocksdb.estimate-live-data-size");
-        // Read last, because RocksDB may also flush on its own.
-        let memtables = engine.memtable_bytes_in_use();
-        let (bytes, bytes_in_use) = &self.home.disk_bytes;
-        bytes.store(files + memtables, Ordering::Relaxed);
-        bytes_in_use.store(in_use + memtables, Ordering::Relaxed);
-    }
-
-    /// Folds all compacted events and merges all files to reclaim the space of obsolete data. Blocks until done, which
-    /// may take a long time; reads and writes continue meanwhile. Only one call runs at a time. If the state is being
-    /// copied, the `base` rows that the copy reads are kept.
-    ///
-    /// # Errors
-    /// Fails if a storage error occurs.
-    pub fn defragment(&self) -> Result<(), StorageError> {
-        let current = self.current();
-        let _one_at_a_time = current.defragmenting.lock();
-        fold::all(self)?;
-        self.flush()?;
-        current.engine.merge_all_files();
-        self.request_purge();
-        // The caller is likely to write next, and must not be rejected because of an outdated size.
-        self.measure_disk();
-        Ok(())
     }
 
     /// Bytes written since the last flush, in memtables.

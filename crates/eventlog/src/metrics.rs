@@ -14,6 +14,9 @@ pub const ROWS_DROPPED: &str = "etcd_debugging_mvcc_db_compaction_keys_total";
 /// Gauge, revisions: compacted but not folded yet; 0 when folding has caught up.
 pub const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
 
+/// Gauge, bytes: the state's files and memtables, including garbage.
+pub(crate) const DISK_BYTES: &str = "tailwater_eventlog_disk_bytes";
+
 /// Histogram, seconds: duration of a memtable flush, including the sync.
 pub const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
 
@@ -26,7 +29,7 @@ pub(crate) fn register() {
     for name in [ROWS_WRITTEN, ROWS_FOLDED, ROWS_DROPPED] {
         metrics::counter!(name).increment(0);
     }
-    for name in [TAIL_HOT_BYTES, FOLD_LAG_REVISIONS] {
+    for name in [TAIL_HOT_BYTES, FOLD_LAG_REVISIONS, DISK_BYTES] {
         metrics::gauge!(name).increment(0.0);
     }
     for name in [FLUSH_SECONDS, SAVE_SECONDS] {

@@ -6,12 +6,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_model::{Bookmark, DeleteSummary};
+use parking_lot::Mutex;
+use tailwater_model::{Bookmark, DeleteSummary, StoredChunk, TransferPoint};
 
-use crate::log::{Generation, Places};
+use crate::log::{Generation, LiveRevisions, Places};
 use crate::{
-    Cursor, Event, EventLog, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange,
-    LiveChunk, Revision, Source, SourceError, StateChunk, StateQuery, StorageError, Tail, TailError,
+    Cursor, Event, EventLog, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId, HistoryPoint,
+    KeyRange, LiveChunk, Revision, Source, SourceError, StateChunk, StateQuery, StorageError, Tail, TailError,
 };
 
 /// A source that reads this process's event log. Each reader needs its own clone, which tracks the notices (facts
@@ -25,6 +26,8 @@ pub struct LocalSource {
     noticed: AtomicU64,
     /// Created when the reader starts to follow.
     bookmark: OnceLock<Bookmark>,
+    /// Kept between the chunks of a transfer, with the history that they are of.
+    live: Mutex<(HistoryId, Option<LiveRevisions>)>,
 }
 
 impl Clone for LocalSource {
@@ -43,7 +46,7 @@ impl LocalSource {
     /// Creates a source for one reader.
     #[must_use]
     pub fn new(log: EventLog, tail: Tail) -> Self {
-        Self { log, tail, noticed: AtomicU64::new(0), bookmark: OnceLock::new() }
+        Self { log, tail, noticed: AtomicU64::new(0), bookmark: OnceLock::new(), live: Mutex::default() }
     }
 
     /// Returns the end of the tail and the facts there, and marks all notices as received.
@@ -248,6 +251,25 @@ impl Source for LocalSource {
         unread_bytes_min: usize,
     ) -> Result<LiveChunk, SourceError> {
         Ok(self.log.live(range, resume_after, bytes_max, Some(unread_bytes_min))?)
+    }
+
+    fn transfer_stored(
+        &self,
+        range: &KeyRange,
+        begun: Cursor,
+        from: &TransferPoint,
+        bytes_max: usize,
+    ) -> Option<Result<StoredChunk, SourceError>> {
+        let log = self.log.current();
+        let state = log.state();
+        Some(if state.history != begun.history || state.revision < begun.revision {
+            Err(SourceError::Restart("the member has given up the state that the transfer began with".into()))
+        } else {
+            let (history, live) = &mut *self.live.lock();
+            live.take_if(|_| *history != state.history);
+            *history = state.history;
+            log.transfer(range, begun.revision, from, bytes_max, live).map_err(SourceError::Storage)
+        })
     }
 
     fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {

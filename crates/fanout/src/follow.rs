@@ -193,7 +193,7 @@ impl Follower {
                 };
                 let Some(rows) = self.ask(timeout, rows)? else { return Ok(()) };
                 let part = *part + usize::from(rows.resume_after.is_none());
-                rows.events.into_iter().for_each(|event| self.store.load(event));
+                self.store.load_all(&rows.events);
                 // The end revision must be fetched after the rows were read.
                 self.store.transferred(self.hub.source.transfer_end());
                 self.phase = Phase::Rows(part, rows.resume_after);

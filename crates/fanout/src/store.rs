@@ -126,6 +126,16 @@ impl Store {
         self.settle(event);
     }
 
+    /// Like [`Store::load`], for many rows in any order.
+    pub(crate) fn load_all(&mut self, events: &[Arc<Event>]) {
+        for events in events.chunks(PREFETCHED_EVENTS) {
+            if !events.is_sorted_by(|one, next| one.key() < next.key()) {
+                self.keys.prefetch(events.iter().map(|event| event.key()));
+            }
+            events.iter().for_each(|event| self.load(Arc::clone(event)));
+        }
+    }
+
     /// Applies an event before the in-memory history starts. Only the newest version of the key is kept.
     pub(crate) fn settle(&mut self, event: Arc<Event>) {
         let is_outdated = |node: &KeyNode| {

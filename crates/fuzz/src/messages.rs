@@ -19,6 +19,7 @@ macro_rules! messages {
 
 type Agree = fn(&[u8], &MessageDescriptor) -> bool;
 
+// Add new messages at the end, because the stored seeds name a message by its place.
 messages! {
     "mvccpb.KeyValue" => mvccpb::KeyValue,
     "mvccpb.Event" => mvccpb::Event,
@@ -218,6 +219,10 @@ messages! {
     "tailwater.write.v1.LeaseIds" => write::LeaseIds,
     "tailwater.write.v1.LeaderMoved" => write::LeaderMoved,
     "tailwater.write.v1.LeaseChecked" => write::LeaseChecked,
+    "tailwater.tail.v1.TransferPoint" => tail::TransferPoint,
+    "tailwater.tail.v1.TransferTotals" => tail::TransferTotals,
+    "tailwater.tail.v1.MaintainRequest" => tail::MaintainRequest,
+    "tailwater.tail.v1.MaintainResponse" => tail::MaintainResponse,
 }
 
 pub(crate) static POOL: LazyLock<DescriptorPool> =

@@ -48,6 +48,8 @@ pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use service::auth::{AuthConfig, AuthConfigError, AuthTeller, JwtConfig, TokenConfig, VouchForwarder, Voucher};
 pub use service::compactor::auto_compact;
 pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
+#[doc(hidden)]
+pub use service::member_tasks::{MemberAsker, maintain};
 pub use service::snapshot::{
     Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore,
 };

@@ -16,6 +16,7 @@ mod kv;
 mod lease;
 mod lock;
 pub(crate) mod maintenance;
+pub(crate) mod member_tasks;
 mod members;
 pub(crate) mod range;
 mod rpc;

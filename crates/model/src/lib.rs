@@ -38,6 +38,7 @@ mod storage_error;
 mod tail;
 mod term_table;
 mod terms;
+mod transfer;
 mod tree;
 pub mod usage;
 
@@ -61,4 +62,6 @@ pub use storage_error::StorageError;
 pub use tail::{Bookmark, Tail, TailConfig, TailError};
 pub use term_table::TermTable;
 pub use terms::ELECTIONS_MAX;
+#[doc(hidden)]
+pub use transfer::{StoredChunk, TransferPoint};
 pub use tree::{CountedTree, TreeIter, TreeKey};

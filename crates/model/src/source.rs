@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    Cursor, DeleteSummary, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, TailError,
+    Cursor, DeleteSummary, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, StoredChunk,
+    TailError, TransferPoint,
 };
 
 /// Provides the current state, all later changes, and older history.
@@ -84,6 +85,20 @@ pub trait Source: History {
     ) -> Result<LiveChunk, SourceError> {
         let _ = unread_bytes_min;
         self.transfer(range, resume_after, bytes_max)
+    }
+
+    /// Like [`Source::transfer`], in the order that is fastest to read. Keys that have changed since `begun` may be
+    /// missing, because the tail brings them. Returns `None` if this source has only key order.
+    #[doc(hidden)]
+    fn transfer_stored(
+        &self,
+        range: &KeyRange,
+        begun: Cursor,
+        from: &TransferPoint,
+        bytes_max: usize,
+    ) -> Option<Result<StoredChunk, SourceError>> {
+        let _ = (range, begun, from, bytes_max);
+        None
     }
 
     /// Returns the frames after `cursor`, and waits up to `timeout` for the first. The result is empty if none arrived

@@ -1,5 +1,6 @@
 //! The three kinds of process (member, fanout and gateway): how each one starts, runs and drains.
 
+mod alarm;
 pub(crate) mod archiving;
 pub(crate) mod aside;
 pub(crate) mod describe;

@@ -10,6 +10,7 @@ pub(crate) mod hashes;
 pub(crate) mod healing;
 pub(crate) mod in_turn;
 pub(crate) mod logins;
+pub(crate) mod maintenance;
 pub(crate) mod member_plane;
 pub(crate) mod no_source;
 pub(crate) mod pacing;

@@ -26,6 +26,12 @@ pub(crate) use table::render_cells;
 /// Timeouts of `tailwater status`: per node and in total.
 const PATIENCE: Duration = Duration::from_secs(3);
 const PATIENCE_IN_ALL: Duration = Duration::from_secs(60);
+/// How long a node waits for a member on a client's behalf.
+const PATIENCE_FOR_OTHERS: Duration = Duration::from_secs(2);
+/// How many of the endpoints are asked for the status of a member without a client URL.
+const HELPERS_MAX: usize = 3;
+/// The path at which any node shows a member's status. The member's ID follows.
+pub(crate) const MEMBER_STATUS: &str = "/status/members/";
 /// How long a node is remembered after it was last reported.
 const LATELY: Duration = Duration::from_secs(10);
 /// Maximum number of nodes to query. Larger clusters must be surveyed in parts.
@@ -167,6 +173,8 @@ impl Survey {
 pub(crate) enum Door {
     Client(String),
     Peer(String),
+    /// The client URL of another node, and the ID of the member that it is to ask.
+    Through(String, String),
 }
 
 /// The URLs of one node, in order of preference.
@@ -287,6 +295,9 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
     let mut answers = answers::Answers::default();
     let mut errors = Vec::new();
     let mut asked = BTreeSet::<Doors>::new();
+    let endpoints =
+        doors.iter().flatten().filter_map(|door| if let Door::Client(url) = door { Some(url.clone()) } else { None });
+    let helpers: Vec<String> = endpoints.take(HELPERS_MAX).collect();
     let mut waiting = VecDeque::from(doors);
     if let Some(own) = own {
         answers.add(&own);
@@ -305,7 +316,13 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
                 // This includes the node itself: another one may answer at the URLs that are listed for its ID.
                 let new: Vec<_> = named(&status, asking).filter(|(id, _)| !answers.by_id.contains_key(id)).collect();
                 if answers.add(&status) {
-                    waiting.extend(new.into_iter().map(|(_, doors)| doors));
+                    for (id, mut doors) in new {
+                        // The peer port may be closed to us, or trust another authority.
+                        if status.members.iter().any(|member| member.id == id && member.client_urls.is_empty()) {
+                            doors.extend(helpers.iter().map(|url| Door::Through(url.clone(), id.clone())));
+                        }
+                        waiting.push_back(doors);
+                    }
                 }
             }
             Ok(Some(Ok(Err(unanswered)))) => errors.push(unanswered),
@@ -333,26 +350,41 @@ fn doors_of(client: &[String], peer: &[String], asking: &Asking) -> Doors {
 }
 
 async fn ask(doors: Doors, asking: Asking) -> Result<Status, Unanswered> {
+    let fetch = async |url: &str, path: &str| {
+        let text = fetch_text(url, path, asking.patience, &asking.clients).await.map_err(|error| error.to_string())?;
+        serde_json::from_str(&text).map_err(|error| error.to_string())
+    };
     let mut last = Unanswered::default();
     for door in doors {
-        let (endpoint, answer) = match door {
-            Door::Client(url) => {
-                let text = fetch_text(&url, "/status", asking.patience, &asking.clients).await;
-                let status = text.map_err(|error| error.to_string());
-                let status = status.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
-                (url, status)
-            }
-            Door::Peer(url) => {
-                let answer = fetch_report(&url, 0, asking.patience, &asking.peers).await;
-                (url, answer.map(Status::from).map_err(|error| error.to_string()))
-            }
+        let answer = match &door {
+            Door::Client(url) => fetch(url, "/status").await,
+            Door::Peer(url) => fetch_status(url, asking.patience, &asking.peers).await,
+            Door::Through(url, id) => fetch(url, &format!("{MEMBER_STATUS}{id}")).await,
         };
-        match answer {
-            Ok(status) => return Ok(status),
-            Err(reason) => last = Unanswered { endpoint, reason },
+        match (answer, door) {
+            (Ok(status), _) => return Ok(status),
+            (Err(reason), Door::Client(endpoint) | Door::Peer(endpoint)) => last = Unanswered { endpoint, reason },
+            // The node's own URL says more.
+            (Err(_), Door::Through(..)) => {}
         }
     }
     Err(last)
+}
+
+/// Asks a member at its peer URLs, on a client's behalf.
+pub(crate) async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Status, String> {
+    let mut answer = Err("the member has no peer URL".to_owned());
+    for url in urls {
+        answer = fetch_status(url, PATIENCE_FOR_OTHERS, link).await;
+        if answer.is_ok() {
+            break;
+        }
+    }
+    answer
+}
+
+async fn fetch_status(peer_url: &str, patience: Duration, link: &LinkConfig) -> Result<Status, String> {
+    fetch_report(peer_url, 0, patience, link).await.map(Status::from).map_err(|error| error.to_string())
 }
 
 /// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over

@@ -25,9 +25,9 @@ use tailwater_archive::{Archive, Keys, Retention, WriterConfig};
 use tokio::time::sleep;
 
 pub use self::accidents::run_archive_accidents;
-use self::cell::{MEMBERS, Processes};
 use self::model::State;
 use self::store::Store;
+use crate::processes::{MEMBERS, Processes};
 use crate::stage::Stage;
 use crate::violation::Checked;
 use crate::{Sink, Violation};
@@ -58,6 +58,10 @@ pub struct ArchiveReport {
 struct World {
     stage: Stage,
     processes: Processes,
+    /// How far each member's time of day is ahead, in milliseconds.
+    clock_errors: [Cell<i64>; MEMBERS],
+    /// What each member's writer shows to the operator.
+    problems: RefCell<[Option<String>; MEMBERS]>,
     store: Arc<Store>,
     archive: Archive,
     keys: Keys,
@@ -91,7 +95,9 @@ impl World {
         let queue_bytes_max = [1, 4 << 10, 1 << 20][stage.index(3)];
         let base_after_bytes = [1 << 10, 8 << 10, 1 << 20][stage.index(3)];
         Self {
-            processes: Processes::new(&stage),
+            processes: Processes::new(&stage, 0),
+            clock_errors: Default::default(),
+            problems: RefCell::default(),
             archive: Archive::new(store.clone(), keys.clone()),
             keys,
             store,

@@ -22,7 +22,8 @@
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range. The library's
 //! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs another kind
 //! of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one endpoint
-//! (`CELLS=1`). [`run_archive`] archives a cell and restores it (`ARCHIVE=1`).
+//! (`CELLS=1`). [`run_archive`] archives a cell and restores it (`ARCHIVE=1`). [`run_space`] fills and frees a storage
+//! quota (`SPACE=1`).
 
 mod archive;
 mod cells;
@@ -35,7 +36,9 @@ mod node;
 mod operation;
 mod oracle;
 mod plan;
+mod processes;
 mod random;
+mod space;
 mod stage;
 mod trace;
 mod violation;
@@ -45,6 +48,7 @@ pub use archive::{ArchiveReport, run_archive, run_archive_accidents};
 pub use cells::{CellsBug, CellsReport, run_cell_accidents, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
+pub use space::{SpaceReport, run_space};
 pub use trace::Sink;
 pub use violation::{Guarantee, Violation};
 pub use world::Report;

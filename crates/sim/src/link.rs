@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
     Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
-    Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
+    Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term, TransferPoint,
 };
 
 use crate::plan::Bug;
@@ -50,6 +50,8 @@ struct State {
     transfer: Option<Transfer>,
     /// Whether reads are waiting for a position.
     awaited: bool,
+    /// How often a transfer has resumed within a range, since the world last asked.
+    resumed: u64,
 }
 
 struct Transfer {
@@ -58,6 +60,8 @@ struct Transfer {
     epoch: u64,
     /// The newest revision of any source that sent rows.
     reached: Revision,
+    /// How far the current range has come.
+    point: TransferPoint,
 }
 
 impl State {
@@ -92,6 +96,16 @@ impl Link {
     /// Whether reads on this fanout are waiting for a position that its source has not reached.
     pub(crate) fn is_awaited(&self) -> bool {
         self.state.lock().awaited
+    }
+
+    /// Other planted bugs keep key order, and with it their seeds.
+    pub(crate) fn takes_any_order(&self) -> bool {
+        matches!(self.bug, None | Some(Bug::ResumesByKey))
+    }
+
+    /// Returns how often a transfer has resumed within a range, since the last call.
+    pub(crate) fn take_resumed(&self) -> u64 {
+        std::mem::take(&mut self.state.lock().resumed)
     }
 
     pub(crate) fn has_arrived(&self) -> bool {
@@ -186,7 +200,8 @@ impl Source for Link {
         let mut state = self.state.lock();
         state.forget();
         state.cursor = None;
-        state.transfer = Some(Transfer { begun, epoch: state.epoch, reached: begun.revision });
+        state.transfer =
+            Some(Transfer { begun, epoch: state.epoch, reached: begun.revision, point: TransferPoint::default() });
         Ok((begun, facts))
     }
 
@@ -212,7 +227,8 @@ impl Source for Link {
         let mut state = self.state.lock();
         let epoch = state.epoch;
         let transfer = state.transfer.as_mut().expect("a transfer begins before its rows");
-        if transfer.epoch != epoch {
+        let is_resumed = transfer.epoch != epoch;
+        if is_resumed {
             let (at, _) = upstream.transfer_begin()?;
             if at.contradicts(transfer.begun) {
                 return Err(SourceError::Restart("another history".into()));
@@ -221,9 +237,36 @@ impl Source for Link {
                 return Err(SourceError::Unavailable("the source is behind where the transfer began".into()));
             }
             transfer.epoch = epoch;
+            // Planted bug: the rows so far are taken to have come in key order.
+            if let Some(key) = resume_after.filter(|_| self.bug == Some(Bug::ResumesByKey)) {
+                transfer.point = TransferPoint::after_key(transfer.begun.revision, key.clone());
+            }
         }
-        let rows = upstream.transfer(range, resume_after, bytes_max.min(self.rows_bytes))?;
-        transfer.reached = transfer.reached.max(upstream.transfer_end());
+        if resume_after.is_none() {
+            transfer.point = TransferPoint::default();
+        }
+        let (Transfer { begun, point, reached, .. }, bytes_max) = (transfer, bytes_max.min(self.rows_bytes));
+        let stored =
+            self.takes_any_order().then(|| upstream.transfer_stored(range, *begun, point, bytes_max)).flatten();
+        let rows = match stored.transpose()? {
+            Some(chunk) => {
+                let last = chunk.events.last().map(|last| Bytes::copy_from_slice(last.key()));
+                let resume_after = chunk.next.as_ref().map(|_| last.or(resume_after.cloned()).unwrap_or_default());
+                (*point, *reached) = (chunk.next.unwrap_or_default(), chunk.reached.max(*reached));
+                LiveChunk { events: chunk.events, resume_after }
+            }
+            None => {
+                let rows = upstream.transfer(range, point.key(begun.revision), bytes_max)?;
+                *point = rows
+                    .resume_after
+                    .clone()
+                    .map(|key| TransferPoint::after_key(begun.revision, key))
+                    .unwrap_or_default();
+                rows
+            }
+        };
+        *reached = upstream.transfer_end().max(*reached);
+        state.resumed += u64::from(is_resumed && resume_after.is_some());
         Ok(rows)
     }
 

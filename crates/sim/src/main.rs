@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use tailwater_sim::{
-    ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror,
+    ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror, run_space,
 };
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents | --space] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -20,6 +20,7 @@ enum Kind {
     CellAccidents,
     Archive,
     ArchiveAccidents,
+    Space,
 }
 
 struct Arguments {
@@ -65,6 +66,7 @@ fn arguments() -> Option<Arguments> {
             "--cells-accidents" => arguments.kind = Kind::CellAccidents,
             "--archive" => arguments.kind = Kind::Archive,
             "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
+            "--space" => arguments.kind = Kind::Space,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
@@ -74,7 +76,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(cells_bugs()).is_some(),
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
-        Kind::Archive | Kind::ArchiveAccidents => false,
+        Kind::Archive | Kind::ArchiveAccidents | Kind::Space => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
 }
@@ -122,6 +124,16 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }
+    if arguments.kind == Kind::Space {
+        let report = run_space(seed, sink)?;
+        let counts = vec![
+            (report.filled, "times full"),
+            (report.ended, "alarms ended"),
+            (report.by_hand, "raised by hand"),
+            (report.faults, "faults"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
     if arguments.kind == Kind::Mirror {
         let report = run_mirror(seed, arguments.bug(MirrorBug::ALL), sink)?;
         let MirrorReport { answered, attempts, moves, returns, copies, .. } = report;
@@ -145,6 +157,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         (report.stuck, "stuck"),
         (report.follow_ups, "follow-ups"),
         (report.resumed, "quiet watches resumed"),
+        (report.resumed_transfers, "transfers resumed"),
         (events, "events watched"),
     ];
     Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts })
@@ -192,6 +205,7 @@ fn main() -> ExitCode {
                 Kind::CellAccidents => "CELLS=accidents".to_owned(),
                 Kind::Archive => "ARCHIVE=1".to_owned(),
                 Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
+                Kind::Space => "SPACE=1".to_owned(),
             };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {

@@ -273,6 +273,7 @@ fn config(dir: &Path, member_id: MemberId, plan: &Plan) -> ConsensusConfig {
         memtable_bytes: 64 << 20,
         block_cache_bytes: 1 << 20,
         raft_log_bytes: plan.raft_log_bytes,
+        quota_bytes: plan.quota_bytes,
         // Busy worlds interleave other threads with log file reads, so disable the cache to get many such reads.
         raft_recent_bytes_max: if plan.busy { 0 } else { 64 << 20 },
         tail_hot_bytes_max: plan.tail_hot_bytes_max,

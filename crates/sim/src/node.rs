@@ -95,7 +95,8 @@ impl Node {
     /// Starts a process with empty state.
     pub(crate) fn start(&mut self, index: usize, plan: &Plan, bug: Option<Bug>, clock: &Clock) {
         self.run += 1;
-        let link = Link::new(self.scope.clone(), self.rows_bytes, bug);
+        let rows_bytes = if plan.restarts_node && index + 1 == plan.nodes { 1 << 9 } else { self.rows_bytes };
+        let link = Link::new(self.scope.clone(), rows_bytes, bug);
         let config = FanoutConfig {
             ranges: self.scope.ranges().to_vec(),
             relay_bytes_max: self.relay_bytes,

@@ -76,11 +76,13 @@ pub enum Bug {
     FollowUpAhead,
     /// A transfer says that no key was ever deleted.
     DeletesForgotten,
+    /// A transfer in the order of the disk resumes after its last key.
+    ResumesByKey,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -107,6 +109,7 @@ impl Bug {
         Self::HeartbeatMeansFresh,
         Self::FollowUpAhead,
         Self::DeletesForgotten,
+        Self::ResumesByKey,
     ];
 
     fn is_of_healing(self) -> bool {
@@ -177,6 +180,8 @@ pub(crate) struct Plan {
     pub(crate) compactions: u32,
     /// The size above which the raft log is trimmed.
     pub(crate) raft_log_bytes: u64,
+    /// The members' storage quota, or 0 for none.
+    pub(crate) quota_bytes: u64,
     /// Chunk size for state copies, in bytes.
     pub(crate) copy_bytes: usize,
     /// Range of the time between membership changes, in microseconds; `None` disables them.
@@ -188,6 +193,8 @@ pub(crate) struct Plan {
     pub(crate) termless: u32,
     /// Number of standalone fanouts.
     pub(crate) nodes: usize,
+    /// Whether the last of them starts again and again, so that many transfers meet the other faults.
+    pub(crate) restarts_node: bool,
     /// The sets of ranges that a standalone fanout may hold. An empty set means all keys.
     pub(crate) scopes: Vec<Vec<KeyRange>>,
     pub(crate) wall_clock: WallClock,
@@ -243,6 +250,7 @@ impl Plan {
         let undone = undone.map(|undone| if members == 1 || admin_gap.is_some() { Undone::All } else { undone });
         let setbacks = random.chance(500) && bug.is_none() && members > 1 && admin_gap.is_none();
         let heals = bug.map_or_else(|| members > 1 && admin_gap.is_none() && random.chance(700), Bug::is_of_healing);
+        let restarts_node = matches!(bug, None | Some(Bug::ResumesByKey));
         Self {
             heals,
             loses_disks: heals && !setbacks,
@@ -262,9 +270,11 @@ impl Plan {
             progress_interval: Duration::from_millis(random.between(100, 3000)),
             compactions: [0, 3, 15][random.index(3)],
             raft_log_bytes: [1 << 10, 4 << 10, 1 << 30][random.index(3)],
+            quota_bytes: 0,
             copy_bytes: [1 << 9, 4 << 10, 1 << 20][random.index(3)],
             admin_gap,
-            nodes: if undone.is_some() { 1 + random.index(4) } else { random.index(5) },
+            nodes: usize::from(restarts_node) + if undone.is_some() { 1 + random.index(4) } else { random.index(5) },
+            restarts_node,
             scopes,
             busy: random.chance(500),
             termless: if random.chance(300) { 20 } else { 0 },

@@ -39,6 +39,8 @@ pub enum Guarantee {
     Archived,
     /// The counters of quotas equal a fresh count of the member's data.
     Counted,
+    /// A member ends its own NOSPACE alarm once it has clear room, and never another.
+    Alarmed,
     /// A member never stops unexpectedly, and can always restart from its disk.
     Sound,
 }

@@ -201,6 +201,8 @@ pub struct Report {
     pub follow_ups: u64,
     /// Number of watches that went on from a compacted revision.
     pub resumed: u64,
+    /// Number of transfers that went on after their link broke.
+    pub resumed_transfers: u64,
     /// Number of leases that expired with keys attached.
     pub expired: u64,
     /// Number of times that a single member's disk was rolled back.
@@ -255,6 +257,7 @@ pub(crate) struct World {
     /// Number of reads on standalone fanouts. Not included in `operations`.
     node_operations: u64,
     answered: u64,
+    resumed_transfers: u64,
     crashes: u64,
     faults: u64,
     copies: u64,
@@ -325,6 +328,7 @@ impl World {
             operations: 0,
             node_operations: 0,
             answered: 0,
+            resumed_transfers: 0,
             crashes: 0,
             faults: 0,
             copies: 0,
@@ -393,6 +397,7 @@ impl World {
             events: self.watchers.iter().map(Watcher::received).sum(),
             follow_ups: self.watchers.iter().map(|watcher| watcher.follow_ups).sum(),
             resumed: self.watchers.iter().map(|watcher| watcher.resumed).sum(),
+            resumed_transfers: self.resumed_transfers,
             expired: self.oracle.leases.expired(),
             setbacks: self.setbacks,
             emptied: self.emptied,

@@ -49,5 +49,7 @@ pub use tail::{
     TailServiceConfig, Topology, TurnedAway, VouchAnswerer, copy_member_state, describe, fetch_hash, fetch_hash_kv,
     fetch_report, fetch_snapshot, fetch_vouched,
 };
+#[doc(hidden)]
+pub use tail::{Maintainer, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

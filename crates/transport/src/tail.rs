@@ -31,11 +31,11 @@ pub use copy::{CopyConfig, CopyFailed, copy_member_state};
 pub(crate) use describe::explain;
 pub use describe::{DescribeClient, DescribeFailed, fetch_report};
 pub use description::{ClusterReport, NodeReport, TurnedAway};
-pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};
+pub use hash::{HashFailed, ask_maintenance, fetch_hash, fetch_hash_kv, fetch_snapshot};
 pub use released::{Description, DescriptionTeller, NodeDescription, describe};
 pub use remote::{RemoteSource, RemoteSourceConfig};
 pub use server::{
-    CoreWord, CoreWordTeller, HashForwarder, SnapshotMessages, SnapshotOpener, SourceFactory, TailService,
+    CoreWord, CoreWordTeller, HashForwarder, Maintainer, SnapshotMessages, SnapshotOpener, SourceFactory, TailService,
     TailServiceConfig, VouchAnswerer,
 };
 pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};

@@ -1,5 +1,6 @@
-//! Starts several fanouts at once beside a large member that takes puts.
+//! Starts one fanout, and several at once, beside a large member that takes puts.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use super::figures::Figures;
 use super::puts::Target;
 use super::stack::{Node, Role, Stack};
 use crate::load::histogram;
-use crate::server::{Program, settle};
+use crate::server::{BEFORE, Program, settle};
 use crate::stalled::millis;
 
 const PUTS_PER_SECOND: u64 = 50;
@@ -43,18 +44,31 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         let member = stack.start(Role::Member, false).await?;
         let keys = (mib << 20) / value_bytes.max(1) as u64;
         Target { endpoint: member.url.clone(), prefix: "/data/", keys, value_bytes }.fill(keys).await?;
-        settle(&[member.child.id().context("the member has ended")?]).await?;
-        let mut add = |scenario, values: [f64; 4]| {
-            eprintln!("{}, {scenario}: {values:.2?}", program.name);
-            COLUMNS
-                .into_iter()
-                .zip(values)
-                .for_each(|(column, value)| figures.add(program.name, scenario, column, value));
-        };
-        add("from the member", measure(&stack, &member, common.fanouts, true).await?);
-        if program.name != crate::server::BEFORE {
-            let _relay = stack.start(Role::Relay(&member), false).await?;
-            add("beside a relay, no puts", measure(&stack, &member, common.fanouts, false).await?);
+        for state in ["uncompacted", "compacted"] {
+            if state == "compacted" {
+                // Each put so far has its own revision.
+                stack.command(&member, &format!("compact {keys} --physical --command-timeout=1h")).await?;
+            }
+            settle(&[member.child.id().context("the member has ended")?]).await?;
+            let mut relay = None;
+            for source in ["the member", "a relay"] {
+                if source == "a relay" {
+                    // Its time is the same in both states.
+                    if program.name == BEFORE || state == "uncompacted" {
+                        continue;
+                    }
+                    relay = Some(stack.start(Role::Relay(&member), false).await?);
+                }
+                for fanouts in BTreeSet::from([1, common.fanouts]) {
+                    let scenario = format!("{fanouts} from {source}, {state}");
+                    let values = measure(&stack, &member, fanouts).await?;
+                    eprintln!("{}, {scenario}: {values:.2?}", program.name);
+                    for (column, value) in COLUMNS.into_iter().zip(values) {
+                        figures.add(program.name, &scenario, column, value);
+                    }
+                }
+            }
+            drop(relay);
         }
     }
     figures.print(&COLUMNS);
@@ -62,7 +76,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// The member's CPU time includes the puts.
-async fn measure(stack: &Stack, member: &Node, fanouts: usize, has_puts: bool) -> anyhow::Result<[f64; 4]> {
+async fn measure(stack: &Stack, member: &Node, fanouts: usize) -> anyhow::Result<[f64; 4]> {
     let target = Target { endpoint: member.url.clone(), prefix: "/puts/", keys: 1000, value_bytes: 256 };
     let (began, cpu, mut latency) = (Instant::now(), member.cpu_seconds()?, histogram());
     let putting = async {
@@ -71,7 +85,7 @@ async fn measure(stack: &Stack, member: &Node, fanouts: usize, has_puts: bool) -
         }
     };
     tokio::select! {
-        failed = putting, if has_puts => return failed,
+        failed = putting => return failed,
         started = try_join_all((0..fanouts).map(|_| stack.start(Role::Fanout(member), true))) => started?,
     };
     let [p50, p99] = [0.5, 0.99].map(|quantile| millis(latency.value_at_quantile(quantile)));

@@ -1,16 +1,20 @@
 //! Completes a command, proposes it, and waits for its answer.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
+use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::write::{self, Caller, command::Command};
-use tailwater_model::Revision;
 use tailwater_model::fair::Flow;
+use tailwater_model::{Position, Revision};
 use tailwater_state::machine::quota;
 
 use super::Consensus;
 use crate::plane::Proposal;
 use crate::replica::core::Change;
-use crate::replica::enqueue::{AnswerReceiver, enqueue, no_space_alarm, over_quota, raise_no_space};
+use crate::replica::enqueue::{AnswerReceiver, enqueue, timeout_ticks};
+use crate::replica::quota::raise_no_space;
+use crate::replica::shared::Shared;
 use crate::{Applied, ApplyError, ProposeError, reconfig_check};
 
 impl Consensus {
@@ -50,6 +54,9 @@ impl Consensus {
         if let Command::Cells(step) = &*proposal.command {
             Box::pin(self.admit_step(step)).await?;
         }
+        if let Some(delay) = self.delay_of(&proposal.command)? {
+            Box::pin(tokio::time::sleep(delay)).await;
+        }
         let answer = self.check_and_enqueue(proposal.flow, proposal.floor, proposal.caller, &proposal.command)?;
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
@@ -57,6 +64,14 @@ impl Consensus {
             self.shared.timeline.mark(applied.position.0, stages);
         }
         answer
+    }
+
+    /// Returns how long a command must wait for garbage to be freed. Commands that free space never wait.
+    fn delay_of(&self, command: &Command) -> Result<Option<Duration>, ProposeError> {
+        match quota::cost(command) {
+            0 => Ok(None),
+            cost => self.shared.throttle.delay(self.events.space().on_disk, self.shared.config.quota_bytes, cost),
+        }
     }
 
     fn check_and_enqueue(
@@ -83,8 +98,29 @@ impl Consensus {
     /// See [`crate::plane::Plane::alarm_instead_of`].
     #[must_use]
     pub fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
-        let (config, cost) = (&self.shared.config, quota::cost(command));
-        (cost > 0 && over_quota(&self.events, config.quota_bytes, cost)).then(|| no_space_alarm(config.member_id))
+        let (own, cost) = (&self.shared.quota, quota::cost(command));
+        (cost > 0 && own.refuses(&self.events, cost)).then(|| own.alarm(AlarmAction::Activate))
+    }
+
+    /// Whether this member has raised NOSPACE by itself, and has clear room again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_end_alarm(&self) -> bool {
+        self.shared.quota.may_end_alarm(&self.events) && self.shared.mirror.borrow().state.takes_writes()
+    }
+
+    /// Returns the command that ends this member's alarm, if it still may once it has applied `confirmed`. That must come
+    /// from a new barrier, because an operator may have raised the alarm again while this member was away.
+    #[doc(hidden)]
+    pub async fn end_of_alarm(&self, confirmed: Position) -> Option<Command> {
+        let Shared { config, applied, quota, .. } = &*self.shared;
+        for _ in 0..timeout_ticks(config) {
+            if applied.get() >= confirmed.0 {
+                return self.may_end_alarm().then(|| quota.alarm(AlarmAction::Deactivate));
+            }
+            tokio::time::sleep(config.heartbeat_interval).await;
+        }
+        None
     }
 
     /// Fills in values that must be chosen once, so that all members apply the same command.

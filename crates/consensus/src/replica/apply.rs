@@ -19,8 +19,8 @@ use tailwater_state::machine::{Cell, LeaseChange, Machine, MachineError, Output,
 use tokio::sync::oneshot;
 
 use super::core::Install;
-use super::enqueue::{over_quota, raise_no_space};
 use super::queue::Receiver;
+use super::quota::raise_no_space;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
@@ -235,7 +235,7 @@ impl Applier {
             self.events.note_reused_revisions();
         }
         if self.machine.adopt_copy(&self.events)? {
-            self.start_over();
+            self.start_over()?;
             tracing::info!(revision = self.machine.state().revision.0, "took over a copy of etcd");
         }
         Ok(())
@@ -249,6 +249,10 @@ impl Applier {
             Some(Command::Compact(request)) if request.physical => Some(Revision(request.revision.saturating_sub(1))),
             _ => None,
         };
+        let is_alarm_own = match &command {
+            Some(Command::Alarm(request)) => self.shared.quota.owner_after(&self.machine, caller.as_ref(), request),
+            _ => None,
+        };
         let cost = command.as_ref().map_or(0, quota::cost);
         let applied = match self.machine.raise_to(Revision(floor)) {
             Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, waiter.is_some()),
@@ -259,10 +263,13 @@ impl Applier {
             Err(MachineError::Refused(refused)) => Err(refused),
             Err(error) => return Err(error),
         };
+        if let Some(is_own) = is_alarm_own.filter(|_| answer.is_ok()) {
+            self.shared.quota.set_own(&self.events, is_own)?;
+        }
         let Some(waiter) = waiter else { return Ok(()) };
         // Disk usage differs between members, so the command that exceeds the quota is still applied. Only its response
         // reports the error.
-        if cost > 0 && answer.is_ok() && over_quota(&self.events, self.shared.config.quota_bytes, cost) {
+        if cost > 0 && answer.is_ok() && self.shared.quota.refuses(&self.events, 0) {
             raise_no_space(&self.shared);
             answer = Err(ApplyError::NoSpace);
         }
@@ -364,7 +371,7 @@ impl Applier {
         self.installed = copied.applied;
         let cell = self.machine.cell();
         self.peers.set_members(&cell.members);
-        self.start_over();
+        self.start_over()?;
         self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
         let install = Install { index: copied.applied.0, term: copied.applied_term.0, cell };
         self.shared.inbox.lock().install = Some(install);
@@ -376,7 +383,7 @@ impl Applier {
     }
 
     /// Restarts the lease timers and the tail from a machine that was just opened on a new store.
-    fn start_over(&mut self) {
+    fn start_over(&mut self) -> Result<(), StorageError> {
         let state = self.machine.state();
         self.shared.lessor.lock().replace(self.machine.lease_times());
         self.shared.note_mirror(&self.machine);
@@ -393,6 +400,7 @@ impl Applier {
             None => self.make_tail(),
         }
         self.shared.upkeep.want_fold();
+        self.shared.quota.load(&self.events, &self.machine)
     }
 
     /// Responds to the physical compactions whose background cleanup (folding) is done. Later compactions may still be

@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prost::Message as _;
-use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, command::Command};
-use tailwater_eventlog::EventLog;
+use tailwater_model::Revision;
 use tailwater_model::fair::Flow;
-use tailwater_model::{MemberId, Revision};
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
 use tokio::sync::oneshot;
@@ -22,26 +20,6 @@ use crate::{Applied, ConsensusConfig, ProposeError};
 const ENVELOPE_BYTES_MAX: usize = 64;
 /// Raft copies a command several times. The replica thread does that for a larger one, so that other clients go on.
 const OWN_TURN_BYTES_MAX: usize = 128 << 10;
-
-/// Whether a command with this cost would exhaust the quota.
-pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
-    quota > 0 && events.disk_bytes().0 + cost >= quota
-}
-
-/// Proposes this member's NOSPACE alarm without waiting for the result.
-pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
-    if let Err(error) = enqueue(shared, Flow::URGENT, Revision(0), None, &no_space_alarm(shared.config.member_id)) {
-        tracing::warn!(%error, "NOSPACE could not be raised");
-    }
-}
-
-pub(crate) fn no_space_alarm(member: MemberId) -> Command {
-    Command::Alarm(pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate as i32,
-        member_id: member.0,
-        alarm: pb::AlarmType::Nospace as i32,
-    })
-}
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 

@@ -20,8 +20,10 @@ use tailwater_state::machine::{Cell, Machine};
 use tokio::sync::{oneshot, watch};
 
 use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending};
+use super::garbage::Throttle;
 use super::progress::Progress;
 use super::question::Question;
+use super::quota::Quota;
 use super::timeline::Timeline;
 use super::turns::Turns;
 use super::upkeep::Demand;
@@ -93,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) wake: Unparker,
     pub(crate) turns: Turns,
     pub(crate) upkeep: Demand,
+    pub(crate) quota: Quota,
+    pub(crate) throttle: Throttle,
     /// Waiting callers, ordered by proposal ID and therefore by deadline.
     pub(crate) waiters: Mutex<BTreeMap<u64, Waiter>>,
     pub(crate) waiting_bytes: AtomicUsize,

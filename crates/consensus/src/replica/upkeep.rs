@@ -1,5 +1,5 @@
 //! The upkeep thread: flushes the state, evicts raft entries from memory, trims the raft log up to the flushed state,
-//! and folds compacted history.
+//! folds compacted history, and has the garbage freed.
 //!
 //! The thread sleeps until the apply thread has work for it ([`Demand`]), or the disk must be measured.
 
@@ -12,6 +12,7 @@ use tailwater_eventlog::{EventLog, FoldProgress};
 use tailwater_raft_log::RaftLogView;
 
 use super::apply::ApplyJob;
+use super::garbage::Reclaimer;
 use super::queue::Sender;
 use super::shared::Shared;
 use crate::ConsensusConfig;
@@ -94,14 +95,24 @@ pub(crate) struct Purge {
 
 impl Upkeep {
     /// Runs until a stop is requested.
-    pub(crate) fn run(mut self, wake: &Parker) -> Result<(), String> {
+    pub(crate) fn run(mut self, wake: &Parker) {
+        let shared = Arc::clone(&self.shared);
+        let mut reclaimer = Reclaimer::default();
+        // After a failure, the reclaimer must see the stop before it is waited for.
+        shared.or_fail("upkeep", || self.run_rounds(wake, &mut reclaimer));
+    }
+
+    fn run_rounds(&mut self, wake: &Parker, reclaimer: &mut Reclaimer) -> Result<(), String> {
         let mut began = Instant::now();
         while !self.shared.stopping() {
             let before = std::mem::replace(&mut began, Instant::now());
             match self.step(began - before)? {
                 // Nothing shortens this pause, because it leaves the disk to the writes.
                 Some(pause) => std::thread::sleep(pause),
-                None => wake.park_deadline(began + self.measure_in),
+                None => {
+                    reclaimer.look(&self.shared, &self.events);
+                    wake.park_deadline(began + self.measure_in);
+                }
             }
         }
         Ok(())

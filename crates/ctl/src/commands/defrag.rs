@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tailwater_client::api as pb;
 
-use super::endpoint;
+use super::targets::{CLUSTER, targets};
 use crate::command::{Call, Command};
 use crate::complain;
 use crate::failure::{self, Failure};
@@ -13,7 +13,7 @@ use crate::settings::{self, Settings};
 pub(crate) const COMMAND: Command = Command {
     name: "defrag",
     summary: "Defragments the storage of the etcd members with given endpoints",
-    flags: &[endpoint::CLUSTER],
+    flags: &[CLUSTER],
     run: Some(|call| Box::pin(run(call))),
     ..Command::EMPTY
 };
@@ -21,10 +21,10 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(mut call: Call) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let mut has_failed = false;
-    for endpoint in endpoint::endpoints(&call, &settings).await? {
-        let client = settings.client_of(std::slice::from_ref(&endpoint)).await?;
-        let started = Instant::now();
-        let outcome = settings.timed(client.defragment(pb::DefragmentRequest {})).await;
+    for target in targets(&call, &settings).await? {
+        let (endpoint, started) = (&target.endpoint, Instant::now());
+        let outcome =
+            target.ask(&settings, |client| async move { client.defragment(pb::DefragmentRequest {}).await }).await?;
         let took = tailwater_text::duration::format(started.elapsed());
         if let Err(failure) = outcome {
             complain(&format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({})", failure.text()));

@@ -1,19 +1,18 @@
-//! The `endpoint` command and the `--cluster` flag.
+//! `endpoint`.
 
 use std::time::Instant;
 
 use tailwater_api::errors;
-use tailwater_client::api as pb;
+use tailwater_client::{Client, Error, api as pb};
 use tokio::task::JoinSet;
 
+use super::targets::{CLUSTER, Target, targets};
 use crate::command::{Call, Command};
 use crate::complain;
 use crate::failure::{self, Failure};
 use crate::flags::Flag;
 use crate::output::{Answer, Format, Health};
 use crate::settings::Settings;
-
-pub(super) const CLUSTER: Flag = Flag::switch("cluster", "use all endpoints from the cluster member list");
 
 pub(crate) const COMMAND: Command = Command {
     name: "endpoint",
@@ -47,25 +46,12 @@ The items in the lists are endpoint, ID, version, db size, is leader, is learner
     ..Command::EMPTY
 };
 
-/// Returns the endpoints to query one by one: the configured ones, or with `--cluster` the client URLs of all members.
-pub(super) async fn endpoints(call: &Call, settings: &Settings) -> Result<Vec<String>, Failure> {
-    if !call.flags.bool(CLUSTER.name) {
-        return Ok(settings.endpoints.clone());
-    }
-    let client = settings.client().await.map_err(|failure| failure.with_code(failure::ERROR))?;
-    let listed = settings.timed(client.member_list(pb::MemberListRequest { linearizable: true })).await;
-    let listed = listed.map_err(|failure| {
-        failure.map(|reason| format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
-    })?;
-    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
-}
-
 async fn health(mut call: Call) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let mut checks = JoinSet::new();
-    for endpoint in endpoints(&call, &settings).await? {
+    for target in targets(&call, &settings).await? {
         let settings = settings.clone();
-        checks.spawn(async move { check(&settings, endpoint).await });
+        checks.spawn(async move { check_target(&settings, target).await });
     }
     let endpoints = checks.join_all().await;
     let unhealthy: Vec<_> = endpoints.iter().filter(|of| !of.error.is_empty()).collect();
@@ -77,6 +63,27 @@ async fn health(mut call: Call) -> Result<(), Failure> {
     let is_healthy = unhealthy.is_empty();
     settings.print(&Answer::Health(endpoints))?;
     if is_healthy { Ok(()) } else { Err(Failure::new(failure::ERROR, "unhealthy cluster")) }
+}
+
+/// A member that takes no calls is healthy if its status names no error.
+async fn check_target(settings: &Settings, target: Target) -> Health {
+    if target.has_client_url {
+        let health = check(settings, target.endpoint.clone()).await;
+        if !target.is_refused(&health.error) {
+            return health;
+        }
+    }
+    let started = Instant::now();
+    let error = match target.ask_through(settings, status_of).await {
+        Ok(Ok(status)) => status.errors.join(", "),
+        Ok(Err(failure)) | Err(failure) => failure.text().to_owned(),
+    };
+    let took = tailwater_text::duration::format(started.elapsed());
+    Health { endpoint: target.endpoint, is_healthy: error.is_empty(), took, error }
+}
+
+async fn status_of(client: Client) -> Result<pb::StatusResponse, Error> {
+    client.status(pb::StatusRequest {}).await
 }
 
 /// Checks an endpoint's health with a linearizable read, then checks for alarms.
@@ -112,9 +119,9 @@ async fn check(settings: &Settings, endpoint: String) -> Health {
 async fn status(mut call: Call) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let (mut answers, mut has_failed) = (Vec::new(), false);
-    for endpoint in endpoints(&call, &settings).await? {
-        let client = settings.client_of(std::slice::from_ref(&endpoint)).await?;
-        match settings.timed(client.status(pb::StatusRequest {})).await {
+    for target in targets(&call, &settings).await? {
+        let endpoint = target.endpoint.clone();
+        match target.ask(&settings, status_of).await? {
             Ok(answer) => answers.push((endpoint, answer)),
             Err(failure) => {
                 complain(&format!("Failed to get the status of endpoint {endpoint} ({})", failure.text()));
@@ -129,9 +136,10 @@ async fn status(mut call: Call) -> Result<(), Failure> {
 async fn hash_kv(mut call: Call) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let (mut answers, mut failed) = (Vec::new(), None);
-    for endpoint in endpoints(&call, &settings).await? {
-        let client = settings.client_of(std::slice::from_ref(&endpoint)).await?;
-        match settings.timed(client.hash_kv(pb::HashKvRequest { revision: call.flags.int("rev") })).await {
+    let request = pb::HashKvRequest { revision: call.flags.int("rev") };
+    for target in targets(&call, &settings).await? {
+        let endpoint = target.endpoint.clone();
+        match target.ask(&settings, |client| async move { client.hash_kv(request).await }).await? {
             Ok(answer) => answers.push((endpoint, answer)),
             Err(failure) => {
                 complain(&format!("Failed to get the hash of endpoint {endpoint} ({})", failure.text()));

@@ -1,5 +1,6 @@
 //! `move-leader`.
 
+use tailwater_api::errors::NOT_LEADER;
 use tailwater_client::api as pb;
 
 use crate::command::{Call, Command};
@@ -20,14 +21,24 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     call.expect(1, "move-leader command needs 1 argument")?;
     let target_id = go::parse_uint(&call.text(0)?, 16).map_err(Failure::arguments)?;
     let settings = Settings::read(&mut call)?;
+    let mut clients = Vec::new();
     for endpoint in &settings.endpoints {
         let client = settings.client_of(std::slice::from_ref(endpoint)).await?;
         let status = settings.timed(client.status(pb::StatusRequest {})).await?;
-        let leader = status.leader;
-        if status.header.is_some_and(|header| header.member_id == leader) {
-            let answer = settings.timed(client.move_leader(pb::MoveLeaderRequest { target_id })).await?;
-            let text = format!("Leadership transferred from {leader:x} to {target_id:x}\n");
-            return settings.print(&Answer::fact(text, "MoveLeaderResponse", &answer));
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            clients = vec![(client, status.leader)];
+            break;
+        }
+        clients.extend((!status.is_learner).then_some((client, status.leader)));
+    }
+    // Followers refuse the call, but fanouts and gateways pass it on.
+    for (client, leader) in clients.into_iter().filter(|(_, leader)| *leader != 0) {
+        match settings.timed(client.move_leader(pb::MoveLeaderRequest { target_id })).await {
+            Err(failure) if failure.text() == NOT_LEADER => {}
+            answer => {
+                let text = format!("Leadership transferred from {leader:x} to {target_id:x}\n");
+                return settings.print(&Answer::fact(text, "MoveLeaderResponse", &answer?));
+            }
         }
     }
     Err(Failure::arguments(format!("no leader endpoint given at [{}]", settings.endpoints.join(" "))))

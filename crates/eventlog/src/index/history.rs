@@ -7,6 +7,9 @@ use bytes::Bytes;
 use super::KeyMeta;
 use crate::{Envelope, Event, EventKind, LeaseId, Revision};
 
+/// What a version takes beside its key and value. etcd needs at least as much, so whatever fits its quota fits ours.
+const VERSION_EXTRA_BYTES: usize = 48;
+
 /// One version of a key: a put, or the tombstone of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
@@ -39,6 +42,11 @@ impl Version {
     /// The value's length, or `None` for a delete.
     pub(crate) fn value_bytes(&self) -> Option<usize> {
         (self.size.get() as usize).checked_sub(2)
+    }
+
+    /// The bytes that this version takes of the quota.
+    pub(crate) fn bytes(&self, key_bytes: usize) -> u64 {
+        (key_bytes + self.value_bytes().unwrap_or(0) + VERSION_EXTRA_BYTES) as u64
     }
 
     pub(crate) fn kind(&self) -> EventKind {
@@ -145,6 +153,12 @@ impl KeyHistory {
     /// Whether [`KeyHistory::compact`] would change anything.
     pub(crate) fn has_outdated(&self, compacted: Revision) -> bool {
         self.outdated(compacted) > 0
+    }
+
+    /// The bytes of the versions that [`KeyHistory::compact`] would drop.
+    pub(crate) fn outdated_bytes(&self, compacted: Revision, key_bytes: usize) -> u64 {
+        let versions = self.older().iter().chain([&self.newest]);
+        versions.take(self.outdated(compacted)).map(|version| version.bytes(key_bytes)).sum()
     }
 
     /// Counts the oldest versions that no read at or above `compacted` can see. These are all versions at or below

@@ -1,22 +1,22 @@
 //! A wrapper around RocksDB: four column families, no write-ahead log, atomic flushes.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rocksdb::{
-    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, DBPinnableSlice, DBRawIterator, Env, ErrorKind, FlushOptions, IteratorMode, Options,
-    ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions,
+    CompactionDecision, DB, DBCompressionType, DBPinnableSlice, DBRawIterator, Env, ErrorKind, FlushOptions,
+    IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 
-use super::{EventLogConfig, StorageError, open_files};
-use crate::Background;
+use super::{EventLogConfig, StorageError, format, open_files};
+use crate::{Background, Revision};
 
 /// Maximum number of memtables per column family, including those being flushed. Writes stall beyond it.
 const MEMTABLES_MAX: i32 = 4;
 /// The size of all memtables without rows. It keeps a new store from reporting a size of 0.
-const EMPTY_MEMTABLES_BYTES: u64 = 8 << 10;
+pub(super) const EMPTY_BYTES: u64 = 8 << 10;
 /// Number of concurrent flushes.
 const FLUSHES: i32 = 1;
 const COMPACTIONS: i32 = 1;
@@ -63,6 +63,8 @@ impl Family {
 pub(super) struct Engine {
     db: DB,
     unreadable: Unreadable,
+    /// Merges leave out the log's rows up to this revision.
+    dropped_to: Arc<AtomicI64>,
     /// Whether flushes compress the log's files.
     compresses_log: AtomicBool,
     /// Bytes of all batches since the engine was opened, and of those before the last [`Engine::flush`].
@@ -92,8 +94,17 @@ impl Unreadable {
 impl Engine {
     pub(super) fn open(config: &EventLogConfig) -> Result<Self, StorageError> {
         let cache = Cache::new_lru_cache(config.block_cache_bytes);
+        let dropped_to = Arc::new(AtomicI64::new(0));
         let families = Family::ALL.map(|family| {
-            ColumnFamilyDescriptor::new(family.name(), family_options(family, config.memtable_bytes, &cache))
+            let mut options = family_options(family, config.memtable_bytes, &cache);
+            if family == Family::Log {
+                let dropped_to = Arc::clone(&dropped_to);
+                options.set_compaction_filter("folded", move |_, key: &[u8], _: &[u8]| {
+                    let last = format::log_key(Revision(dropped_to.load(Ordering::Acquire)), u32::MAX);
+                    if key <= &last[..] { CompactionDecision::Remove } else { CompactionDecision::Keep }
+                });
+            }
+            ColumnFamilyDescriptor::new(family.name(), options)
         });
         // RocksDB always opens a default column family. It stays empty, but would get a separate cache unless
         // configured.
@@ -105,6 +116,7 @@ impl Engine {
         Ok(Self {
             db,
             unreadable: Unreadable::default(),
+            dropped_to,
             compresses_log: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
             flushed_bytes: AtomicU64::new(0),
@@ -202,12 +214,12 @@ impl Engine {
         let written = self.written_bytes.load(Ordering::Relaxed);
         let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
         // RocksDB may have flushed on its own.
-        self.memtable_bytes().min(EMPTY_MEMTABLES_BYTES + unflushed)
+        self.memtable_bytes().min(EMPTY_BYTES + unflushed)
     }
 
     /// Makes flushes compress the log once it has reached `bytes`. The log's files don't overlap, so RocksDB can then
     /// move them to lower levels without writing them again.
-    fn compress_log_from(&self, bytes: u64) -> Result<(), StorageError> {
+    pub(super) fn compress_log_from(&self, bytes: u64) -> Result<(), StorageError> {
         let log = self.family(Family::Log);
         let size = self.db.property_int_value_cf(log, "rocksdb.live-sst-files-size")?.unwrap_or(0);
         if size >= bytes && !self.compresses_log.swap(true, Ordering::Relaxed) {
@@ -216,11 +228,17 @@ impl Engine {
         Ok(())
     }
 
-    /// Deletes the files of `family` whose keys are all in the range. As in RocksDB, `last` is inclusive. A deleted
-    /// file may hold tombstones for rows in an older file that remains. Those rows then reappear, so readers must
-    /// ignore them.
-    pub(super) fn drop_files(&self, family: Family, start: &[u8], last: &[u8]) -> Result<(), StorageError> {
-        Ok(self.db.delete_file_in_range_cf(self.family(family), start, last)?)
+    /// Deletes the log's files that hold only rows up to `revision`, and lets merges drop the other such rows. Until
+    /// then, readers must ignore them.
+    ///
+    /// A range tombstone would make the next flushed file overlap the whole log, and RocksDB would rewrite all of it.
+    pub(super) fn drop_log_to(&self, revision: Revision) -> Result<(), StorageError> {
+        if revision == Revision(0) {
+            return Ok(());
+        }
+        self.dropped_to.fetch_max(revision.0, Ordering::Release);
+        let (first, last) = (format::log_key(Revision(0), 0), format::log_key(revision, u32::MAX));
+        Ok(self.db.delete_file_in_range_cf(self.family(Family::Log), first, last)?)
     }
 
     /// Merges the files of every column family. Blocks the caller, but not other reads and writes.
@@ -239,16 +257,37 @@ impl Engine {
         self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
 
-    /// RocksDB's estimate of the bytes in `family` that still need merging.
-    pub(super) fn unmerged_bytes(&self, family: Family) -> u64 {
-        let bytes = self.db.property_int_value_cf(self.family(family), "rocksdb.estimate-pending-compaction-bytes");
-        bytes.ok().flatten().unwrap_or(0)
+    /// Merges the newer files of `family` in a range of keys into the older ones. Both ends are inclusive.
+    pub(super) fn merge_range(&self, family: Family, first: Option<&[u8]>, last: Option<&[u8]>) {
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        self.db.compact_range_cf_opt(self.family(family), first, last, &options);
     }
 
-    /// Sums a property over all column families. A missing value counts as 0.
+    /// Returns the last key of each file in the last level of `family`, in order.
+    pub(super) fn last_level_ends(&self, family: Family) -> Result<Vec<Vec<u8>>, StorageError> {
+        let mut files = self.db.live_files()?;
+        files.retain(|file| file.column_family_name == family.name());
+        let last_level = files.iter().map(|file| file.level).max();
+        files.retain(|file| Some(file.level) == last_level);
+        let mut ends: Vec<_> = files.into_iter().filter_map(|file| file.end_key).collect();
+        ends.sort_unstable();
+        Ok(ends)
+    }
+
+    /// RocksDB's estimate of the bytes in `family` that still need merging.
+    pub(super) fn unmerged_bytes(&self, family: Family) -> u64 {
+        self.property(family, "rocksdb.estimate-pending-compaction-bytes")
+    }
+
+    /// Returns a property of `family`, or 0 if it is missing.
+    pub(super) fn property(&self, family: Family, name: &str) -> u64 {
+        self.db.property_int_value_cf(self.family(family), name).ok().flatten().unwrap_or(0)
+    }
+
+    /// Sums a property over all column families.
     pub(super) fn property_sum(&self, name: &str) -> u64 {
-        let value = |family| self.db.property_int_value_cf(self.family(family), name).ok().flatten();
-        Family::ALL.into_iter().filter_map(value).sum()
+        Family::ALL.into_iter().map(|family| self.property(family, name)).sum()
     }
 }
 

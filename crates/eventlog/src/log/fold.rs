@@ -1,8 +1,8 @@
 //! Folding: moves the log's oldest records into the `base` column family, once a compaction has made them unreadable.
 //!
 //! Invariant: `fold_point < compacted`. Each step first removes unreadable rows from base. Then one batch adds the new
-//! rows, stores the new fold point and deletes the folded records. After a crash, the next step continues from the
-//! stored fold point.
+//! rows and stores the new fold point. After a crash, the next step continues from the stored fold point. The folded
+//! records are dropped once that is flushed.
 //!
 //! The record at the compacted revision stays in the log, because a watch may start there. The versions that it
 //! supersedes are unreadable, so the last step removes them from base. Otherwise, values deleted exactly at the
@@ -22,7 +22,7 @@ use std::time::Duration;
 use rocksdb::WriteBatch;
 
 use super::copy::point_of;
-use super::engine::{Engine, Family};
+use super::engine::Family;
 use super::hold::Holds;
 use super::{EventLog, FoldHold, FoldProgress, Generation, LogState, StorageError, base, format};
 use crate::{Event, EventKind, Revision};
@@ -104,8 +104,6 @@ fn fold(
         dropped += u64::from(event.prev().is_some()) + u64::from(event.kind() == EventKind::Delete);
     }
     // All rows up to `reached` were visited. `reached` may be above the last row, because revision 1 has no record.
-    let (start, end) = (format::log_key(state.fold_point.next(), 0), format::log_key(reached.next(), 0));
-    batch.delete_range_cf(engine.family(Family::Log), start, end);
     let value = format::sealed(format::FOLD_KEY, format::encode_revision(reached));
     batch.put_cf(engine.family(Family::State), format::FOLD_KEY, value);
     metrics::counter!(crate::metrics::ROWS_DROPPED).increment(dropped);
@@ -181,16 +179,6 @@ pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<FoldHold,
             std::thread::sleep(HELD_WAIT);
         }
     }
-}
-
-/// Deletes the files that hold only folded rows, without waiting for a RocksDB compaction. The fold point must have
-/// been flushed.
-pub(super) fn drop_files(engine: &Engine, fold_point: Revision) -> Result<(), StorageError> {
-    if fold_point == Revision(0) {
-        return Ok(());
-    }
-    // A file that contains any row above the fold point is kept.
-    engine.drop_files(Family::Log, &format::log_key(Revision(0), 0), &format::log_key(fold_point, u32::MAX))
 }
 
 #[cfg(test)]

@@ -18,12 +18,13 @@
 //! * `heads`: one row per base row. Key = the user's key. Value = the base row's metadata: byte 1 (version), then, 8
 //!   bytes little endian each: revision, sub-revision, create revision, version, lease, value length; then a checksum
 //!   as in `state`.
-//! * `state`: key = byte 1 followed by the apply machine's key, or one of four keys that start with byte 0:
+//! * `state`: key = byte 1 followed by the apply machine's key, or one of five keys that start with byte 0:
 //!   * `\0numbers`: byte 1 (version), then, 8 bytes little endian each: history id, revision, compacted revision,
 //!     applied position, term of the entry applied.
 //!   * `\0fold`: byte 1 (version), then the fold point, 8 bytes little endian.
 //!   * `\0deletes`: the delete summary, as the message `StoredDeletes` of `tail.proto`. It may be missing or outdated,
 //!     because earlier releases ignore it.
+//!   * `\0own_alarm`: no value. The row exists while this member may end its NOSPACE alarm. Earlier releases ignore it.
 //!   * `\0staging`: byte 1 (version), then the progress of a copy of another member's state, 8 bytes little endian each:
 //!     the source's history id, fold point and compacted revision; whether base is complete (0 or 1); revision and
 //!     sub-revision of the last log row (0: none); the revision up to which records are complete. Then the last key in
@@ -48,6 +49,7 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const NUMBERS_KEY: &[u8] = b"\0numbers";
 pub(super) const FOLD_KEY: &[u8] = b"\0fold";
 pub(super) const DELETES_KEY: &[u8] = b"\0deletes";
+pub(super) const OWN_ALARM_KEY: &[u8] = b"\0own_alarm";
 pub(super) const STAGING_KEY: &[u8] = b"\0staging";
 pub(super) const LAST_RECORD_KEY: &[u8] = b"\x01last_record";
 /// The prefix of the apply machine's own keys.

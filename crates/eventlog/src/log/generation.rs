@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::deletes::Deletes;
 use super::engine::{Engine, Family};
+use super::space::Sizes;
 use super::sparse::Places;
 use super::{LogState, Scan, StorageError, format};
 use crate::index::SharedTree;
@@ -24,6 +25,7 @@ pub(crate) struct Generation {
     pub(super) deletes: Mutex<Deletes>,
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
+    pub(super) sizes: Sizes,
     /// Locked during a fold step, so that the fold point has one writer. Contains the last step's target revision. Once
     /// the fold point reaches that revision, no key has a gap in its versions across `base` and `log`.
     pub(super) folding: Mutex<Revision>,

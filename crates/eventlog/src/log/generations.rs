@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -56,8 +56,6 @@ pub(super) struct Home {
     pub(super) holds: Arc<Holds>,
     /// Set while a [`super::Staging`] or the resulting `Staged` exists.
     pub(super) is_staging: Arc<AtomicBool>,
-    /// The last measured bytes on disk and bytes in use.
-    pub(super) disk_bytes: (AtomicU64, AtomicU64),
     /// Whether a purge of the raft log was requested and hasn't begun yet.
     purge_wanted: AtomicBool,
 }
@@ -69,7 +67,6 @@ impl Home {
             marker: Mutex::new(marker),
             holds: Arc::default(),
             is_staging: Arc::default(),
-            disk_bytes: Default::default(),
             purge_wanted: AtomicBool::new(false),
         }
     }

@@ -4,6 +4,7 @@
 //! revision. A key is omitted if its version at `at` was superseded, compacted and folded away meanwhile. The
 //! superseding event is newer than the start revision, so the reader gets it from the tail.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,10 +45,12 @@ impl Omitted {
 /// A key and its version.
 type Wanted<'a> = (TreeKey<'a>, Version);
 
+/// Reads the live keys whose last change is in `changed`.
 pub(super) fn read(
     log: &Generation,
     range: &KeyRange,
     resume_after: Option<&Bytes>,
+    changed: impl RangeBounds<Revision>,
     bytes_max: usize,
     omitted: Option<Omitted>,
 ) -> Result<LiveChunk, StorageError> {
@@ -56,7 +59,8 @@ pub(super) fn read(
     let tree = log.tree.lock().clone();
     let mut versions = tree
         .range_after(range, resume_after.map(Bytes::as_ref))
-        .filter_map(|(key, history, _)| history.live_at(at).map(|version| (key, *version)));
+        .filter_map(|(key, history, _)| history.live_at(at).map(|version| (key, *version)))
+        .filter(|(_, version)| changed.contains(&version.revision));
     let mut chunk = LiveChunk::default();
     let (mut bytes, mut lookup) = (0, Lookup { omitted, ..Lookup::new(log, tree.count_live(range)) });
     loop {

@@ -13,6 +13,7 @@ use super::deletes::Deletes;
 use super::engine::{Engine, Family};
 use super::generation::Directory;
 use super::generations::{self, Home};
+use super::space::Sizes;
 use super::{EventLog, EventLogConfig, Generation, LogState, Scan, StorageError, base, files, format};
 use crate::{Event, EventKind, KeyIndex, Revision};
 
@@ -48,6 +49,7 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
     }
     while !index.compact_step(state.compacted, usize::MAX) {}
     let generation = Generation {
+        sizes: Sizes::new(&engine, index.shared_bytes(), state.compacted),
         engine,
         state: Mutex::new(state),
         last_record: Mutex::new(last_record),

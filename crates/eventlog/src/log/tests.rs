@@ -126,7 +126,7 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
         assert!(found == whole || **found == whole.without_value(), "{found:?} for {whole:?}");
     }
     let as_if_large = Some(live::Omitted { bytes_min: 4, changed_until: state.fold_point });
-    let loaded = live::read(&log.current(), &KeyRange::all(), None, usize::MAX, as_if_large).unwrap().events;
+    let loaded = live::read(&log.current(), &KeyRange::all(), None, .., usize::MAX, as_if_large).unwrap().events;
     assert_eq!(loaded.len(), live.len());
     for (found, whole) in loaded.iter().zip(&live) {
         let is_hot = whole.envelope().version > 1 && whole.revision() > state.fold_point;
@@ -223,7 +223,7 @@ fn rows_count_once_while_they_are_flushed() {
             let flush = scope.spawn(|| writer.log.flush().unwrap());
             while !flush.is_finished() {
                 writer.log.measure_disk();
-                let (bytes, _) = writer.log.disk_bytes();
+                let bytes = writer.log.space().on_disk;
                 assert!((150_000..300_000).contains(&bytes), "{bytes} bytes");
             }
         });

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tailwater_model::{
     Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
-    Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError,
+    Position, Revision, Source, SourceError, StateChunk, StateQuery, StoredChunk, TailError, TransferPoint,
 };
 
 use crate::Fanout;
@@ -79,6 +79,16 @@ impl Source for MemberSource {
             Some(memory) => memory.transfer(range, resume_after, bytes_max),
             None => self.log.transfer(range, resume_after, bytes_max),
         }
+    }
+
+    fn transfer_stored(
+        &self,
+        range: &KeyRange,
+        begun: Cursor,
+        from: &TransferPoint,
+        bytes_max: usize,
+    ) -> Option<Result<StoredChunk, SourceError>> {
+        self.log.transfer_stored(range, begun, from, bytes_max)
     }
 
     fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {

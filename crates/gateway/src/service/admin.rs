@@ -10,23 +10,27 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::Answer;
-use tailwater_model::{Alarm, AlarmKind};
+use tailwater_model::{Alarm, AlarmKind, MemberId};
 use tokio_stream::wrappers::WatchStream;
 
 use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::body::{Chunks, framed};
 use crate::service::kv::mismatched;
+use crate::service::member_tasks::status_response;
 use crate::wire::status::{Code, Fault};
 
 impl Gateway {
     /// `Maintenance.Status`. Works even without a leader.
-    pub(crate) async fn status(&self) -> Result<pb::StatusResponse, Fault> {
+    pub(crate) async fn status(&self, member: Option<MemberId>) -> Result<pb::StatusResponse, Fault> {
         self.settle(true).await?;
-        let status = self.write_plane().status();
+        let status = match member {
+            Some(member) => self.ask_member(member, None).await?.status.unwrap_or_default(),
+            None => status_response(self.current_header(), &self.write_plane().status(), self.config()),
+        };
         let snapshot = self.fanout().snapshot();
         let mut errors = Vec::new();
-        if status.leader.0 == 0 {
+        if status.leader == 0 {
             errors.push(Fault::NoLeader.status().1.to_owned());
         }
         errors.extend(snapshot.alarms.iter().map(|alarm| {
@@ -34,25 +38,9 @@ impl Gateway {
             let member = if alarm.member.0 == 0 { String::new() } else { format!("memberID:{} ", alarm.member) };
             format!("{member}alarm:{} ", alarm_type(alarm.kind).as_str_name())
         }));
-        Ok(pb::StatusResponse {
-            header: Some(self.current_header()),
-            version: self.config().reported_version.clone(),
-            db_size: to_i64(status.disk_bytes),
-            leader: status.leader.0,
-            // The two indexes aren't read atomically, and every applied entry is committed.
-            raft_index: status.committed.max(status.applied.0),
-            raft_term: status.term.0,
-            raft_applied_index: status.applied.0,
-            errors,
-            db_size_in_use: to_i64(status.disk_bytes_in_use),
-            is_learner: status.is_learner,
-            storage_version: self.config().storage_version(),
-            db_size_quota: to_i64(self.config().quota_bytes),
-            downgrade_info: Some(pb::DowngradeInfo {
-                enabled: !snapshot.downgrade.is_empty(),
-                target_version: snapshot.downgrade.clone(),
-            }),
-        })
+        let downgrade =
+            pb::DowngradeInfo { enabled: !snapshot.downgrade.is_empty(), target_version: snapshot.downgrade.clone() };
+        Ok(pb::StatusResponse { errors, downgrade_info: Some(downgrade), ..status })
     }
 
     /// `Maintenance.Alarm`. Listing alarms is a read. The other actions go through the raft log.
@@ -95,10 +83,6 @@ fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
         AlarmKind::Corrupt => pb::AlarmType::Corrupt,
     }
-}
-
-fn to_i64(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 fn serving_status(is_serving: bool) -> HealthCheckResponse {

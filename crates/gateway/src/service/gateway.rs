@@ -24,6 +24,7 @@ use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
 use crate::service::auth::{AuthView, Credentials, Passwords, Tokens, VouchForwarder, is_stale};
 use crate::service::cell::{Closing, Seen};
+use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
 use crate::service::tenants::Tenants;
 use crate::wire::forwarded::NameKey;
@@ -58,6 +59,7 @@ struct Shared {
     storage: Option<EventLog>,
     snapshots: Option<Snapshots>,
     hashes: OnceLock<HashForwarder>,
+    member_asker: OnceLock<MemberAsker>,
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<VouchForwarder>,
     name_key: OnceLock<NameKey>,
@@ -111,6 +113,7 @@ impl Gateway {
                 snapshots: storage.clone().map(Snapshots::new),
                 storage,
                 hashes: OnceLock::new(),
+                member_asker: OnceLock::new(),
                 snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
                 name_key: OnceLock::new(),
@@ -141,6 +144,15 @@ impl Gateway {
     /// If called more than once.
     pub fn forward_hashes(&self, forwarder: HashForwarder) {
         assert!(self.shared.hashes.set(forwarder).is_ok(), "hashes are forwarded in one way");
+    }
+
+    /// Sets how maintenance calls reach the members.
+    ///
+    /// # Panics
+    /// If called more than once.
+    #[doc(hidden)]
+    pub fn ask_members_with(&self, asker: MemberAsker) {
+        assert!(self.shared.member_asker.set(asker).is_ok(), "members are asked in one way");
     }
 
     /// Sets the forwarder for snapshot requests, for a process that has no store.
@@ -245,6 +257,10 @@ impl Gateway {
 
     pub(crate) fn hashes(&self) -> Option<&HashForwarder> {
         self.shared.hashes.get()
+    }
+
+    pub(crate) fn member_asker(&self) -> &OnceLock<MemberAsker> {
+        &self.shared.member_asker
     }
 
     pub(crate) fn tenants(&self) -> &Tenants {

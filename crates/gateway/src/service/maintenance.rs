@@ -1,22 +1,22 @@
 //! The Maintenance methods that use a member's store (Hash, HashKV and Defragment), plus Downgrade.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use metrics::{gauge, histogram};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tailwater_api::mirror::{Action, MoveRequest, MoveResponse, Outcome};
+use tailwater_api::tail::maintain_request::Task;
 use tailwater_api::write::{SetDowngrade, command::Command};
 use tailwater_consensus::Answer;
 use tailwater_consensus::ProposeError;
 use tailwater_consensus::plane;
-use tailwater_eventlog::{EventLog, HashError, StoreHash};
-use tailwater_model::{AlarmKind, Revision};
+use tailwater_eventlog::StoreHash;
+use tailwater_model::{AlarmKind, MemberId, Revision};
 
 use crate::Gateway;
-use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::service::auth::Credentials;
 use crate::service::kv::mismatched;
+use crate::service::member_tasks::{defragment, hash_of, hash_response, revision_of};
 use crate::wire::status::{Code, Fault};
 
 /// Time between two questions about the defragmentation of a mirrored etcd.
@@ -24,18 +24,17 @@ const JOB_POLL: Duration = Duration::from_millis(50);
 
 impl Gateway {
     /// `Maintenance.HashKV`. Hashes this member's store, so that members can be compared. A node without a store asks
-    /// any member. Reads the whole store.
-    pub(crate) async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Fault> {
-        let at = Some(Revision(request.revision)).filter(|at| *at > Revision(0));
-        let hash = self.store_hash(at, "HashKV").await?;
-        // etcd reports -1 before the first compaction.
-        let compact_revision = if hash.compacted == Revision(0) { -1 } else { hash.compacted.0 };
-        Ok(pb::HashKvResponse {
-            header: Some(self.current_header()),
-            hash: hash.hash,
-            compact_revision,
-            hash_revision: hash.revision.0,
-        })
+    /// any member, unless the call names one. Reads the whole store.
+    pub(crate) async fn hash_kv(
+        &self,
+        member: Option<MemberId>,
+        request: pb::HashKvRequest,
+    ) -> Result<pb::HashKvResponse, Fault> {
+        if let Some(member) = member {
+            return Ok(self.ask_member(member, Some(Task::HashKv(request))).await?.hash_kv.unwrap_or_default());
+        }
+        let hash = self.store_hash(revision_of(&request), "HashKV").await?;
+        Ok(hash_response(self.current_header(), hash))
     }
 
     /// `Maintenance.Hash`. Equivalent to HashKV at the current revision. etcd also hashes the rest of its database,
@@ -49,12 +48,7 @@ impl Gateway {
         self.settle(true).await?;
         self.raise(at.unwrap_or_default().min(self.seen().get())).await?;
         match (self.storage().cloned(), self.hashes()) {
-            (Some(storage), _) => {
-                let begin = Instant::now();
-                let hash = hash_here(storage, at).await;
-                histogram!(HASH_SECONDS).record(begin.elapsed());
-                hash
-            }
+            (Some(storage), _) => hash_of(storage, at).await,
             (None, Some(elsewhere)) => elsewhere(at).await,
             (None, None) => Err(Fault::unserved("etcdserverpb.Maintenance", method)),
         }
@@ -87,31 +81,23 @@ impl Gateway {
         Err(Fault::Other(Code::FailedPrecondition, text))
     }
 
-    /// `Maintenance.Defragment`. Reclaims disk space from this member's files without interrupting service. A node
-    /// without a store has nothing of its own to do.
-    pub(crate) async fn defragment(&self, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse, Fault> {
+    /// `Maintenance.Defragment`. Merges a member's files without interrupting service. A node without a store has all
+    /// members do that, unless the call names one.
+    pub(crate) async fn defragment(
+        &self,
+        member: Option<MemberId>,
+        request: pb::DefragmentRequest,
+    ) -> Result<pb::DefragmentResponse, Fault> {
         self.defragment_full_etcd().await?;
-        let Some(storage) = self.storage().cloned() else { return Ok(pb::DefragmentResponse::default()) };
-        tracing::info!("starting defragment");
-        let begin = Instant::now();
-        gauge!(DEFRAG_INFLIGHT).increment(1.0);
-        let done = tokio::task::spawn_blocking(move || {
-            let done = storage.defragment();
-            gauge!(DEFRAG_INFLIGHT).decrement(1.0);
-            done
-        });
-        match done.await {
-            Ok(Ok(())) => {
-                histogram!(DEFRAG_SECONDS).record(begin.elapsed());
-                tracing::info!(took = ?begin.elapsed(), "finished defragment");
-                Ok(pb::DefragmentResponse::default())
+        match (member, self.storage()) {
+            (Some(member), _) => {
+                let status = self.ask_member(member, Some(Task::Defragment(request))).await?.status;
+                return Ok(pb::DefragmentResponse { header: status.and_then(|status| status.header) });
             }
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "failed to defragment");
-                Err(Fault::Other(Code::Unknown, error.to_string()))
-            }
-            Err(_) => Err(Fault::Stopped),
+            (None, Some(storage)) => defragment(storage.clone()).await?,
+            (None, None) => self.defragment_members().await?,
         }
+        Ok(pb::DefragmentResponse::default())
     }
 
     /// `Maintenance.Downgrade`. Prepares for switching the members to the previous version. The only preparation needed
@@ -165,16 +151,6 @@ pub(crate) fn major_minor(version: &str) -> Option<(u32, u32)> {
         return None;
     }
     Some((parts[0].parse().ok()?, parts[1].parse().ok()?))
-}
-
-async fn hash_here(storage: EventLog, at: Option<Revision>) -> Result<StoreHash, Fault> {
-    match tokio::task::spawn_blocking(move || storage.hash_kv(at)).await {
-        Ok(Ok(hash)) => Ok(hash),
-        Ok(Err(HashError::Compacted(_))) => Err(Fault::Compacted),
-        Ok(Err(HashError::Future(_))) => Err(Fault::FutureRevision),
-        Ok(Err(HashError::Storage(error))) => Err(Fault::Other(Code::Unknown, error.to_string())),
-        Err(_) => Err(Fault::Stopped),
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use tailwater_tls::socket_path;
 use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::kv::mismatched;
+use crate::wire::origin::Via;
 use crate::wire::status::Fault;
 
 impl Gateway {
@@ -90,9 +91,14 @@ impl Gateway {
 
     /// `Maintenance.MoveLeader`. The leader handles this call locally, so followers reject it and the response has no
     /// header.
-    pub(crate) async fn move_leader(&self, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse, Fault> {
-        // A node without a store forwards the request instead.
-        if self.storage().is_some() && self.write_plane().status().leader.0 != self.config().member_id {
+    pub(crate) async fn move_leader(
+        &self,
+        by: &Credentials,
+        request: pb::MoveLeaderRequest,
+    ) -> Result<pb::MoveLeaderResponse, Fault> {
+        // As in etcd, a follower refuses its own clients. The clients of fanouts and gateways can't choose the leader.
+        let is_asked_as_member = self.storage().is_some() && by.origin.via == Via::Direct;
+        if is_asked_as_member && self.write_plane().status().leader.0 != self.config().member_id {
             return Err(Fault::NotLeader);
         }
         match self.write_plane().ask_leader(plane::Request::MoveLeader(MemberId(request.target_id))).await {

@@ -16,6 +16,7 @@ use crate::service::admin::HealthWatch;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, CallBody};
 use crate::service::lease::KeepAliveCall;
+use crate::service::member_tasks::named_member;
 use crate::service::snapshot::SnapshotCall;
 use crate::service::tenants::{Observation, Traced};
 use crate::service::watch::WatchCall;
@@ -157,6 +158,7 @@ impl Gateway {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     async fn dispatch(&self, method: Method, head: &Parts, by: &Credentials, message: Bytes) -> Result<Answer, Fault> {
         let client = || on_behalf(head, by.origin);
+        let member = || named_member(&head.headers);
         Ok(match method {
             Method::Range | Method::Put | Method::Txn | Method::Watch | Method::LeaseKeepAlive => {
                 unreachable!("the caller serves {method:?} itself")
@@ -179,15 +181,15 @@ impl Gateway {
             Method::MemberList => Answer::message(&self.member_list(decode(message)?).await?)?,
             Method::MemberPromote => Answer::message(&self.member_promote(by, decode(message)?).await?)?,
             Method::Alarm => Answer::message(&self.alarm(by, decode(message)?).await?)?,
-            Method::Status => Answer::message(&self.status().await?)?,
-            Method::Defragment => Answer::message(&self.defragment(decode(message)?).await?)?,
+            Method::Status => Answer::message(&self.status(member()?).await?)?,
+            Method::Defragment => Answer::message(&self.defragment(member()?, decode(message)?).await?)?,
             Method::Hash => Answer::message(&self.hash(decode(message)?).await?)?,
-            Method::HashKv => Answer::message(&self.hash_kv(decode(message)?).await?)?,
+            Method::HashKv => Answer::message(&self.hash_kv(member()?, decode(message)?).await?)?,
             Method::Snapshot => {
                 let _: pb::SnapshotRequest = decode(message)?;
                 Answer::Stream(Box::new(SnapshotCall::new(self.snapshot().await?)))
             }
-            Method::MoveLeader => Answer::message(&self.move_leader(decode(message)?).await?)?,
+            Method::MoveLeader => Answer::message(&self.move_leader(by, decode(message)?).await?)?,
             Method::Downgrade => Answer::message(&self.downgrade(by, decode(message)?).await?)?,
             Method::AuthStatus => Answer::message(&self.auth_status().await?)?,
             Method::Authenticate => Answer::message(&self.authenticate(by, decode(message)?).await?)?,

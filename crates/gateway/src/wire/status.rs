@@ -184,7 +184,7 @@ faults! {
     /// No peer URL was given, or one lacks a scheme, host or port.
     MemberBadUrls => InvalidArgument, "etcdserver: given member URLs are invalid";
     /// The request must be sent to the leader.
-    NotLeader => FailedPrecondition, "etcdserver: not leader";
+    NotLeader => FailedPrecondition, errors::NOT_LEADER;
     /// The successor did not take over in time. Not in etcd's table, so its code is Unknown.
     TransferTimeout => Unknown, "etcdserver: request timed out, leader transfer took too long";
     /// Learners only serve status requests, serializable reads and snapshots.

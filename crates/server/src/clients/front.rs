@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status, Tier};
-use crate::survey::{Asking, Door, Doors, Lately, ask_all};
+use crate::survey::{Asking, Door, Doors, Lately, MEMBER_STATUS, ask_all, ask_peer};
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;
 use crate::ui::{self, Surveying, Ui};
@@ -64,6 +64,8 @@ pub(crate) struct Front {
     tier: Arc<str>,
     pub(super) addresses: Addresses,
     audit: Option<Arc<AuditLog>>,
+    /// Settings for connections to peer URLs.
+    peers: Arc<LinkConfig>,
 }
 
 /// Returns the current status of this process.
@@ -102,6 +104,7 @@ impl Front {
         let front = Self {
             addresses: Addresses::default(),
             audit: config.audit.clone(),
+            peers: Arc::new(config.link()),
             gateway,
             forwarder: Arc::default(),
             memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
@@ -247,6 +250,12 @@ impl Front {
     fn answer(self: &Arc<Self>, peer: SocketAddr, request: Request<Body>) -> Call<Body> {
         let gateway = self.gateway.read().clone();
         if request.method() == Method::GET
+            && let Some(member) = request.uri().path().strip_prefix(MEMBER_STATUS)
+        {
+            let shows_keys = gateway.is_some_and(|gateway| gateway.admits(&request) && gateway.is_open());
+            return Box::pin(self.clone().member_status(member.to_owned(), shows_keys));
+        }
+        if request.method() == Method::GET
             && let Some(seen) =
                 self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request)))
         {
@@ -373,6 +382,21 @@ impl Front {
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
+    }
+
+    /// Fetches a member's status from its peer port, which the client may be unable to reach.
+    async fn member_status(self: Arc<Self>, id: String, shows_keys: bool) -> Response<Body> {
+        let members = self.description.get().map(|describe| describe().members).unwrap_or_default();
+        let Some(member) = members.into_iter().find(|member| member.id == id) else {
+            return response(StatusCode::NOT_FOUND, TEXT, "no such member\n".into());
+        };
+        match ask_peer(&member.peer_urls, &self.peers).await {
+            Ok(status) => {
+                let status = if shows_keys { status } else { status.without_keys() };
+                response(StatusCode::OK, "application/json", status::json(&status) + "\n")
+            }
+            Err(reason) => response(StatusCode::BAD_GATEWAY, TEXT, reason + "\n"),
+        }
     }
 
     /// Rejects a gRPC call with a trailers-only response.

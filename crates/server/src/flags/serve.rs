@@ -43,7 +43,7 @@ pub(crate) struct Flags {
     /// Peer URLs of the nodes that a fanout follows or a gateway uses to discover replicas, in order of preference
     #[arg(long, default_value = "")]
     pub(crate) upstream: String,
-    /// Size on disk above which writes are refused; negative: no limit [default: 2GiB]
+    /// Size of the keys and their history above which writes are refused; negative: no limit [default: 2GiB]
     #[arg(long, default_value = "0", allow_negative_numbers = true, value_parser = size::parse::<i64>)]
     pub(crate) quota_backend_bytes: i64,
     /// History to keep: a duration or a number of hours, or revisions with --auto-compaction-mode=revision; 0: all of it
@@ -102,6 +102,9 @@ pub(crate) struct Flags {
     /// Size of the raft log kept for lagging members; a member that falls further behind copies the whole state
     #[arg(long, default_value = size::exact(defaults::RAFT_LOG_BYTES), value_parser = size::parse::<u64>)]
     pub(crate) raft_log_bytes: u64,
+    /// End a NOSPACE alarm that this member has raised, once a tenth of its quota is free; false: wait for `alarm disarm`, as etcd does
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) auto_disarm_nospace: bool,
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
     #[arg(long, default_value = size::exact(defaults::CACHE_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) cache_bytes: usize,

@@ -24,7 +24,7 @@ use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Found, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane};
-use crate::peers::{cells, donors, hashes, logins, pacing, snapshots};
+use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, snapshots};
 use crate::telemetry;
 use crate::turned_away::Known;
 use crate::turned_away::given_up::GivenUp;
@@ -158,6 +158,7 @@ impl FanoutNode {
             RemoteSource::new(self.remote_config(found))?
                 .with_stuck_timeout(self.config.stuck_timeout)
                 .with_forwarding_secret(self.config.forwarding_secret.clone())
+                .in_any_order()
                 .copying_from(donors),
         );
         let directory = Arc::new(Directory::new(found.cluster_id));
@@ -192,6 +193,10 @@ impl FanoutNode {
         }));
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
+        let members =
+            maintenance::Members { directory: directory.clone(), fanout: fanout.clone(), link: self.config.link() };
+        gateway.ask_members_with(members.clone().asker());
+        relay.tail.maintain_with(members.relay());
         let routes = RouteKeeper {
             router,
             clients_router,

@@ -23,13 +23,13 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, kept, log_label, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
-use crate::node::{archiving, freshness, member_readiness, mirroring, remedy};
+use crate::node::{alarm, archiving, freshness, member_readiness, mirroring, remedy};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
-use crate::peers::{address, cells, healing, pacing};
+use crate::peers::{address, cells, healing, maintenance, pacing};
 use crate::startup::{first_start, wrong_disk};
 use crate::telemetry;
 
@@ -190,6 +190,9 @@ impl MemberNode {
             let gateway =
                 Gateway::with_plane(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
             gateway.accept_forwarded_names(&config.forwarding_secret);
+            let members =
+                maintenance::Members { directory: peer.directory(), fanout: fanout.clone(), link: config.link() };
+            gateway.ask_members_with(members.asker());
             (fanout, gateway)
         });
         let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));
@@ -198,6 +201,7 @@ impl MemberNode {
         let state = logins::of_member(source.clone());
         let voucher = Voucher::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
         tail.vouch_with(logins::answer(voucher));
+        tail.maintain_with(maintenance::own(consensus.clone(), config.gateway(identity)));
         let replica = consensus.clone();
         let pacing =
             pacing::run(tail.clone(), config.transfer_rate_bytes, write_plane.clone(), move || replica.last_sync());
@@ -266,6 +270,7 @@ impl MemberNode {
                 tokio::join!(
                     compaction,
                     self.keep_members(),
+                    self.keep_alarm(),
                     check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
                 );
                 Ok(Ending::Own)
@@ -281,6 +286,12 @@ impl MemberNode {
                 told = told_to_end() => told,
             }
         })
+    }
+
+    async fn keep_alarm(&self) {
+        if self.config.disarms_nospace {
+            alarm::end_when_there_is_room(&self.consensus, &*self.write_plane).await;
+        }
     }
 
     /// Deletes or keeps a predecessor's data once this member votes, and then follows `--members-file`.

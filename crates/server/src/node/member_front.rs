@@ -66,8 +66,7 @@ impl MemberFront {
 
 impl Plain for MemberFront {
     fn unserved(&self) -> (Code, String) {
-        let text = "tailwater: this member serves no clients (--roles=consensus); use a node with the role gateway";
-        (Code::Unavailable, text.to_owned())
+        (Code::Unavailable, tailwater_api::errors::NO_CLIENTS.to_owned())
     }
 
     /// Ignores NOSPACE, like etcd's `/readyz`, because reads still work when the quota is exceeded.

@@ -25,6 +25,7 @@ mod lists;
 mod open_files;
 mod restore_prefix;
 mod route;
+mod space;
 mod stalled;
 mod startup;
 mod support;

@@ -15,6 +15,7 @@ use crate::support::{Server, get, outcome, tailwater};
 
 mod logins;
 mod loss;
+mod maintenance;
 mod serving;
 
 /// A timeout that is generous even on a busy machine.

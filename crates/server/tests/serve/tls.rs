@@ -1,5 +1,6 @@
 //! Tests TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
+mod authorities;
 mod gateways;
 pub(crate) mod pki;
 

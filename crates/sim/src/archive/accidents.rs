@@ -12,10 +12,11 @@ use tailwater_archive::{Archive, ArchiveError, Damage, Retention, Target};
 use tailwater_model::Revision;
 use tokio::time::sleep;
 
-use super::cell::{self, MEMBERS};
+use super::cell;
 use super::oracle::{compare, failed, restore};
 use super::{ArchiveReport, World, model, storm};
 use crate::Sink;
+use crate::processes::MEMBERS;
 use crate::stage::Stage;
 use crate::violation::{Checked, Guarantee, check};
 
@@ -77,7 +78,7 @@ async fn accidents(world: &World) -> Vec<Archive> {
         if world.chance(500) {
             let (member, error_ms) = (world.index(MEMBERS), CLOCK_ERRORS_MS[world.index(CLOCK_ERRORS_MS.len())]);
             world.trace(|| format!("the clock of member {member} is {error_ms} ms ahead"));
-            world.processes.clock_errors[member].set(error_ms);
+            world.clock_errors[member].set(error_ms);
         } else {
             delete_some(world);
         }
@@ -178,7 +179,7 @@ async fn check_full_store(world: &World) -> Checked {
 
 /// Whatever the clocks have done, the lag must be low now, and grow once the store hangs.
 async fn check_problems(world: &World) -> Checked {
-    let problems = || world.processes.problems.borrow().clone();
+    let problems = || world.problems.borrow().clone();
     check(problems().iter().all(Option::is_none), Guarantee::Archived, || format!("{:?} remain", problems()))?;
     world.store.hang();
     sleep(NOTICE_WITHIN).await;

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tailwater_archive::{Objects, StoreError};
 use tokio::time::{Instant, sleep};
 
-use super::cell::MEMBERS;
+use crate::processes::MEMBERS;
 use crate::random::Random;
 
 pub(super) struct Store {

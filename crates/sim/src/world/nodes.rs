@@ -18,6 +18,10 @@ pub(super) const NODE_READS: u64 = 1 << 41;
 const PATIENCE: u64 = 4_000_000;
 /// Maximum number of batches sent in one step.
 const PARCELS_MAX: usize = 8;
+/// After how many of a thousand steps of a transfer its link breaks.
+const BROKEN_TRANSFERS: u32 = 200;
+/// How long the node that starts again and again is away, in microseconds.
+const RESTART_MAX: u64 = 100_000;
 
 impl World {
     /// Whether this run of the process is still alive.
@@ -270,13 +274,28 @@ impl World {
         running.due[thread as usize] = false;
         match thread {
             Thread::Tail => {
+                let was_ready = running.fanout.is_ready();
                 if !running.parts.step_tail(std::time::Duration::ZERO) {
                     return broken(Guarantee::Sound, format!("the fanout of node {node} has ended"));
                 }
                 let again = running.link.has_arrived() || !running.fanout.is_ready() && running.upstream.is_some();
                 let reached = running.fanout.snapshot().cursor.position.0;
+                self.resumed_transfers += running.link.take_resumed();
+                let may_break =
+                    running.link.takes_any_order() && running.upstream.is_some() && self.settle_by.is_none();
                 if !running.fanout.is_ready() {
                     self.is_transferring(node);
+                    // A transfer takes only a few turns, so other faults would seldom meet one. The next source is
+                    // chosen later, after more writes and folds.
+                    if may_break && node + 1 == self.nodes.len() && self.random.chance(BROKEN_TRANSFERS) {
+                        self.connect(node, None);
+                    }
+                } else if !was_ready && self.plan.restarts_node && self.settle_by.is_none() {
+                    self.compare_transferred(node)?;
+                    if node + 1 == self.nodes.len() {
+                        self.kill_node(node, RESTART_MAX);
+                        return Ok(());
+                    }
                 }
                 self.trace.step(self.now, "node tail", &[node as u64, reached]);
                 self.wake_node(node, Thread::Deliver);
@@ -307,7 +326,7 @@ impl World {
     pub(super) fn node_fault(&mut self) {
         let node = self.random.index(self.nodes.len());
         match self.random.index(5) {
-            0 | 1 => self.kill_node(node),
+            0 | 1 => self.kill_node(node, 3_000_000),
             2 => {
                 let end = self.now + self.between(50_000, 4_000_000);
                 self.trace.step(self.now, "pause node", &[node as u64, end]);
@@ -324,7 +343,7 @@ impl World {
         }
     }
 
-    fn kill_node(&mut self, node: usize) {
+    fn kill_node(&mut self, node: usize, away_max: u64) {
         if self.nodes[node].running.is_none() {
             return;
         }
@@ -333,7 +352,7 @@ impl World {
         self.disconnect_nodes(Place::Node(node));
         self.nodes[node].running = None;
         (self.nodes[node].paused_until, self.nodes[node].cut_until) = (0, 0);
-        let away = self.between(1_000, 3_000_000);
+        let away = self.between(1_000, away_max);
         self.schedule(away, Event::StartNode(node));
     }
 

@@ -219,6 +219,20 @@ impl World {
         Ok(())
     }
 
+    /// Checks the keys of a fanout that has just finished a transfer.
+    pub(super) fn compare_transferred(&self, index: usize) -> Checked {
+        let node = &self.nodes[index];
+        let Some(running) = node.running.as_ref().filter(|_| !self.undo.has_begun()) else { return Ok(()) };
+        let at = running.fanout.snapshot().cursor.revision;
+        for span in node.scope.spans() {
+            // Values that are only at the source may be out of reach.
+            if let Ok(answer) = running.fanout.range_here(query(span.clone(), Some(at), 0)) {
+                self.same_keys(&format!("after its transfer, node {index} shows"), span, at, &answer.events)?;
+            }
+        }
+        Ok(())
+    }
+
     fn same_keys(&self, who: &str, range: &KeyRange, at: Revision, found: &[Arc<tailwater_model::Event>]) -> Checked {
         let mut live = self.oracle.truth.range(range, at);
         let same = found.iter().all(|event| live.next().is_some_and(|known| known.bytes() == event.bytes()));

@@ -42,7 +42,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
         CellsBug::Page => 2,
-        CellsBug::Create => 3,
+        CellsBug::Create => 4,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
         CellsBug::Word => 1,

@@ -5,4 +5,5 @@ mod archives;
 mod cells;
 mod mirrors;
 mod planted;
+mod space;
 mod worlds;

@@ -67,6 +67,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::HeartbeatMeansFresh => 1,
         Bug::FollowUpAhead => 26,
         Bug::DeletesForgotten => 44,
+        Bug::ResumesByKey => 12,
     }
 }
 

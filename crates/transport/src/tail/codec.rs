@@ -5,7 +5,7 @@ use tailwater_api::tail as wire;
 use tailwater_eventlog::{CopyPoint, LogState};
 use tailwater_model::{
     Alarm, AlarmKind, CellTable, Cursor, Event, Fact, HistoryId, KeyRange, Member, MemberId, Position, Revision,
-    RowError, Term,
+    RowError, Term, TransferPoint,
 };
 
 /// The version of the messages in `tail.proto`.
@@ -103,6 +103,22 @@ pub(super) fn frame_checksum(frame: &wire::Frame) -> u32 {
         .rows
         .iter()
         .fold(checksum, |checksum, row| crc32c::crc32c_append(checksum, &row[row.len().saturating_sub(4)..]))
+}
+
+/// Adds the rows of one message to the totals of a transfer.
+pub(super) fn add_rows(totals: &mut wire::TransferTotals, rows: &[Bytes]) {
+    let ends: Vec<u8> = rows.iter().flat_map(|row| &row[row.len().saturating_sub(4)..]).copied().collect();
+    totals.checksum = crc32c::crc32c_append(totals.checksum, &ends);
+    totals.rows += rows.len() as u64;
+}
+
+pub(super) fn transfer_point_out(point: TransferPoint) -> wire::TransferPoint {
+    let (keys_to, key) = point.keys.unzip();
+    wire::TransferPoint { sent_to: point.sent_to.0, keys_to: keys_to.unwrap_or_default().0, key }
+}
+
+pub(super) fn transfer_point_in(point: wire::TransferPoint) -> TransferPoint {
+    TransferPoint { sent_to: Revision(point.sent_to), keys: point.key.map(|key| (Revision(point.keys_to), key)) }
 }
 
 /// Returns the frame with its checksum set.

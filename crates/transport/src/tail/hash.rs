@@ -1,4 +1,4 @@
-//! Fetches another member's hash or snapshot.
+//! Fetches another member's hash or snapshot, or has it do a maintenance task.
 
 use std::time::Duration;
 
@@ -100,4 +100,19 @@ pub async fn fetch_snapshot(
     let request = wire::SnapshotRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
     let begun = uplink::client(channel).snapshot(request).await;
     begun.and_then(accepted).map_err(HashFailed::Failed)
+}
+
+/// Sends a maintenance task to the node at a peer URL, and waits for as long as that node is alive.
+///
+/// # Errors
+/// Fails if the node is unreachable or rejects the request.
+#[doc(hidden)]
+pub async fn ask_maintenance(
+    url: &str,
+    request: wire::MaintainRequest,
+    link: &LinkConfig,
+) -> Result<wire::MaintainResponse, HashFailed> {
+    let channel = connect(url, link).await?;
+    let request = wire::MaintainRequest { protocol_version: PROTOCOL_VERSION, ..request };
+    Ok(uplink::client(channel).maintain(request).await.map_err(HashFailed::Failed)?.into_inner())
 }

@@ -117,6 +117,7 @@ impl Drop for OwnRuntime {
 struct Shared {
     config: RemoteSourceConfig,
     forwarding_secret: ForwardingSecret,
+    takes_any_order: bool,
     /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
     /// The sources for the first transfer, until that has ended or failed.
@@ -160,6 +161,7 @@ impl RemoteSource {
         let shared = Shared {
             config,
             forwarding_secret: ForwardingSecret::default(),
+            takes_any_order: false,
             uplink,
             donors: Mutex::default(),
             runtime: OwnRuntime(Some(runtime)),
@@ -182,6 +184,15 @@ impl RemoteSource {
     #[must_use]
     pub fn with_stuck_timeout(self, timeout: Duration) -> Self {
         *self.shared.freshness.lock() = Freshness::new(timeout, Instant::now());
+        self
+    }
+
+    /// Lets [`Source::transfer`] return keys in any order, some of them twice, and none that have changed since the
+    /// transfer began. A member reads its disk much faster that way. The reader must ask for the chunks in turn.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_any_order(mut self) -> Self {
+        self.shared.takes_any_order = true;
         self
     }
 

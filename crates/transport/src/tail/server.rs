@@ -112,6 +112,14 @@ pub type SnapshotOpener =
 pub type VouchAnswerer =
     Box<dyn Fn(Position, Shown) -> Pin<Box<dyn Future<Output = Result<Option<Vouched>, Status>> + Send>> + Send + Sync>;
 
+/// Does a maintenance task on this member, or passes it on.
+#[doc(hidden)]
+pub type Maintainer = Box<
+    dyn Fn(wire::MaintainRequest) -> Pin<Box<dyn Future<Output = Result<wire::MaintainResponse, Status>> + Send>>
+        + Send
+        + Sync,
+>;
+
 /// Maximum number of history reads that use the CPU at once. Their combined scheduling weight is less than that of one
 /// write plane thread.
 const HISTORY_TURNS: usize = 2;
@@ -133,6 +141,7 @@ struct Inner {
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
     vouches: OnceLock<VouchAnswerer>,
+    maintainer: OnceLock<Maintainer>,
     marked: Marked,
     topology: Topology,
     /// Guards that retain the log after a transfer has finished, until the transfer's reader starts following.
@@ -174,6 +183,7 @@ impl TailService {
             hashes: OnceLock::new(),
             snapshots: OnceLock::new(),
             vouches: OnceLock::new(),
+            maintainer: OnceLock::new(),
             marked: Marked::default(),
             topology: Topology::default(),
             holds: Handovers::default(),
@@ -231,6 +241,15 @@ impl TailService {
     /// If called twice.
     pub fn vouch_with(&self, answerer: VouchAnswerer) {
         assert!(self.inner.vouches.set(answerer).is_ok(), "clients are known in one way");
+    }
+
+    /// Sets the handler for Maintain requests.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn maintain_with(&self, maintainer: Maintainer) {
+        assert!(self.inner.maintainer.set(maintainer).is_ok(), "a node is maintained in one way");
     }
 
     /// Returns the readers of this node.
@@ -447,6 +466,17 @@ impl Tail for TailService {
         let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
         let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
         Ok(Response::new(description.to_wire()))
+    }
+
+    async fn maintain(
+        &self,
+        request: Request<wire::MaintainRequest>,
+    ) -> Result<Response<wire::MaintainResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.protocol_version, request.cluster_id)?;
+        let maintainer =
+            self.inner.maintainer.get().ok_or_else(|| Status::unavailable("this node is still starting"))?;
+        Ok(Response::new(maintainer(request).await?))
     }
 
     async fn vouch(&self, request: Request<wire::VouchRequest>) -> Result<Response<wire::VouchResponse>, Status> {

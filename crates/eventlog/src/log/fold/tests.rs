@@ -78,7 +78,7 @@ fn defragmentation_removes_all_unreadable_data() {
     writer.record(&deletes, None);
     writer.record(&[], Some(all + 1));
     writer.log.defragment().unwrap();
-    let (bytes, in_use) = writer.log.disk_bytes();
+    let (bytes, in_use) = (writer.log.space().on_disk, writer.log.disk_bytes().1);
     let one_value = VALUE_BYTES as u64;
     assert!(bytes < 2 * one_value && in_use < 2 * one_value, "{bytes} bytes, {in_use} in use");
     check(&writer.log, &writer.index, &writer);

@@ -1,4 +1,4 @@
-//! A state transfer from remote sources. If a stream breaks, the transfer resumes after the last key, at any source.
+//! A state transfer from remote sources. If a stream breaks, the transfer resumes where it was, at any source.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,14 +8,17 @@ use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, DeleteSummary, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
+use tailwater_model::{
+    Cursor, DeleteSummary, EventKind, Fact, KeyRange, LiveChunk, Revision, SourceError, TransferPoint,
+};
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
 use super::Shared;
 use crate::NodeReport;
 use crate::tail::codec::{
-    COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, cursor_in, cursor_out, event_in, fact_in, range_out,
+    COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, add_rows, cursor_in, cursor_out, event_in, fact_in, range_out,
+    transfer_point_in, transfer_point_out,
 };
 use crate::tail::metrics;
 use crate::tail::serving::{bytes_of, is_next_row};
@@ -34,6 +37,8 @@ pub(super) struct Transferring {
     begin: Option<Cursor>,
     /// The highest revision that any source had reached when it sent rows.
     reached: Revision,
+    /// How far the current range has come, for a reader that takes any order.
+    point: TransferPoint,
     /// The summary of the first message, until the reader takes it.
     pub(super) deletes: Option<DeleteSummary>,
 }
@@ -45,7 +50,36 @@ struct Stream {
     messages: Streaming<wire::TransferResponse>,
     /// The last key returned to the caller.
     last: Option<Bytes>,
+    /// The key that the next row must follow, if the source keeps key order.
+    follows: Option<Bytes>,
+    totals: wire::TransferTotals,
     heard: Instant,
+}
+
+impl Stream {
+    /// Checks and decodes the rows of one message.
+    fn events(&mut self, message: &mut wire::TransferResponse) -> Result<LiveChunk, CodecError> {
+        add_rows(&mut self.totals, &message.rows);
+        if let Some(sent) = message.totals.filter(|sent| *sent != self.totals) {
+            return Err(CodecError::Order(format!("the end of a transfer, with {:?} of {sent:?},", self.totals)));
+        }
+        let mut chunk = LiveChunk::default();
+        for (at, row) in std::mem::take(&mut message.rows).into_iter().enumerate() {
+            let event = event_in(at, row)?;
+            let last = chunk.events.last().map(|last| last.key()).or(self.follows.as_deref());
+            let is_next =
+                if message.point.is_some() { event.kind() == EventKind::Put } else { is_next_row(&event, last) };
+            if !is_next || !self.range.contains(event.key()) {
+                return Err(CodecError::Order(format!("live key {}", event.key().escape_ascii())));
+            }
+            chunk.events.push(Arc::new(event));
+        }
+        if let Some(last) = chunk.events.last() {
+            self.last = Some(Bytes::copy_from_slice(last.key()));
+            self.follows.clone_from(&self.last);
+        }
+        Ok(chunk)
+    }
 }
 
 fn unavailable(reason: impl ToString) -> SourceError {
@@ -67,7 +101,7 @@ impl Transferring {
         note(shared);
         // The reader usually requests this range first.
         let range = shared.config.ranges.first().cloned().unwrap_or_else(KeyRange::all);
-        let (stream, first) = open(shared, None, &range, None).await?;
+        let (stream, first) = open(shared, None, &range, None, &self.point).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();
         let facts = facts.map_err(|error| broken(shared, &stream, error))?;
@@ -76,7 +110,7 @@ impl Transferring {
         Ok((at, facts))
     }
 
-    /// Returns the next rows in `range` whose keys are greater than `after`.
+    /// Returns the rows of `range` that follow the key `after`, which is the last one that the caller has got.
     pub(super) async fn chunk(
         &mut self,
         shared: &Shared,
@@ -88,7 +122,12 @@ impl Transferring {
         let goes_on = |stream: &Stream| stream.range == *range && stream.last.as_ref() == after;
         let mut stream = match self.stream.take().filter(goes_on) {
             Some(stream) => stream,
-            None => open(shared, Some(begin), range, after).await?.0,
+            None => {
+                if after.is_none() {
+                    self.point = TransferPoint::default();
+                }
+                open(shared, Some(begin), range, after, &self.point).await?.0
+            }
         };
         loop {
             let before = stream.source.received.bytes();
@@ -96,7 +135,7 @@ impl Transferring {
             if stream.source.received.has_progressed(before, CALL_TIMEOUT) {
                 stream.heard = Instant::now();
             }
-            let message = match message {
+            let mut message = match message {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return Err(left(shared, &stream, "the transfer was interrupted")),
                 Ok(Err(status)) => return Err(left(shared, &stream, status.message())),
@@ -110,21 +149,13 @@ impl Transferring {
             self.reached = self.reached.max(Revision(message.reached));
             count(shared, &message.rows);
             grow_heap(bytes_of(&message.rows));
-            let mut chunk = LiveChunk::default();
-            for (at, row) in message.rows.into_iter().enumerate() {
-                let event = event_in(at, row).map_err(|error| broken(shared, &stream, error))?;
-                let last = chunk.events.last().map(|last: &Arc<Event>| last.key()).or(stream.last.as_deref());
-                if !is_next_row(&event, last) || !range.contains(event.key()) {
-                    let key = event.key().escape_ascii().to_string();
-                    return Err(broken(shared, &stream, CodecError::Order(format!("live key {key}"))));
-                }
-                chunk.events.push(Arc::new(event));
-            }
+            let mut chunk = stream.events(&mut message).map_err(|error| broken(shared, &stream, error))?;
             if message.done {
                 return Ok(chunk);
             }
-            if let Some(last) = chunk.events.last() {
-                stream.last = Some(Bytes::copy_from_slice(last.key()));
+            let by_key = || stream.follows.clone().map(|key| TransferPoint::after_key(begin.revision, key));
+            self.point = message.point.map(transfer_point_in).or_else(by_key).unwrap_or_default();
+            if !chunk.events.is_empty() {
                 chunk.resume_after.clone_from(&stream.last);
                 self.stream = Some(stream);
                 return Ok(chunk);
@@ -161,7 +192,10 @@ async fn open(
     resume_at: Option<Cursor>,
     range: &KeyRange,
     after: Option<&Bytes>,
+    point: &TransferPoint,
 ) -> Result<(Stream, wire::TransferResponse), SourceError> {
+    let point = Some(point).filter(|_| shared.takes_any_order);
+    let follows = point.map_or(after, |point| point.key(resume_at.unwrap_or_default().revision)).cloned();
     let donors = shared.donors.lock().clone();
     let Some(mut source) = donors.as_deref().unwrap_or(&shared.uplink).connected_within(CALL_TIMEOUT).await else {
         shared.donors.lock().take();
@@ -174,7 +208,8 @@ async fn open(
         // Request all keys with an empty list, which also works for a source that doesn't know about ranges.
         ranges: Some(range).filter(|range| **range != KeyRange::all()).map(range_out).into_iter().collect(),
         resume_at: resume_at.map(cursor_out),
-        resume_after: after.cloned().unwrap_or_default(),
+        resume_after: follows.clone().unwrap_or_default(),
+        point: point.cloned().map(transfer_point_out),
         cluster_id: shared.config.cluster_id,
         without_secrets: shared.config.without_secrets,
     };
@@ -213,8 +248,8 @@ async fn open(
             Reason::Compacted | Reason::Unknown => "the source has no log left at the start of the transfer".into(),
         }));
     }
-    let stream = Stream { source, range: range.clone(), messages, last: after.cloned(), heard: Instant::now() };
-    Ok((stream, first))
+    let (range, last, totals) = (range.clone(), after.cloned(), wire::TransferTotals::default());
+    Ok((Stream { source, range, messages, last, follows, totals, heard: Instant::now() }, first))
 }
 
 fn left(shared: &Shared, stream: &Stream, reason: &str) -> SourceError {

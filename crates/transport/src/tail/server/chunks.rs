@@ -11,19 +11,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_model::{Cursor, KeyRange, Source, SourceError};
+use tailwater_model::{Cursor, KeyRange, Source, SourceError, TransferPoint};
 
 use crate::tail::serving::bytes_of;
 
 /// The size of one message. Its copies stay in the CPU's cache, and hold up the thread that also carries raft only briefly.
-const CHUNK_BYTES: usize = 256 << 10;
+pub(super) const MESSAGE_BYTES: usize = 256 << 10;
+/// The number of messages in a chunk from the disk. Each read of the disk begins with a seek in every level.
+const STORED_MESSAGES: u32 = 8;
 /// The limits for the chunks that are kept.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 const KEPT_MAX: usize = 256;
-/// A transfer pauses before each chunk while it is this many chunks ahead of another.
+/// A transfer pauses before each chunk while it is this many messages ahead of another.
 const LEAD: Range<u64> = 64..1024;
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSES_MAX: u32 = 1000;
+
+/// Where a chunk begins.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Place {
+    /// In key order, after this key.
+    Key(Option<Bytes>),
+    /// In the order of the disk.
+    Stored(TransferPoint),
+}
 
 #[derive(Clone)]
 pub(super) struct Chunk {
@@ -31,9 +42,8 @@ pub(super) struct Chunk {
     pub(super) bytes: usize,
     /// The source's revision after the read.
     pub(super) reached: i64,
-    pub(super) last: Option<Bytes>,
     /// `None` at the end of the range.
-    pub(super) resume_after: Option<Bytes>,
+    pub(super) next: Option<Place>,
 }
 
 /// The newest chunks. Each running transfer holds a reference.
@@ -42,7 +52,7 @@ pub(super) struct Recent {
     slots: Mutex<VecDeque<Arc<Slot>>>,
     /// The start and the source of the newest transfer. What that reads is new enough for the others too.
     newest: Mutex<Option<(Cursor, Arc<dyn Source>)>>,
-    /// How many chunks each transfer has taken.
+    /// How many messages each transfer has taken.
     taken: Mutex<Vec<Weak<AtomicU64>>>,
 }
 
@@ -65,8 +75,9 @@ impl Reader {
         Self { recent, source, at, taken, pauses: 0 }
     }
 
-    pub(super) fn next(&mut self, range: &KeyRange, after: Option<&Bytes>) -> Result<Chunk, SourceError> {
-        let (own, mut is_ahead) = (self.taken.fetch_add(1, Ordering::Relaxed), false);
+    pub(super) fn next(&mut self, range: &KeyRange, place: &Place) -> Result<Chunk, SourceError> {
+        let messages = if matches!(place, Place::Stored(_)) { STORED_MESSAGES } else { 1 };
+        let (own, mut is_ahead) = (self.taken.fetch_add(messages.into(), Ordering::Relaxed), false);
         self.recent.taken.lock().retain(|other| {
             let lead = other.upgrade().map(|other| own.saturating_sub(other.load(Ordering::Relaxed)));
             is_ahead |= lead.is_some_and(|lead| LEAD.contains(&lead));
@@ -76,47 +87,56 @@ impl Reader {
             self.pauses += 1;
             std::thread::sleep(PAUSE);
         }
-        let shared = (Arc::strong_count(&self.recent) > 1).then(|| self.recent.get(self.at, range, after));
-        shared.flatten().map_or_else(|| read(&*self.source, range, after), Ok)
+        let shared = (Arc::strong_count(&self.recent) > 1).then(|| self.recent.get(self.at, range, place));
+        shared.flatten().map_or_else(|| read(&*self.source, self.at, range, place), Ok)
     }
 }
 
 struct Slot {
     range: KeyRange,
-    after: Option<Bytes>,
+    place: Place,
     /// The source's cursor before the read, and the chunk.
     read: OnceLock<Option<(Cursor, Chunk)>>,
 }
 
-fn read(source: &dyn Source, range: &KeyRange, after: Option<&Bytes>) -> Result<Chunk, SourceError> {
-    let chunk = source.transfer(range, after, CHUNK_BYTES)?;
-    let rows: Vec<Bytes> = chunk.events.iter().map(|event| event.to_row().into()).collect();
-    let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
-    Ok(Chunk { bytes: bytes_of(&rows), rows, reached: source.transfer_end().0, last, resume_after: chunk.resume_after })
+fn read(source: &dyn Source, begun: Cursor, range: &KeyRange, place: &Place) -> Result<Chunk, SourceError> {
+    let (events, reached, next) = match place {
+        Place::Key(after) => {
+            let chunk = source.transfer(range, after.as_ref(), MESSAGE_BYTES)?;
+            (chunk.events, source.transfer_end(), chunk.resume_after.map(|key| Place::Key(Some(key))))
+        }
+        Place::Stored(point) => {
+            let chunk = source.transfer_stored(range, begun, point, MESSAGE_BYTES * STORED_MESSAGES as usize);
+            let chunk = chunk.unwrap_or_else(|| Err(SourceError::Unavailable("this source has no disk".into())))?;
+            (chunk.events, chunk.reached, chunk.next.map(Place::Stored))
+        }
+    };
+    let rows: Vec<Bytes> = events.into_iter().map(|event| event.to_row().into()).collect();
+    Ok(Chunk { bytes: bytes_of(&rows), rows, reached: reached.0, next })
 }
 
 impl Recent {
     /// Returns the next chunk of a transfer that began `at`, unless the transfer must read it by itself.
-    fn get(&self, at: Cursor, range: &KeyRange, after: Option<&Bytes>) -> Option<Chunk> {
-        let slot = self.slot(range, after);
+    fn get(&self, at: Cursor, range: &KeyRange, place: &Place) -> Option<Chunk> {
+        let slot = self.slot(range, place);
         let (read_at, chunk) = slot
             .read
             .get_or_init(|| {
                 let (began, source) = self.newest.lock().clone()?;
-                Some((began, read(&*source, range, after).ok()?))
+                Some((began, read(&*source, began, range, place).ok()?))
             })
             .as_ref()?;
         let is_new_enough = read_at.position >= at.position && read_at.revision >= at.revision;
         // Each transfer reads its last chunk by itself, which fails if its source has discarded the state meanwhile.
-        (is_new_enough && chunk.resume_after.is_some() && !read_at.contradicts(at)).then(|| chunk.clone())
+        (is_new_enough && chunk.next.is_some() && !read_at.contradicts(at)).then(|| chunk.clone())
     }
 
-    fn slot(&self, range: &KeyRange, after: Option<&Bytes>) -> Arc<Slot> {
+    fn slot(&self, range: &KeyRange, place: &Place) -> Arc<Slot> {
         let mut slots = self.slots.lock();
-        if let Some(slot) = slots.iter().find(|slot| slot.after.as_ref() == after && slot.range == *range) {
+        if let Some(slot) = slots.iter().find(|slot| slot.place == *place && slot.range == *range) {
             return slot.clone();
         }
-        slots.push_front(Arc::new(Slot { range: range.clone(), after: after.cloned(), read: OnceLock::new() }));
+        slots.push_front(Arc::new(Slot { range: range.clone(), place: place.clone(), read: OnceLock::new() }));
         slots.truncate(KEPT_MAX);
         let mut bytes = 0;
         slots.retain(|slot| {

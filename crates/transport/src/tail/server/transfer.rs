@@ -1,15 +1,17 @@
-//! Serves one transfer: sends the live keys in key order.
+//! Serves one transfer: sends the live keys, in key order unless the reader takes any.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_model::{Cursor, Source, SourceError};
 use tonic::Status;
 
+use super::chunks::{Chunk, MESSAGE_BYTES, Place};
 use super::secrets::Needs;
 use super::{Hold, Inner, chunks, covers};
-use crate::tail::codec::{cursor_in, cursor_out, fact_out, range_in};
+use crate::tail::codec::{add_rows, cursor_in, cursor_out, fact_out, range_in, transfer_point_in, transfer_point_out};
 use crate::tail::serving::{Gone, Sink, ranges_left};
 
 /// Interval and number of checks while waiting for this source to reach the starting cursor of a resumed transfer.
@@ -28,27 +30,25 @@ pub(super) fn serve(
     let ranges: Vec<_> = request.ranges.into_iter().map(range_in).collect();
     covers(&*source, &ranges).map_err(|status| sink.fail(status))?;
     let resume = request.resume_at.as_ref().map(cursor_in);
-    let mut after = resume.and(Some(request.resume_after).filter(|after| !after.is_empty()));
+    let after = resume.and(Some(request.resume_after).filter(|after| !after.is_empty()));
     let (at, begin) = match resume {
         None => begin(inner, &*source, needs, sink)?,
         Some(at) => (at, resumed(inner, &*source, at, sink)?),
     };
     sink.send(begin)?;
     let mut chunks = chunks::Reader::new(&mut inner.recent.lock(), source.clone(), at);
-    let mut reached = 0;
+    // Only a member has a disk.
+    let point = request.point.filter(|_| inner.log.is_some() && ranges.len() <= 1).map(transfer_point_in);
+    let (mut reached, mut totals) = (0, wire::TransferTotals::default());
     for range in ranges_left(&ranges, after.as_ref()) {
-        loop {
-            let chunks::Chunk { rows, bytes, reached: seen, last, resume_after } =
-                chunks.next(&range, after.as_ref()).map_err(|error| failed(error, sink))?;
-            reached = seen.max(reached);
-            sink.send_rows(wire::TransferResponse { rows, reached, ..Default::default() }, bytes)?;
+        let mut next = Some(point.clone().map_or_else(|| Place::Key(after.clone()), Place::Stored));
+        while let Some(place) = next {
+            let chunk = chunks.next(&range, &place).map_err(|error| failed(error, sink))?;
+            (reached, next) = (chunk.reached.max(reached), chunk.next.clone());
+            add_rows(&mut totals, &chunk.rows);
+            send(&place, Chunk { reached, ..chunk }, sink)?;
             if let Some(hold) = &hold {
                 hold.renew();
-            }
-            after = last.or(after);
-            match resume_after {
-                Some(resume_after) => after = Some(resume_after),
-                None => break,
             }
         }
     }
@@ -57,7 +57,30 @@ pub(super) fn serve(
         // Store the hold first, because the reader may start following as soon as it gets the last message.
         inner.holds.leave(at, hold);
     }
-    sink.send(wire::TransferResponse { reached, done: true, ..Default::default() })
+    sink.send(wire::TransferResponse { reached, done: true, totals: Some(totals), ..Default::default() })
+}
+
+/// Sends the chunk that begins at `place`, in as many messages as it needs.
+fn send(place: &Place, chunk: Chunk, sink: &mut Sink<wire::TransferResponse>) -> Result<(), Gone> {
+    let Chunk { rows, reached, next, .. } = chunk;
+    let mut rows = rows.into_iter().peekable();
+    loop {
+        let (mut sent, mut bytes) = (Vec::<Bytes>::new(), 0);
+        while let Some(row) = rows.next_if(|_| bytes < MESSAGE_BYTES) {
+            bytes += row.len();
+            sent.push(row);
+        }
+        let is_last = rows.peek().is_none();
+        // A reader that resumes within a chunk gets its rows again.
+        let point = match next.as_ref().filter(|_| is_last).unwrap_or(place) {
+            Place::Stored(point) => Some(transfer_point_out(point.clone())),
+            Place::Key(_) => None,
+        };
+        sink.send_rows(wire::TransferResponse { rows: sent, reached, point, ..Default::default() }, bytes)?;
+        if is_last {
+            return Ok(());
+        }
+    }
 }
 
 fn begin(

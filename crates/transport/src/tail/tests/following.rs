@@ -176,6 +176,32 @@ fn a_transfer_is_resumed_by_key_at_another_source() {
 }
 
 #[test]
+fn a_transfer_in_any_order_is_resumed_at_a_member_that_has_folded() {
+    let mut writers = [Writer::new(), Writer::new()];
+    for (writer, n) in (0..2).flat_map(|writer| (0..4000).map(move |n| (writer, n))) {
+        writers[writer].write(&[(&format!("key/{:04}", n * 7 % 3000), Some(&[7; 10_000]))]);
+    }
+    let [first, second] = [0, 1].map(|at| Node::start(&writers[at], TailServiceConfig::default()));
+    let remote = remote(&[&first, &second]).in_any_order();
+    writers[1].compact(3000);
+    ask(|| remote.transfer_begin());
+    let (mut first, mut events, mut after) = (Some(first), Vec::new(), None::<Bytes>);
+    loop {
+        let chunk = ask(|| remote.transfer(&KeyRange::all(), after.as_ref(), 1 << 20));
+        events.extend(chunk.events);
+        first.take_if(|_| events.len() > 300);
+        after = chunk.resume_after;
+        if after.is_none() {
+            break;
+        }
+    }
+    assert!(events.len() < 3300 && !events.is_sorted_by(|one, next| one.key() < next.key()), "{}", events.len());
+    events.sort_by(|one, other| one.key().cmp(other.key()));
+    events.dedup();
+    assert!(events == writers[0].log.live(&KeyRange::all(), None, usize::MAX, None).unwrap().events);
+}
+
+#[test]
 fn history_is_folded_as_soon_as_the_reader_of_a_transfer_follows() {
     let mut writer = Writer::new();
     writer.fill(100, 10);

@@ -134,10 +134,10 @@ groups:
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: a write to the event log takes {{ $value }} s (p99): RocksDB holds writes back, or CPU is short."}
   - alert: TailwaterFragmented
-    expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="tailwater-members"} / etcd_mvcc_db_total_size_in_bytes{job="tailwater-members"} < 0.3 and etcd_mvcc_db_total_size_in_bytes{job="tailwater-members"} > 1e9
+    expr: etcd_mvcc_db_total_size_in_bytes{job="tailwater-members"} / tailwater_eventlog_disk_bytes{job="tailwater-members"} < 0.3 and tailwater_eventlog_disk_bytes{job="tailwater-members"} > 1e9
     for: 1h
     labels: {severity: info}
-    annotations: {summary: "{{ $labels.instance }}: most of the disk space is not in use; RocksDB has yet to rewrite, or `etcdctl defrag` does it at once."}
+    annotations: {summary: "{{ $labels.instance }}: most of the state on disk is garbage that is not being freed; look for a long backup or transfer, or a slow disk."}
 - name: tailwater-fanouts
   rules:
   - alert: TailwaterFanoutDown

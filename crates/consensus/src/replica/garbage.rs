@@ -1,0 +1,137 @@
+//! Decides when the state's garbage is freed, and slows writes down while it fills the disk.
+//!
+//! The manual asks for a disk of twice the quota, plus the raft log, plus 1 GiB. Writes are refused while half of that
+//! GiB is left, because a merge writes new files before it deletes the old ones.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tailwater_eventlog::{EventLog, Space};
+
+use super::shared::{Shared, spawn};
+use crate::ProposeError;
+
+/// Less garbage than this isn't worth rewriting a store of a similar size.
+const GARBAGE_BYTES_MIN: u64 = 64 << 20;
+/// The same for a store that is nearly all garbage.
+const NEARLY_EMPTY_GARBAGE_BYTES_MIN: u64 = 4 << 20;
+/// What the state may take beyond twice the quota.
+const SPARE_BYTES: u64 = 512 << 20;
+/// The rate of writes when they are first slowed down. It falls to 0 at the limit.
+const SLOWED_BYTES_PER_SECOND: f64 = 64e6;
+/// A write that would have to wait longer is refused.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+/// How often a pause checks for a stop.
+const PAUSE_STEP: Duration = Duration::from_millis(50);
+
+/// Whether enough garbage has gathered to merge the whole store for it.
+fn is_worthwhile(Space { counted, on_disk, dropped }: Space, quota: u64) -> bool {
+    // A compressed store counts with its garbage, so only `dropped` tells how much that may be.
+    let is_nearly_full = quota > 0 && counted > quota / 4 * 3;
+    let hides_garbage = is_nearly_full && counted >= on_disk && dropped >= counted / 2;
+    let garbage = dropped.min(on_disk.saturating_sub(counted));
+    let part = if quota > 0 && on_disk > quota { 4 } else { 2 };
+    hides_garbage
+        || garbage >= GARBAGE_BYTES_MIN.max(counted / part)
+        || garbage >= NEARLY_EMPTY_GARBAGE_BYTES_MIN.max(4 * counted)
+}
+
+/// Returns the bytes per second to which writes are limited, if they are.
+fn slowed_rate(on_disk: u64, quota: u64) -> Option<f64> {
+    let (limit, slowed_bytes) = (quota.saturating_mul(2).saturating_add(SPARE_BYTES), quota / 2);
+    let room = limit.saturating_sub(on_disk);
+    (room < slowed_bytes).then(|| SLOWED_BYTES_PER_SECOND * room as f64 / slowed_bytes as f64)
+}
+
+/// Runs a thread while there is garbage to free. Dropping it waits for that thread.
+#[derive(Default)]
+pub(crate) struct Reclaimer(Option<JoinHandle<()>>);
+
+impl Reclaimer {
+    /// Starts the thread if it is needed. Folding must have caught up.
+    pub(crate) fn look(&mut self, shared: &Arc<Shared>, events: &EventLog) {
+        let quota = shared.config.quota_bytes;
+        if self.0.as_ref().is_some_and(|thread| !thread.is_finished()) || !is_worthwhile(events.space(), quota) {
+            return;
+        }
+        let (own, events) = (Arc::clone(shared), events.clone());
+        let reclaim = move || {
+            // The merges get half of the disk's time, unless writes wait for them.
+            let pause = |took| {
+                let until = Instant::now() + took;
+                let is_urgent = || slowed_rate(events.space().on_disk, quota).is_some();
+                while Instant::now() < until && !own.stopping() && !is_urgent() {
+                    std::thread::sleep(PAUSE_STEP.min(took));
+                }
+                !own.stopping()
+            };
+            events.reclaim(|space| is_worthwhile(space, quota), pause).map_err(|error| error.to_string())
+        };
+        // If no thread can be started, the next round tries again.
+        self.0 = spawn("reclaim", Arc::clone(shared), reclaim).ok();
+    }
+}
+
+impl Drop for Reclaimer {
+    fn drop(&mut self) {
+        // `spawn` has already reported any panic.
+        drop(self.0.take().map(JoinHandle::join));
+    }
+}
+
+/// Spaces writes out while garbage grows faster than it is freed.
+#[derive(Default)]
+pub(crate) struct Throttle {
+    /// When the next write may go, and when the last warning was logged.
+    times: Mutex<(Option<Instant>, Option<Instant>)>,
+}
+
+impl Throttle {
+    /// Returns how long a write of `cost` bytes must wait, if at all.
+    ///
+    /// # Errors
+    /// Fails with `TooManyRequests` if that would be too long.
+    pub(crate) fn delay(&self, on_disk: u64, quota: u64, cost: u64) -> Result<Option<Duration>, ProposeError> {
+        let Some(rate) = slowed_rate(on_disk, quota) else { return Ok(None) };
+        let (now, (free_at, warned_at)) = (Instant::now(), &mut *self.times.lock());
+        if warned_at.is_none_or(|at| now - at > Duration::from_secs(60)) {
+            *warned_at = Some(now);
+            tracing::warn!(on_disk, quota, "writes are slowed down, because garbage grows faster than it is freed");
+        }
+        let queued = free_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        let delay = Duration::try_from_secs_f64(cost as f64 / rate).ok().and_then(|own| own.checked_add(queued));
+        let delay = delay.filter(|delay| *delay <= DELAY_MAX).ok_or(ProposeError::TooManyRequests)?;
+        *free_at = Some(now + delay);
+        Ok(Some(delay))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_is_merged_only_for_much_new_garbage() {
+        let is_merged = |counted: u64, on_disk: u64, dropped: u64| {
+            is_worthwhile(Space { counted: counted << 20, on_disk: on_disk << 20, dropped: dropped << 20 }, 2 << 30)
+        };
+        assert!(is_merged(1000, 1500, 500) && !is_merged(1000, 1400, 5000) && !is_merged(1000, 1600, 100));
+        assert!(is_merged(1800, 2300, 500), "above the quota, less is enough");
+        assert!(is_merged(1, 6, 5) && !is_merged(20, 70, 50));
+        assert!(is_merged(1800, 1800, 900) && !is_merged(1000, 1000, 900), "compressed");
+    }
+
+    #[test]
+    fn writes_slow_down_and_then_are_refused() {
+        let quota = 2 << 30;
+        let delay = |on_disk: u64| Throttle::default().delay(on_disk << 20, quota, 64_000);
+        assert!(matches!(delay(3584), Ok(None)));
+        assert!(matches!(delay(4096), Ok(Some(delay)) if delay.as_millis() == 2));
+        assert!(matches!(delay(4608), Err(ProposeError::TooManyRequests)));
+        assert!(matches!(Throttle::default().delay(u64::MAX, 0, 1), Ok(None)), "no quota");
+        let shared = Throttle::default();
+        assert!((0..1000).any(|_| shared.delay(4096 << 20, quota, 1 << 20).is_err()), "all writes share the rate");
+    }
+}

@@ -1,0 +1,102 @@
+//! The endpoints that `endpoint` and `defrag` ask one by one, and the `--cluster` flag.
+//!
+//! A member with `--roles=consensus` takes no calls. With `--cluster`, it is asked through the configured endpoints.
+
+use tailwater_api::errors::NO_CLIENTS;
+use tailwater_client::{Client, Error, api as pb};
+
+use crate::command::Call;
+use crate::failure::{self, Failure};
+use crate::flags::Flag;
+use crate::settings::Settings;
+
+pub(super) const CLUSTER: Flag = Flag::switch("cluster", "use all endpoints from the cluster member list");
+
+/// One endpoint, or a member without any.
+pub(super) struct Target {
+    /// The client URL. For a member without one, this is its peer URL, which only serves as its name.
+    pub(super) endpoint: String,
+    pub(super) has_client_url: bool,
+    member: Option<u64>,
+}
+
+/// An answer that says which member gave it.
+pub(super) trait Answer {
+    fn header(&self) -> Option<&pb::ResponseHeader>;
+}
+
+macro_rules! answers {
+    ($($answer:ty),*) => {$(
+        impl Answer for $answer {
+            fn header(&self) -> Option<&pb::ResponseHeader> {
+                self.header.as_ref()
+            }
+        }
+    )*};
+}
+
+answers!(pb::StatusResponse, pb::HashKvResponse, pb::DefragmentResponse);
+
+/// Returns the configured endpoints, or with `--cluster` those of all members that have started.
+pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Target>, Failure> {
+    let at = |endpoint, member| Target { endpoint, has_client_url: true, member };
+    if !call.flags.bool(CLUSTER.name) {
+        return Ok(settings.endpoints.iter().map(|endpoint| at(endpoint.clone(), None)).collect());
+    }
+    let client = settings.client().await.map_err(|failure| failure.with_code(failure::ERROR))?;
+    let listed = settings.timed(client.member_list(pb::MemberListRequest { linearizable: true })).await;
+    let listed = listed.map_err(|failure| {
+        failure.map(|reason| format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
+    })?;
+    let mut targets = Vec::new();
+    for pb::Member { id, name, peer_ur_ls, client_ur_ls, .. } in listed.members {
+        if client_ur_ls.is_empty() && !name.is_empty() {
+            let endpoint = peer_ur_ls.into_iter().next().unwrap_or(name);
+            targets.push(Target { endpoint, has_client_url: false, member: Some(id) });
+        }
+        targets.extend(client_ur_ls.into_iter().map(|url| at(url, Some(id))));
+    }
+    Ok(targets)
+}
+
+impl Target {
+    /// Makes one call. The outer error ends the command, and the inner one concerns only this target.
+    pub(super) async fn ask<A: Answer, F: Future<Output = Result<A, Error>>>(
+        &self,
+        settings: &Settings,
+        call: impl Fn(Client) -> F,
+    ) -> Result<Result<A, Failure>, Failure> {
+        if self.has_client_url {
+            let asked = match settings.client_of(std::slice::from_ref(&self.endpoint)).await {
+                Ok(client) => Ok(settings.timed(call(client)).await),
+                Err(failure) => Err(failure),
+            };
+            if !matches!(&asked, Err(failure) | Ok(Err(failure)) if self.is_refused(failure.text())) {
+                return asked;
+            }
+        }
+        self.ask_through(settings, call).await
+    }
+
+    /// Whether `reason` says that this member has a client URL, but takes no calls there.
+    pub(super) fn is_refused(&self, reason: &str) -> bool {
+        self.member.is_some() && reason.contains(NO_CLIENTS)
+    }
+
+    /// Like [`Target::ask`], but always through the configured endpoints.
+    pub(super) async fn ask_through<A: Answer, F: Future<Output = Result<A, Error>>>(
+        &self,
+        settings: &Settings,
+        call: impl Fn(Client) -> F,
+    ) -> Result<Result<A, Failure>, Failure> {
+        let member = self.member.unwrap_or_default();
+        let client = settings.connect(settings.builder(&settings.endpoints).for_member(member)).await?;
+        Ok(settings.timed(call(client)).await.and_then(|answer| {
+            if answer.header().is_some_and(|header| header.member_id == member) {
+                return Ok(answer);
+            }
+            let reason = "this member takes no calls, and the endpoint's release is too old to pass them on";
+            Err(Failure::new(failure::ERROR, reason))
+        }))
+    }
+}

@@ -1,0 +1,256 @@
+//! How much space the state takes, and how its garbage is freed.
+//!
+//! The quota counts only what can't be freed: the versions that no compaction has dropped, by their sizes in the key
+//! index. A store that compression has made smaller than that counts with its size on disk.
+//!
+//! The rest of the size on disk is *garbage*. RocksDB frees it only where new rows happen to be merged with old ones.
+//! [`EventLog::reclaim`] frees all of it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use super::engine::{EMPTY_BYTES, Engine, Family};
+use super::{EventLog, StorageError, format};
+use crate::Revision;
+use crate::index::IndexBytes;
+
+/// Leases, users and the like count beyond this size. Their files change in size with every flush.
+const UNCOUNTED_STATE_BYTES: u64 = 1 << 20;
+
+/// The sizes of the state, in bytes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Space {
+    /// What the quota counts.
+    pub counted: u64,
+    /// All files and memtables, when they were last measured.
+    pub on_disk: u64,
+    /// What compactions have dropped since all garbage was last freed.
+    pub dropped: u64,
+}
+
+/// A generation's measurements.
+#[derive(Default)]
+pub(super) struct Sizes {
+    index: Arc<IndexBytes>,
+    on_disk: AtomicU64,
+    /// The size without obsolete files, minus what the index had added by then. It may wrap around.
+    stored_minus_added: AtomicU64,
+    state: AtomicU64,
+    /// What the index had dropped when all garbage was last freed. It may wrap around.
+    freed: AtomicU64,
+}
+
+impl Sizes {
+    pub(super) fn new(engine: &Engine, index: Arc<IndexBytes>, compacted: Revision) -> Self {
+        let sizes = Self { index, ..Self::default() };
+        sizes.measure(engine);
+        if compacted > Revision(0) {
+            // Nothing tells how much garbage the last run has left.
+            sizes.freed.store(sizes.on_disk.load(Relaxed).wrapping_neg(), Relaxed);
+        }
+        sizes
+    }
+
+    fn measure(&self, engine: &Engine) {
+        let added = self.index.added.load(Relaxed);
+        let files = engine.property_sum("rocksdb.live-sst-files-size");
+        // This includes obsolete files that a running read still has open.
+        let all_files = engine.property_sum("rocksdb.total-sst-files-size");
+        // Read last, because RocksDB may also flush on its own.
+        let memtables = engine.memtable_bytes_in_use();
+        self.stored_minus_added.store((files + memtables).wrapping_sub(added), Relaxed);
+        self.on_disk.store(all_files + memtables, Relaxed);
+        let state = engine.property(Family::State, "rocksdb.estimate-live-data-size");
+        self.state.store(state.saturating_sub(UNCOUNTED_STATE_BYTES), Relaxed);
+    }
+
+    fn space(&self) -> Space {
+        // Loaded in this order, no difference is negative.
+        let (freed, stored_minus_added) = (self.freed.load(Relaxed), self.stored_minus_added.load(Relaxed));
+        let dropped = self.index.dropped.load(Relaxed);
+        let added = self.index.added.load(Relaxed);
+        let kept = EMPTY_BYTES + added.saturating_sub(dropped) + self.state.load(Relaxed);
+        Space {
+            counted: kept.min(stored_minus_added.wrapping_add(added)),
+            on_disk: self.on_disk.load(Relaxed),
+            dropped: dropped.wrapping_sub(freed),
+        }
+    }
+}
+
+impl EventLog {
+    /// Returns the sizes of the state. Cheap.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn space(&self) -> Space {
+        self.current.load().sizes.space()
+    }
+
+    /// Returns the bytes that the quota counts, and how many of them are in use. They are equal, because garbage
+    /// doesn't count. Cheap.
+    #[must_use]
+    pub fn disk_bytes(&self) -> (u64, u64) {
+        let counted = self.space().counted;
+        (counted, counted)
+    }
+
+    /// Measures the files. Waits for a running flush, whose rows would otherwise count twice.
+    pub fn measure_disk(&self) {
+        let current = self.current();
+        let _no_flush = current.flushing.lock();
+        current.sizes.measure(&current.engine);
+        metrics::gauge!(crate::metrics::DISK_BYTES).set(crate::metrics::gauge(current.sizes.space().on_disk));
+    }
+
+    /// Frees the garbage that folding has left, the cheapest first, for as long as that `is_worthwhile`. After each
+    /// merge, `pause` gets the time that it took, and returns whether to go on.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    #[doc(hidden)]
+    pub fn reclaim(
+        &self,
+        is_worthwhile: impl Fn(Space) -> bool,
+        pause: impl Fn(Duration) -> bool,
+    ) -> Result<(), StorageError> {
+        let current = self.current();
+        let (engine, dropped) = (&current.engine, current.sizes.index.dropped.load(Relaxed));
+        let folded = format::log_key(current.state().fold_point, u32::MAX);
+        let is_done = || {
+            self.measure_disk();
+            !is_worthwhile(self.space())
+        };
+        let merge = |family, first: Option<&[u8]>, last: Option<&[u8]>| {
+            let began = Instant::now();
+            engine.merge_range(family, first, last);
+            pause(began.elapsed())
+        };
+        // This deletes most files of the folded log.
+        self.flush()?;
+        if is_done() || !merge(Family::Log, None, Some(&folded)) || is_done() {
+            return Ok(());
+        }
+        for family in [Family::Base, Family::Heads, Family::State] {
+            let ends = engine.last_level_ends(family)?;
+            let mut first = None;
+            for last in ends.iter().map(|end| Some(end.as_slice())).chain([None]) {
+                if !merge(family, std::mem::replace(&mut first, last), last) {
+                    return Ok(());
+                }
+            }
+        }
+        current.sizes.freed.store(dropped, Relaxed);
+        self.measure_disk();
+        Ok(())
+    }
+
+    /// Folds all compacted events and merges all files to reclaim the space of obsolete data. Blocks until done, which
+    /// may take a long time; reads and writes continue meanwhile. Only one call runs at a time. If the state is being
+    /// copied, the `base` rows that the copy reads are kept.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    pub fn defragment(&self) -> Result<(), StorageError> {
+        let current = self.current();
+        let _one_at_a_time = current.defragmenting.lock();
+        super::fold::all(self)?;
+        self.flush()?;
+        current.engine.merge_all_files();
+        self.request_purge();
+        self.measure_disk();
+        Ok(())
+    }
+
+    /// Whether this member has raised its NOSPACE alarm by itself. The note is no part of the replicated state, so a
+    /// copy or a snapshot lacks it.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    #[doc(hidden)]
+    pub fn has_own_alarm(&self) -> Result<bool, StorageError> {
+        Ok(self.current.load().engine.get(Family::State, format::OWN_ALARM_KEY)?.is_some())
+    }
+
+    /// Sets what [`EventLog::has_own_alarm`] returns. Like any write, it is durable after the next flush.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    #[doc(hidden)]
+    pub fn set_own_alarm(&self, is_own: bool) -> Result<(), StorageError> {
+        let (current, key) = (self.current.load(), format::OWN_ALARM_KEY);
+        let (mut batch, state) = (rocksdb::WriteBatch::default(), current.engine.family(Family::State));
+        if is_own {
+            batch.put_cf(state, key, format::sealed(key, Vec::new()));
+        } else {
+            batch.delete_cf(state, key);
+        }
+        current.engine.write(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+    use super::*;
+    use crate::FoldProgress;
+    use crate::log::tests::{Writer, check, config, crash_copy};
+
+    const VALUE_BYTES: u64 = 50_000;
+
+    fn put_all(writer: &mut Writer, keys: &[String]) {
+        for key in keys {
+            let value: String = (0..VALUE_BYTES).map(|_| rand::random_range('!'..='~')).collect();
+            writer.record(&[(key, Some(&value))], None);
+        }
+    }
+
+    fn compact(writer: &mut Writer) {
+        writer.record(&[], Some(writer.log.state().revision.0));
+        while writer.log.fold_step(10).unwrap() == FoldProgress::More {}
+        writer.log.flush().unwrap();
+        writer.log.measure_disk();
+    }
+
+    #[test]
+    fn garbage_never_counts_and_is_freed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(dir.path());
+        let keys: Vec<_> = (0..40).map(|number| format!("key/{number}")).collect();
+        let values = |log: &EventLog| log.space().counted / VALUE_BYTES;
+        for kept in [40, 80] {
+            put_all(&mut writer, &keys);
+            assert_eq!(values(&writer.log), kept);
+            compact(&mut writer);
+            assert_eq!(values(&writer.log), 40);
+        }
+        let deletes: Vec<_> = keys[1..].iter().map(|key| (key.as_str(), None)).collect();
+        writer.record(&deletes, None);
+        compact(&mut writer);
+        assert_eq!((values(&writer.log), writer.log.space().dropped / VALUE_BYTES), (1, 79));
+
+        let copy = crash_copy(dir.path());
+        let (restarted, index) = EventLog::open(&config(copy.path())).unwrap();
+        assert_eq!(restarted.space().counted, writer.log.space().counted);
+        restarted.reclaim(|space| space.dropped > 0, |_| true).unwrap();
+        let space = restarted.space();
+        assert!(space.on_disk < 2 * VALUE_BYTES && space.dropped == 0, "{space:?}");
+        check(&restarted, &index, &writer);
+    }
+
+    /// Earlier releases counted the size on disk, so their stores must still fit.
+    #[test]
+    fn a_compressed_store_counts_with_its_size_on_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(dir.path());
+        let current = writer.log.current();
+        current.engine.compress_log_from(0).unwrap();
+        writer.record(&[("key", Some(&"v".repeat(1 << 20)))], None);
+        assert!(writer.log.space().counted > 1 << 20);
+        writer.log.flush().unwrap();
+        writer.log.measure_disk();
+        assert!(writer.log.space().counted < 1 << 16);
+    }
+}

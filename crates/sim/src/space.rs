@@ -1,0 +1,301 @@
+//! Worlds in which a cell of three members fills its quota, and frees it again.
+//!
+//! A client writes through any member until NOSPACE, then deletes and compacts. An operator raises and disarms alarms by
+//! hand, also under the members' IDs. Members crash and are cut off. Each ends its own alarm as the program does.
+//!
+//! The members must agree on the alarms at each position, and count the same bytes. An alarm that was raised by hand
+//! must stay, and one that a member has ended must not return until the store has grown. In the end, none of the
+//! members' own alarms may be left.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join3;
+use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::{Answer, Applied, Consensus};
+use tailwater_model::{Fact, Position};
+use tokio::time::{Instant, sleep};
+
+use crate::member::Running;
+use crate::processes::{Hooks, MEMBERS, Processes};
+use crate::stage::Stage;
+use crate::violation::{Checked, Guarantee, check};
+use crate::{Sink, Violation};
+
+const STORM_FOR: Duration = Duration::from_secs(15);
+/// How long the members get to catch up and to end their alarms.
+const CALM_FOR: Duration = Duration::from_secs(8);
+/// How often a member looks at its alarm.
+const LOOK: Duration = Duration::from_millis(100);
+const KEYS: usize = 30;
+const VALUE_BYTES_MAX: usize = 3000;
+
+/// The result of a world with a storage quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpaceReport {
+    /// The first guarantee that was broken.
+    pub violation: Option<Violation>,
+    /// How often the store was full.
+    pub filled: u64,
+    /// Alarms that members have ended.
+    pub ended: u64,
+    /// Alarms that the operator has raised.
+    pub by_hand: u64,
+    /// Crashes and cuts.
+    pub faults: u64,
+}
+
+struct World {
+    stage: Stage,
+    processes: Processes,
+    quota_bytes: u64,
+    is_stormy: Cell<bool>,
+    /// At each position, the members with an alarm and the counted bytes, as the first member there had them.
+    seen: RefCell<BTreeMap<Position, (BTreeSet<u64>, u64)>>,
+    /// The alarms that the operator has raised and not disarmed, by member.
+    by_hand: RefCell<BTreeSet<u64>>,
+    /// The same, with those whose calls got no answer.
+    tried_by_hand: RefCell<BTreeSet<u64>>,
+    /// For each member, when its last attempt to end its alarm was over. `None` during an attempt.
+    attempted: RefCell<BTreeMap<u64, Option<Instant>>>,
+    report: RefCell<SpaceReport>,
+}
+
+/// Runs a world to completion. `sink` receives the lines of a readable trace.
+///
+/// # Errors
+/// Fails if the temporary directory or the runtime can't be created.
+pub fn run_space(seed: u64, sink: Option<Sink>) -> std::io::Result<SpaceReport> {
+    Stage::run(seed, sink, async |stage| {
+        let quota_bytes = stage.random.lock().between(50_000, 100_000);
+        let world = Rc::new(World {
+            processes: Processes::new(&stage, quota_bytes),
+            quota_bytes,
+            is_stormy: Cell::new(true),
+            seen: RefCell::default(),
+            by_hand: RefCell::default(),
+            tried_by_hand: RefCell::default(),
+            attempted: RefCell::default(),
+            report: RefCell::default(),
+            stage,
+        });
+        let checked = tokio::task::unconstrained(Box::pin(play(&world))).await;
+        (0..MEMBERS).for_each(|member| world.processes.crash(&world.stage, member));
+        SpaceReport { violation: checked.err(), ..world.report.take() }
+    })
+}
+
+async fn play(world: &Rc<World>) -> Checked {
+    let acts = async {
+        join3(world.storm(), world.write(), world.operate()).await;
+        // The last fault may outlast the storm.
+        while !world.free(true).await {
+            sleep(LOOK).await;
+        }
+        sleep(CALM_FOR).await;
+        world.judge_end()
+    };
+    let judging = async {
+        loop {
+            sleep(Duration::from_millis(10)).await;
+            world.compare_members()?;
+            world.check_report()?;
+        }
+    };
+    tokio::select! {
+        biased;
+        violation = world.processes.run(&world.stage, world) => Err(violation),
+        checked = judging => checked,
+        checked = acts => checked,
+    }
+}
+
+impl Hooks for Rc<World> {
+    fn seconds(&self, _: usize) -> u64 {
+        self.stage.unix_seconds()
+    }
+
+    fn on_ready(&self, member: usize, running: &Running) {
+        let (world, consensus) = (Rc::clone(self), running.consensus.clone());
+        self.processes.spawn(member, async move {
+            let note = |over| world.attempted.borrow_mut().insert(consensus.member_id().0, over);
+            note(Some(Instant::now()));
+            loop {
+                sleep(LOOK).await;
+                if consensus.may_end_alarm() {
+                    note(None);
+                    world.end_alarm(member, &consensus).await;
+                    note(Some(Instant::now()));
+                }
+            }
+        });
+    }
+}
+
+fn alarm(action: AlarmAction, member_id: u64) -> Command {
+    Command::Alarm(pb::AlarmRequest { action: action as i32, member_id, alarm: pb::AlarmType::Nospace as i32 })
+}
+
+fn alarms_of(running: &Running) -> Option<(Position, BTreeSet<u64>)> {
+    let (end, facts) = running.source.as_ref()?.tail.snapshot();
+    let alarms = facts.iter().filter_map(|fact| if let Fact::Alarms(alarms) = fact { Some(alarms) } else { None });
+    Some((end.position, alarms.flatten().map(|alarm| alarm.member.0).collect()))
+}
+
+impl World {
+    /// Proposes a command at the leader. A client's command names its caller.
+    async fn propose(&self, is_clients: bool, command: Command) -> Option<Applied> {
+        let caller = is_clients.then(Caller::default);
+        let propose = async move |leader: Consensus| leader.propose_as(caller, command).await.ok();
+        self.processes.ask_leader(&self.stage, propose).await.flatten()
+    }
+
+    fn consensus(&self, member: usize) -> Option<Consensus> {
+        Some(self.processes.members.borrow()[member].running.as_ref()?.consensus.clone())
+    }
+
+    async fn storm(&self) {
+        let stage = &self.stage;
+        while stage.begun.elapsed() < STORM_FOR {
+            sleep(stage.millis(300, 5000)).await;
+            let (member, away) = (stage.index(MEMBERS), stage.millis(10, 3000));
+            let fault = ["crash", "flush and crash", "cut"][stage.index(3)];
+            stage.trace(|| format!("{fault} for {away:?}; member {member}"));
+            self.report.borrow_mut().faults += 1;
+            if fault == "flush and crash" {
+                drop(self.consensus(member).map(|consensus| consensus.event_log().flush()));
+            }
+            if fault == "cut" {
+                self.processes.cut(member, away)
+            } else {
+                self.processes.keep_down(stage, member, away)
+            }
+        }
+        self.is_stormy.set(false);
+    }
+
+    /// Writes through any member, which checks its own quota as a router does.
+    async fn write(&self) {
+        let stage = &self.stage;
+        while self.is_stormy.get() {
+            sleep(stage.millis(1, 20)).await;
+            // Random values keep the store from counting with its compressed size.
+            let value = (0..stage.index(VALUE_BYTES_MAX / 8)).flat_map(|_| stage.random.lock().any().to_le_bytes());
+            let (key, value) = (format!("k/{}", stage.index(KEYS)).into(), value.collect());
+            let put = Command::Put(pb::PutRequest { key, value, ..Default::default() });
+            let alarm = self.consensus(stage.index(MEMBERS)).and_then(|member| member.alarm_instead_of(&put));
+            let is_put = alarm.is_none();
+            let is_written = self.propose(is_put, alarm.unwrap_or(put)).await.is_some() && is_put;
+            if !is_written && stage.chance(150) {
+                self.free(stage.chance(300)).await;
+            }
+        }
+    }
+
+    /// Deletes one key or all, and compacts. Returns whether that has worked.
+    async fn free(&self, deletes_all: bool) -> bool {
+        let (key, range_end) =
+            if deletes_all { ("k/".to_owned(), "k0") } else { (format!("k/{}", self.stage.index(KEYS)), "") };
+        let delete = pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+        let Some(Applied { answer: Answer::DeleteRange(deleted), .. }) =
+            self.propose(true, Command::DeleteRange(delete)).await
+        else {
+            return false;
+        };
+        let revision = deleted.header.map_or(0, |header| header.revision);
+        self.stage.trace(|| format!("compact at {revision}"));
+        let compact = Command::Compact(pb::CompactionRequest { revision, physical: false });
+        let is_compacted = async move |leader: Consensus| {
+            drop(leader.propose(compact).await);
+            leader.event_log().state().compacted.0 >= revision
+        };
+        self.processes.ask_leader(&self.stage, is_compacted).await == Some(true)
+    }
+
+    /// Raises an alarm by hand, and mostly disarms it again.
+    async fn operate(&self) {
+        let stage = &self.stage;
+        while self.is_stormy.get() {
+            sleep(stage.millis(1000, 9000)).await;
+            let member = stage.index(MEMBERS + 1) as u64 + 1;
+            self.tried_by_hand.borrow_mut().insert(member);
+            let began = Instant::now();
+            if let Some(applied) = self.propose(true, alarm(AlarmAction::Activate, member)).await {
+                stage.trace(|| format!("alarm of {member} raised by hand at {}", applied.position));
+                // A member that is just ending its own alarm can't know of this one.
+                if self.attempted.borrow().get(&member).is_none_or(|over| over.is_some_and(|over| over < began)) {
+                    self.by_hand.borrow_mut().insert(member);
+                }
+                self.report.borrow_mut().by_hand += 1;
+            }
+            sleep(stage.millis(100, 2000)).await;
+            if self.is_stormy.get() {
+                self.by_hand.borrow_mut().remove(&member);
+                if self.propose(true, alarm(AlarmAction::Deactivate, member)).await.is_some() {
+                    self.tried_by_hand.borrow_mut().remove(&member);
+                }
+            }
+        }
+    }
+
+    async fn end_alarm(&self, member: usize, consensus: &Consensus) {
+        let barrier = async |leader: Consensus| leader.barrier().await.ok();
+        let Some(confirmed) = self.processes.ask_leader(&self.stage, barrier).await.flatten() else { return };
+        let Some(command) = consensus.end_of_alarm(confirmed).await else { return };
+        let (id, bytes) = (consensus.member_id().0, consensus.status().disk_bytes);
+        self.stage.trace(|| format!("member {member} ends its alarm with {bytes} bytes"));
+        if self.by_hand.borrow().contains(&id) {
+            self.violate(format!("member {member} ends an alarm that was raised by hand"));
+        }
+        if bytes + self.quota_bytes / 10 > self.quota_bytes {
+            self.violate(format!("member {member} ends its alarm with {bytes} of {} bytes", self.quota_bytes));
+        }
+        if let Some(applied) = self.propose(false, command).await {
+            self.stage.trace(|| format!("alarm of {id} ended at {}", applied.position));
+            self.report.borrow_mut().ended += 1;
+        }
+    }
+
+    fn violate(&self, what: String) {
+        self.report.borrow_mut().violation.get_or_insert(Violation { guarantee: Guarantee::Alarmed, what });
+    }
+
+    fn check_report(&self) -> Checked {
+        self.report.borrow().violation.clone().map_or(Ok(()), Err)
+    }
+
+    fn compare_members(&self) -> Checked {
+        let mut seen = self.seen.borrow_mut();
+        for (index, member) in self.processes.members.borrow().iter().enumerate() {
+            let Some(running) = &member.running else { continue };
+            let Some((position, alarms)) = alarms_of(running) else { continue };
+            let own = (alarms, running.consensus.status().disk_bytes);
+            let first = seen.entry(position).or_insert_with(|| own.clone());
+            check(*first == own, Guarantee::Identical, || {
+                format!(
+                    "at position {position}, member {index} has the alarms and bytes {own:?}, and another {first:?}"
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    fn judge_end(&self) -> Checked {
+        let seen = self.seen.borrow();
+        let (left, _) = seen.values().last().cloned().unwrap_or_default();
+        let own: Vec<_> = left.difference(&self.tried_by_hand.borrow()).copied().collect();
+        check(own.is_empty(), Guarantee::Alarmed, || format!("the store is empty, and the alarms of {own:?} stay"))?;
+        // An alarm ends with a tenth of the quota free, and returns only when one more write doesn't fit. So it can be
+        // raised at most twice for each time that the store is full: once more by a member that lags.
+        let is_full = |(_, bytes): &&(_, u64)| bytes + 2 * VALUE_BYTES_MAX as u64 >= self.quota_bytes;
+        let fills =
+            seen.values().zip(seen.values().skip(1)).filter(|(before, after)| !is_full(before) && is_full(after));
+        let mut report = self.report.borrow_mut();
+        report.filled = fills.count() as u64;
+        let ended_max = 2 * MEMBERS as u64 * report.filled;
+        check(report.ended <= ended_max, Guarantee::Alarmed, || format!("the alarms flap: {report:?}"))
+    }
+}
