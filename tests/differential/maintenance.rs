@@ -386,15 +386,20 @@ async fn without_alarms(side: &Side) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a new etcd has raised its storage version, so that its status can be compared.
+/// Waits until a new etcd has raised its storage version, so that its status can be compared. It reports none at first,
+/// and then 3.5.0.
 pub(crate) async fn wait_for_storage_version(url: &str) -> anyhow::Result<()> {
     let client = RawClient::new(url)?;
     let begin = Instant::now();
-    while let Ok(status) = client.unary("/etcdserverpb.Maintenance/Status", Bytes::new()).await
-        && pb::StatusResponse::decode(status)?.storage_version == "3.5.0"
-    {
+    loop {
+        if let Ok(status) = client.unary("/etcdserverpb.Maintenance/Status", Bytes::new()).await {
+            let pb::StatusResponse { version, storage_version, .. } = Message::decode(status)?;
+            // Before 3.6, etcd has no storage version.
+            if version.starts_with("3.5.") || !["", "3.5.0"].contains(&storage_version.as_str()) {
+                return Ok(());
+            }
+        }
         ensure!(begin.elapsed() < PATIENCE, "the storage version stays lowered");
         tokio::time::sleep(DECIDED).await;
     }
-    Ok(())
 }
