@@ -3,11 +3,9 @@
 //! A member keeps the rows up to its fold point in key order, and the later ones in revision order. Each member folds at
 //! its own time, so progress is told in revisions and keys, which mean the same everywhere.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
-use crate::{Event, Revision};
+use crate::Revision;
 
 /// How far a transfer of one range has come. The default is its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,8 +19,8 @@ pub struct TransferPoint {
 /// A chunk of the live keys, in any order.
 #[derive(Debug)]
 pub struct StoredChunk {
-    /// One put for each key.
-    pub events: Vec<Arc<Event>>,
+    /// One put for each key, as a stored row.
+    pub rows: Vec<Bytes>,
     /// `None` at the end.
     pub next: Option<TransferPoint>,
     /// The source's revision after the read.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
+    Cursor, DeleteSummary, Event, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
     Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term, TransferPoint,
 };
 
@@ -250,10 +250,12 @@ impl Source for Link {
             self.takes_any_order().then(|| upstream.transfer_stored(range, *begun, point, bytes_max)).flatten();
         let rows = match stored.transpose()? {
             Some(chunk) => {
-                let last = chunk.events.last().map(|last| Bytes::copy_from_slice(last.key()));
+                let event = |row| Arc::new(Event::from_row(row).expect("the member has checked its rows"));
+                let events: Vec<_> = chunk.rows.into_iter().map(event).collect();
+                let last = events.last().map(|last| Bytes::copy_from_slice(last.key()));
                 let resume_after = chunk.next.as_ref().map(|_| last.or(resume_after.cloned()).unwrap_or_default());
                 (*point, *reached) = (chunk.next.unwrap_or_default(), chunk.reached.max(*reached));
-                LiveChunk { events: chunk.events, resume_after }
+                LiveChunk { events, resume_after }
             }
             None => {
                 let rows = upstream.transfer(range, point.key(begun.revision), bytes_max)?;

@@ -37,6 +37,9 @@ const NO_FLUSH_AT_CLOSE: &str = "avoid_flush_during_shutdown=true";
 const PACED_WRITES: &str = "strict_bytes_per_sync=true";
 /// RocksDB's size for the last uncompressed level. Beyond it, every new file of the log is compressed sooner or later.
 const LONG_LOG_BYTES: u64 = 256 << 20;
+/// Each level of `base` is this many times as large as the one above. A row that moves down a level costs a rewrite of
+/// about as many rows, so a smaller ratio writes less, and keeps more superseded rows.
+const BASE_LEVEL_RATIO: f64 = 5.0;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,7 +217,7 @@ impl Engine {
         let written = self.written_bytes.load(Ordering::Relaxed);
         let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
         // RocksDB may have flushed on its own.
-        self.memtable_bytes().min(EMPTY_BYTES + unflushed)
+        EMPTY_BYTES + unflushed.min(self.memtable_bytes())
     }
 
     /// Makes flushes compress the log once it has reached `bytes`. The log's files don't overlap, so RocksDB can then
@@ -369,6 +372,8 @@ fn database_options() -> Result<Options, StorageError> {
     options.set_max_file_opening_threads(1);
     options.set_max_background_jobs(FLUSHES + COMPACTIONS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
+    // The kernel then reads ahead while a scan or a merge works on what it has got.
+    options.set_advise_random_on_open(false);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_manifest_preallocation_size(MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
@@ -399,6 +404,9 @@ fn family_options(family: Family, memtable_bytes: usize, cache: &Cache) -> Optio
     // The caller flushes at `memtable_bytes`. RocksDB flushes on its own only if the caller falls behind.
     options.set_write_buffer_size(memtable_bytes.saturating_mul(2).max(64 << 10));
     options.set_max_write_buffer_number(MEMTABLES_MAX);
+    if family == Family::Base {
+        options.set_max_bytes_for_level_multiplier(BASE_LEVEL_RATIO);
+    }
     let (hot, cold) = (DBCompressionType::None, DBCompressionType::Lz4);
     // Heads are mostly zeros.
     let new = if family == Family::Heads { cold } else { hot };

@@ -5,19 +5,17 @@
 //! Rows may be folded between two chunks, or the transfer may resume at a member that has folded more. The rest of the
 //! folded revisions is then read by key too. So a transfer needs no hold, and never has to begin again.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use tailwater_model::{StoredChunk, TransferPoint, stride};
 
-use super::{Generation, StorageError, live};
+use super::{Generation, StorageError, format, live};
 use crate::{Event, KeyRange, Revision};
 
 /// Looking up one key takes about as long as scanning this many records. Fewer keys are read by key.
 const RECORDS_PER_LOOKUP: i64 = 4;
 
-/// Events, and the point after them.
-type Read = (Vec<Arc<Event>>, TransferPoint);
+/// Rows, and the point after them.
+type Read = (Vec<Bytes>, TransferPoint);
 
 /// The revisions at which the live keys of a range were last changed. One walk of the index finds them, where a lookup
 /// for each row would take a third of a transfer's time. Keys may change later, but none returns to these revisions.
@@ -71,7 +69,7 @@ impl Generation {
         // Revision 1 has no record.
         let (sent_to, fold_point) = (from.sent_to.max(Revision(1)), self.state().fold_point);
         let by_key = |to, after| self.read_by_key(range, (sent_to, to), after, bytes_max);
-        let (events, next) = match &from.keys {
+        let (rows, next) = match &from.keys {
             _ if sent_to >= begun => (Vec::new(), TransferPoint { sent_to, keys: None }),
             Some((to, after)) => by_key(*to, Some(after))?,
             None if self.has_few_keys(range, sent_to.max(fold_point), begun) => by_key(begun, None)?,
@@ -86,7 +84,7 @@ impl Generation {
             }
         };
         let next = Some(next).filter(|next| next.sent_to < begun);
-        Ok(StoredChunk { events, next, reached: self.state().revision })
+        Ok(StoredChunk { rows, next, reached: self.state().revision })
     }
 
     /// Whether most records above `after` and up to `to` must be superseded, or of other keys.
@@ -107,7 +105,7 @@ impl Generation {
             Some(key) => TransferPoint { sent_to, keys: Some((to, key)) },
             None => TransferPoint { sent_to: to, keys: None },
         };
-        Ok((chunk.events, next))
+        Ok((chunk.events.iter().map(|event| event.to_row().into()).collect(), next))
     }
 
     /// Scans whole records, and keeps the rows that the index calls live.
@@ -120,31 +118,35 @@ impl Generation {
         let (mut rows, mut bytes, mut last) = (Vec::new(), 0, sent_to);
         let mut scan = self.scan((sent_to.next(), 0), to).after(sent_to);
         let sent_to = loop {
-            let Some(event) = scan.next_event()? else { break to };
-            if bytes >= bytes_max.max(1) && event.revision() != last {
+            let Some(((revision, sub), row)) = scan.next_row()? else { break to };
+            if bytes >= bytes_max.max(1) && revision != last {
                 break last;
             }
-            (bytes, last) = (bytes + event.bytes().len(), event.revision());
-            if live.has(last) {
-                rows.push(Arc::new(event));
+            bytes += row.len();
+            last = revision;
+            if live.has(revision) {
+                rows.push((format::read_log_row(revision, sub, row.clone())?, row));
             }
         };
         let at = self.state().revision;
-        let is_live = |event: &&Arc<Event>| {
+        let is_live = |event: &Event| {
             let version = self.tree.lock().get(event.key()).and_then(|history| history.live_at(at).copied());
             live.range.contains(event.key()) && version.is_some_and(|version| version.is_of(event))
         };
-        let mut events = Vec::with_capacity(rows.len());
-        for record in rows.chunk_by(|one, next| one.revision() == next.revision()) {
-            events.extend(record.iter().filter(|event| record.len() == 1 || is_live(event)).cloned());
+        let mut kept = Vec::with_capacity(rows.len());
+        for record in rows.chunk_by(|(one, _), (next, _)| one.revision() == next.revision()) {
+            let live_rows = record.iter().filter(|(event, _)| record.len() == 1 || is_live(event));
+            kept.extend(live_rows.map(|(_, row)| row.clone()));
         }
-        Ok((events, TransferPoint { sent_to, keys: None }))
+        Ok((kept, TransferPoint { sent_to, keys: None }))
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+    use std::sync::Arc;
 
     use super::*;
     use crate::log::tests::Writer;
@@ -172,7 +174,7 @@ mod tests {
                         .current()
                         .transfer(&all, begun, &from, 300, &mut live)
                         .unwrap();
-                    events.extend(chunk.events);
+                    events.extend(chunk.rows.into_iter().map(|row| Arc::new(Event::from_row(row).unwrap())));
                     (next, read) = (chunk.next, read + 1);
                 }
                 events.sort_by(|one, other| one.key().cmp(other.key()));

@@ -100,18 +100,18 @@ struct Slot {
 }
 
 fn read(source: &dyn Source, begun: Cursor, range: &KeyRange, place: &Place) -> Result<Chunk, SourceError> {
-    let (events, reached, next) = match place {
+    let (rows, reached, next) = match place {
         Place::Key(after) => {
             let chunk = source.transfer(range, after.as_ref(), MESSAGE_BYTES)?;
-            (chunk.events, source.transfer_end(), chunk.resume_after.map(|key| Place::Key(Some(key))))
+            let rows = chunk.events.iter().map(|event| event.to_row().into()).collect();
+            (rows, source.transfer_end(), chunk.resume_after.map(|key| Place::Key(Some(key))))
         }
         Place::Stored(point) => {
             let chunk = source.transfer_stored(range, begun, point, MESSAGE_BYTES * STORED_MESSAGES as usize);
             let chunk = chunk.unwrap_or_else(|| Err(SourceError::Unavailable("this source has no disk".into())))?;
-            (chunk.events, chunk.reached, chunk.next.map(Place::Stored))
+            (chunk.rows, chunk.reached, chunk.next.map(Place::Stored))
         }
     };
-    let rows: Vec<Bytes> = events.into_iter().map(|event| event.to_row().into()).collect();
     Ok(Chunk { bytes: bytes_of(&rows), rows, reached: reached.0, next })
 }
 
