@@ -64,3 +64,27 @@ async fn a_large_value_on_a_slow_link_to_etcd_ends_no_watch() {
     mirror.finish();
     etcd.finish();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_reaches_etcd_takes_over_from_a_leader_that_does_not() {
+    if let Err(error) = program(Kind::Etcd) {
+        return left_out("a mirror whose leader is cut off", &format!("{error:#}"));
+    }
+    let etcd = Cluster::start(Setup::new(Kind::Etcd, 1)).await.unwrap();
+    let mut mirror = Cluster::new(Setup::new(Kind::Tailwater, 3)).await.unwrap();
+    let mut gates = Vec::new();
+    for slot in 0..3 {
+        gates.push(Gate::start(etcd.url(0)).await.unwrap());
+        mirror.set_environment(slot, vec![("TAILWATER_FOLLOW_ETCD".into(), gates[slot].url().to_string())]);
+        mirror.launch(slot).unwrap();
+    }
+    for slot in 0..3 {
+        mirror.wait_until_serving(slot).await.unwrap();
+    }
+    let leader = mirror.leader().await.unwrap();
+    gates[leader].set(Link::Held);
+    put(mirror.url((leader + 1) % 3), 1).await;
+    assert_ne!(mirror.leader().await.unwrap(), leader);
+    mirror.finish();
+    etcd.finish();
+}

@@ -23,6 +23,9 @@ pub const PREFIX_BYTES: usize = 5;
 /// The metadata with which Status, HashKV and Defragment name the member that they are for, by its ID in hex.
 #[doc(hidden)]
 pub const MEMBER: &str = "tailwater-member";
+/// The metadata with which Snapshot asks for less than the cluster's current state: `stale`, `memory` or `detached`.
+#[doc(hidden)]
+pub const SNAPSHOT: &str = "tailwater-snapshot";
 
 /// Appends the prefix of an uncompressed message of `len` bytes.
 ///

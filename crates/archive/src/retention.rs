@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tailwater_api::archive::{Base, Kept, Segment};
+use tailwater_model::Revision;
 
 use crate::archive::{NONE_KEPT, folder, if_whole, numbered, segment_name, unless_lost};
 use crate::chain::{Chain, Link, has_reached};
@@ -63,11 +64,24 @@ impl Archive {
     /// # Errors
     /// Fails if the store does, or an object needs another key or release.
     pub async fn plan_expiry(&self, retention: Retention) -> Result<Option<Expiry>, ArchiveError> {
+        self.plan_expiry_keeping(retention, Revision(i64::MAX)).await
+    }
+
+    /// Like [`Archive::plan_expiry`], but `kept` stays restorable.
+    ///
+    /// # Errors
+    /// See [`Archive::plan_expiry`].
+    #[doc(hidden)]
+    pub async fn plan_expiry_keeping(
+        &self,
+        retention: Retention,
+        kept: Revision,
+    ) -> Result<Option<Expiry>, ArchiveError> {
         // A full store may have had no room for the first base of the last life.
         for life in self.lives(None).await?.rev() {
             if let (Some(newest), _) = self.newest_base(life).await? {
                 let head = self.head(life).await?.unwrap_or_else(|| segment_before(&newest));
-                return self.expiry(&head, retention, None).await;
+                return self.expiry(&head, retention, kept, None).await;
             }
         }
         Ok(None)
@@ -78,6 +92,7 @@ impl Archive {
         &self,
         head: &Segment,
         retention: Retention,
+        kept: Revision,
         done: Option<&Expiry>,
     ) -> Result<Option<Expiry>, ArchiveError> {
         let (Some(newest), _) = self.newest_base(head.life).await? else { return Ok(None) };
@@ -104,7 +119,9 @@ impl Archive {
             }
             // The deletion before the first kept base may have been interrupted.
             if is_first && first_kept > 1
-                || may_begin(&bases, at) && unless_lost(self.prove(base, *base == newest).await)?.is_some()
+                || may_begin(&bases, at)
+                    && first_point(base).revision <= kept
+                    && unless_lost(self.prove(base, *base == newest).await)?.is_some()
             {
                 let mut earlier_lives = 0;
                 for life in 1..head.life {

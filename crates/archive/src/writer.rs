@@ -10,6 +10,7 @@ mod bases;
 mod collect;
 mod health;
 mod life;
+mod replaced;
 mod review;
 mod standby;
 mod succession;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::kv_client::KvClient;
-use tailwater_api::grpc::MEMBER;
 use tailwater_tls::{ClientTls, TlsConfig};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -205,8 +204,8 @@ impl Client {
     {
         let answered = async {
             let mut request = Request::new(());
-            if let Some(id) = self.inner.config.member {
-                request.metadata_mut().insert(MEMBER, format!("{id:x}").parse().expect("hex digits are printable"));
+            for (name, value) in &self.inner.config.metadata {
+                request.metadata_mut().append(*name, value.clone());
             }
             let token = self.inner.auth.sign(node, &mut request).await?;
             let answer = call(node.channel.clone(), request).await.map_err(|status| Error::call(&node.url, status));

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tailwater_api::grpc::MEMBER;
 use tailwater_tls::TlsConfig;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::{Client, Error};
 
@@ -21,7 +23,7 @@ pub struct Builder {
     pub(crate) unseen_retry: Duration,
     pub(crate) request_bytes_max: usize,
     pub(crate) is_any_certificate_accepted: bool,
-    pub(crate) member: Option<u64>,
+    pub(crate) metadata: Vec<(&'static str, AsciiMetadataValue)>,
 }
 
 /// TLS files in PEM format. They are reloaded when they change, so certificates can be renewed while the client runs.
@@ -76,7 +78,7 @@ impl Builder {
             unseen_retry: Duration::ZERO,
             request_bytes_max: usize::MAX,
             is_any_certificate_accepted: false,
-            member: None,
+            metadata: Vec::new(),
         }
     }
 
@@ -84,8 +86,15 @@ impl Builder {
     /// that, so check the member in the answer's header.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_member(mut self, id: u64) -> Self {
-        self.member = Some(id);
+    pub fn for_member(self, id: u64) -> Self {
+        self.metadata(MEMBER, format!("{id:x}").parse().expect("hex digits are printable"))
+    }
+
+    /// Sends this metadata with every call. A name may be repeated.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metadata(mut self, name: &'static str, value: AsciiMetadataValue) -> Self {
+        self.metadata.push((name, value));
         self
     }
 

@@ -101,7 +101,9 @@ impl Error {
     }
 
     /// Returns the message without the endpoint. For a broken connection, this is the underlying system error.
-    pub(crate) fn reason(&self) -> String {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reason(&self) -> String {
         let Self::Call { status, .. } = self else { return self.to_string() };
         let mut innermost: &(dyn std::error::Error + 'static) = status.as_ref();
         while let Some(source) = innermost.source() {
@@ -128,7 +130,9 @@ impl Error {
     }
 
     /// Whether the call never reached a server, because connecting failed.
-    pub(crate) fn is_never_sent(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_never_sent(&self) -> bool {
         let Self::Call { status, .. } = self else { return false };
         let mut source: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status.as_ref());
         while let Some(error) = source {

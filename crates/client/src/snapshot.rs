@@ -1,6 +1,6 @@
 //! Saves snapshots to files.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -44,10 +44,18 @@ pub async fn store_snapshot(
     file: &Path,
 ) -> Result<String, SnapshotError> {
     let part = file.with_added_extension("part");
-    // A leftover file would pass its permissions on. If it can't be removed, the next step reports that.
-    fs::remove_file(&part).ok();
+    if let Ok(other) = File::open(&part) {
+        if matches!(other.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(cannot_write(&part)(io::Error::other("another command is saving a snapshot there")));
+        }
+        // A leftover file would pass its permissions on. If it can't be removed, the next step reports that.
+        fs::remove_file(&part).ok();
+    }
     let options = File::options().write(true).create_new(true).mode(0o600).open(&part);
     let out = options.map_err(cannot_write(&part))?;
+    // This holds the lock until the file has its name. A file system may have no locks.
+    let held = out.try_clone().map_err(cannot_write(&part))?;
+    held.lock().ok();
     let written = write(pieces, out, cannot_write(&part)).await;
     let renamed = written.and_then(|version| {
         fs::rename(&part, file).map_err(cannot_write(file))?;

@@ -15,6 +15,15 @@ use crate::client::{Again, MESSAGE_BYTES_MAX};
 use crate::{Client, Error};
 
 impl Client {
+    /// Calls any unary method with an encoded request. Retried like [`Client::put`].
+    ///
+    /// # Errors
+    /// See [`Client::put`].
+    #[doc(hidden)]
+    pub async fn call_encoded(&self, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
+        self.unary(path, message, Again::Unseen).await
+    }
+
     /// Sends an encoded request to a method and returns the encoded response. The future is boxed, so that it is
     /// compiled here instead of in every calling crate.
     pub(crate) fn unary(

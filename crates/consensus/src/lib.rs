@@ -46,7 +46,7 @@ pub use history::{Difference, DivergedPeer, LogHistory, Rank};
 pub use parts::Parts;
 pub use peers::{NoPeers, PeerTransport};
 pub use plane::Reply;
-pub use recovery::offline::{Salvaged, Unproved, salvage};
+pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
 pub use replica::CatchUp;
 pub use replica::core::CLOCK_STEP_MS;
 pub use start::{SourceReady, assemble, assemble_at};

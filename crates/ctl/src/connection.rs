@@ -3,11 +3,87 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use tailwater_client::Client;
+use tailwater_client::{Builder, Client};
+use tailwater_tls::TlsConfig;
 
 use crate::failure;
 use crate::flags::Flags;
 use crate::settings::{FLAGS, Settings, variable};
+
+/// Where a cluster is, and how to log in there.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct Connection {
+    settings: Settings,
+    has_command_timeout: bool,
+}
+
+impl Connection {
+    /// Reads etcdctl's global flags from `arguments`. With `takes_variables`, the `ETCDCTL_*` variables fill in the
+    /// others. Prompts for a missing password.
+    ///
+    /// # Errors
+    /// Fails if a setting can't be used.
+    pub fn new(arguments: &[String], takes_variables: bool) -> Result<Self, String> {
+        let arguments: Vec<_> = arguments.iter().map(|argument| argument.clone().into_bytes()).collect();
+        let (given, _) = Flags::read(&FLAGS.iter().collect::<Vec<_>>(), &arguments)?;
+        let mut flags = given.clone();
+        for flag in FLAGS.iter().filter(|flag| takes_variables && !given.is_given(flag.name)) {
+            let applies = match flag.name {
+                "discovery-srv" => !given.is_given("endpoints"),
+                "password" => !given.text("user").contains(':'),
+                "insecure-skip-tls-verify" => !given.is_given("cacert"),
+                name => name != "write-out",
+            };
+            if let Some(value) = std::env::var_os(variable(flag)).filter(|value| applies && !value.is_empty()) {
+                flags.set(flag, value.as_bytes());
+            }
+        }
+        let settings = Settings::of(&flags).map_err(|failure| failure.text().to_owned())?;
+        Ok(Self { settings, has_command_timeout: flags.is_given("command-timeout") })
+    }
+
+    /// Returns the same settings for other endpoints.
+    #[must_use]
+    pub fn at(&self, endpoints: &str) -> Self {
+        let mut other = self.clone();
+        other.settings.endpoints = endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
+        other
+    }
+
+    /// The endpoints, as they were given.
+    #[must_use]
+    pub fn endpoints(&self) -> &[String] {
+        &self.settings.endpoints
+    }
+
+    /// Returns the endpoints, each with its scheme.
+    #[must_use]
+    pub fn urls(&self) -> Vec<String> {
+        self.endpoints().iter().map(|endpoint| self.settings.url(endpoint)).collect()
+    }
+
+    /// Returns the settings for endpoints with TLS.
+    #[must_use]
+    pub fn tls(&self) -> TlsConfig {
+        self.settings.tls_config()
+    }
+
+    /// The user's name and password.
+    #[must_use]
+    pub fn login(&self) -> Option<&(String, String)> {
+        self.settings.user.as_ref()
+    }
+
+    /// Configures a client. Each of its calls may take `timeout`, unless a command timeout was given.
+    #[must_use]
+    pub fn builder(&self, timeout: Duration) -> Builder {
+        let timeout = if self.has_command_timeout { self.settings.command_timeout } else { timeout };
+        let builder = self.settings.builder(self.endpoints()).request_timeout(timeout);
+        // Only the server limits the size of a value.
+        builder.unseen_retry(Duration::ZERO).request_bytes_max(usize::MAX)
+    }
+}
 
 /// Returns the endpoints and the client that etcdctl's global flags in `arguments` and the `ETCDCTL_*` variables
 /// describe. A flag overrides a variable, and the command timeout applies to each call. Prompts for a missing password.
@@ -15,23 +91,7 @@ use crate::settings::{FLAGS, Settings, variable};
 /// # Errors
 /// Fails if a setting can't be used.
 pub fn connect(arguments: &[String]) -> Result<(Vec<String>, Client), String> {
-    let arguments: Vec<_> = arguments.iter().map(|argument| argument.clone().into_bytes()).collect();
-    let (given, _) = Flags::read(&FLAGS.iter().collect::<Vec<_>>(), &arguments)?;
-    let mut flags = given.clone();
-    for flag in FLAGS.iter().filter(|flag| !given.is_given(flag.name)) {
-        let applies = match flag.name {
-            "discovery-srv" => !given.is_given("endpoints"),
-            "password" => !given.text("user").contains(':'),
-            "insecure-skip-tls-verify" => !given.is_given("cacert"),
-            name => name != "write-out",
-        };
-        if let Some(value) = std::env::var_os(variable(flag)).filter(|value| applies && !value.is_empty()) {
-            flags.set(flag, value.as_bytes());
-        }
-    }
-    let settings = Settings::of(&flags).map_err(|failure| failure.text().to_owned())?;
-    let builder = settings.builder(&settings.endpoints).request_timeout(settings.command_timeout);
-    // Only the server limits the size of a value.
-    let client = builder.unseen_retry(Duration::ZERO).request_bytes_max(usize::MAX).build();
-    Ok((settings.endpoints, client.map_err(|error| failure::reason(&error))?))
+    let connection = Connection::new(arguments, true)?;
+    let client = connection.builder(connection.settings.command_timeout).build();
+    Ok((connection.settings.endpoints, client.map_err(|error| failure::reason(&error))?))
 }

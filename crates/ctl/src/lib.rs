@@ -35,7 +35,7 @@ use crate::command::{Call, HELP};
 use crate::commands::ETCDCTL;
 pub use crate::commands::OWN_NAMES;
 pub use crate::commands::completion::{Known, completion};
-pub use crate::connection::connect;
+pub use crate::connection::{Connection, connect};
 pub use crate::discovered::discover;
 use crate::failure::Failure;
 pub use crate::terminal::without_controls;

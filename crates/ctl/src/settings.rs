@@ -80,7 +80,7 @@ pub(crate) struct Settings {
     /// The TLS files. If `None`, TLS is used only for endpoints whose URL scheme requires it.
     tls: Option<TlsFiles>,
     is_any_certificate_accepted: bool,
-    user: Option<(String, String)>,
+    pub(crate) user: Option<(String, String)>,
 }
 
 impl Settings {
@@ -152,9 +152,21 @@ impl Settings {
         Ok(client)
     }
 
+    /// An endpoint without a scheme uses TLS if a TLS flag is given.
+    pub(crate) fn url(&self, endpoint: &str) -> String {
+        with_scheme(endpoint, self.tls.is_some())
+    }
+
+    pub(crate) fn tls_config(&self) -> TlsConfig {
+        TlsConfig {
+            is_self_signed: self.is_any_certificate_accepted,
+            ..TlsConfig::from(self.tls.clone().unwrap_or_default())
+        }
+    }
+
     /// Configures a client whose calls never time out by themselves.
     pub(crate) fn builder(&self, endpoints: &[String]) -> Builder {
-        let urls: Vec<_> = endpoints.iter().map(|endpoint| with_scheme(endpoint, self.tls.is_some())).collect();
+        let urls: Vec<_> = endpoints.iter().map(|endpoint| self.url(endpoint)).collect();
         // Set up TLS only if needed, because loading the system's CAs is slow.
         let wants_tls = |url: &String| Target::of(url).is_some_and(|target| target.is_secure());
         let is_secure = self.tls.is_some() || urls.iter().any(wants_tls);
@@ -198,13 +210,9 @@ impl Settings {
 
     /// Fetches a page from an endpoint over HTTP/1.
     pub(crate) async fn fetch(&self, endpoint: &str, path: &str) -> std::io::Result<String> {
-        let url = with_scheme(endpoint, self.tls.is_some());
+        let url = self.url(endpoint);
         let target = Target::of(&url).ok_or_else(|| std::io::Error::other(format!("{url:?} names no server")))?;
-        let config = TlsConfig {
-            is_self_signed: self.is_any_certificate_accepted,
-            ..TlsConfig::from(self.tls.clone().unwrap_or_default())
-        };
-        let mut stream = target.dial(Some(&ClientTls::new(config)), Protocol::Http1).await?;
+        let mut stream = target.dial(Some(&ClientTls::new(self.tls_config())), Protocol::Http1).await?;
         // With HTTP/1.0 the server closes the connection, which marks the end of the response.
         let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", target.authority());
         stream.write_all(request.as_bytes()).await?;

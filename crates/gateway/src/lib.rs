@@ -51,7 +51,7 @@ pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
 #[doc(hidden)]
 pub use service::member_tasks::{MemberAsker, maintain};
 pub use service::snapshot::{
-    Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore,
+    Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore, unconfirmed,
 };
 pub use service::tenants::{AuditLevel, Auditor, CallRecord, Traced};
 pub use wire::batch::{PATH as BATCH_PATH, serve_batch};

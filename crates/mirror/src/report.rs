@@ -63,6 +63,14 @@ impl Side {
 }
 
 impl Mirror {
+    /// Whether this member can read from the etcd that its cell follows. Waits for as long as that etcd is silent.
+    #[doc(hidden)]
+    pub async fn reaches_source(&self) -> bool {
+        let state = self.shared.state();
+        let Ok(etcd) = self.shared.connect_source(&state).await else { return false };
+        etcd.revision().await.is_ok()
+    }
+
     /// Describes the mirror and its problems in words. Only the leader knows of lag and problems. Empty if the cell has
     /// nothing to do with an etcd.
     #[must_use]

@@ -306,6 +306,15 @@ impl RaftLog {
         self.guarded(|log| note_doubt(&*log.disk, Promised { last_index: committed, commit: committed }))
     }
 
+    /// Like [`RaftLog::doubt`], for a log that isn't open.
+    ///
+    /// # Errors
+    /// Fails with `Io` if a disk operation fails.
+    #[doc(hidden)]
+    pub fn doubt_closed(disk: &dyn Disk) -> Result<(), RaftLogError> {
+        note_doubt(disk, Promised::default())
+    }
+
     /// Records that this member was removed and that the remaining members know it; see [`RaftLog::was_removed`].
     /// Durable on return.
     ///

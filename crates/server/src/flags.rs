@@ -10,7 +10,7 @@ mod environment;
 mod follow;
 mod help;
 mod mistake;
-mod running;
+mod restore;
 mod serve;
 mod snapshot;
 mod tls;
@@ -27,24 +27,23 @@ pub(crate) use self::archive::{
     ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, PruneFlags, StoreFlags,
 };
 pub(crate) use self::audit::AuditFlags;
-pub(crate) use self::cells::{
-    AddFlags, CellsCommand, CellsFlags, ClusterFlags, RepairFlags, SpanFlags, name as cell_name,
-};
-pub(crate) use self::connect::ConnectFlags;
+pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, RepairFlags, SpanFlags, name as cell_name};
+pub(crate) use self::connect::{ClusterFlags, ConnectFlags};
 pub(crate) use self::discovery::DiscoveryFlags;
 use self::environment::Environment;
 pub(crate) use self::follow::FollowFlags;
 pub(crate) use self::mistake::nearest;
-pub(crate) use self::running::RunningFlags;
+pub(crate) use self::restore::{KeysFlags, PutBackFlags};
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
 pub(crate) use self::snapshot::{
-    ExportFlags, MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags,
+    Bump, ExportFlags, MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags,
 };
 pub(crate) use self::tls::TlsFlags;
 pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;
 use crate::commands::chart_scale;
 use crate::commands::dev::DevFlags;
+use crate::commands::history::KeyHistoryFlags;
 use crate::commands::moving::MoveFlags;
 use crate::commands::proxy::{self, Started};
 use crate::commands::tenants::TenantsCommand;
@@ -77,18 +76,22 @@ enum Command {
     Serve(Box<Flags>),
     /// Show the members, the tree of fanouts, their lag, and the slowest watch streams.
     #[command(args_override_self = true)]
-    Status(StatusFlags),
+    Status(Box<StatusFlags>),
     #[command(flatten)]
     Tenants(TenantsCommand),
+    /// Show the versions of a key that the cluster still has.
+    History(Box<KeyHistoryFlags>),
+    /// Put keys back into a running cluster: from its own history, a snapshot or an archive.
+    Restore(Box<PutBackFlags>),
     /// Save, inspect and restore snapshots in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Look into an archive, and restore any revision or moment from it.
     #[command(args_override_self = true)]
     Archive(Box<ArchiveFlags>),
-    /// Move the writes of a mirrored etcd to this cluster without a stop, or back.
+    /// Move the writes of a mirrored etcd to this cluster without a stop, or back. --endpoints names this cluster, not the etcd.
     #[command(args_override_self = true)]
-    Move(MoveFlags),
+    Move(Box<MoveFlags>),
     /// Run three members and two fanouts on this machine, for trying things out.
     #[command(args_override_self = true)]
     Dev(DevFlags),
@@ -104,18 +107,6 @@ enum Command {
 /// Flags of `tailwater status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusFlags {
-    /// Client URLs to query first, separated by commas; the other nodes are discovered from them
-    #[arg(long, default_value = "http://127.0.0.1:2379")]
-    pub(crate) endpoints: String,
-    /// CA certificates for verifying the servers [default: the system's]
-    #[arg(long, default_value = "")]
-    pub(crate) cacert: String,
-    /// Client certificate for TLS
-    #[arg(long, default_value = "")]
-    pub(crate) cert: String,
-    /// Key of --cert
-    #[arg(long, default_value = "")]
-    pub(crate) key: String,
     /// Host names, separated by commas; a node at an IP address may have a certificate for one of them, or for the host of an endpoint
     #[arg(long, value_delimiter = ',', value_parser = tls::host_names)]
     pub(crate) replica_server_names: Vec<String>,
@@ -125,6 +116,8 @@ pub(crate) struct StatusFlags {
     /// "table" or "json"
     #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
     pub(crate) write_out: String,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
 }
 
 /// The action that a command line asks for.
@@ -134,7 +127,7 @@ pub(crate) enum Parsed {
     /// `tailwater chart-scale`.
     ChartScale(chart_scale::Flags),
     /// `tailwater status`.
-    Status(StatusFlags),
+    Status(Box<StatusFlags>),
     /// `tailwater top`, `du` or `quota`.
     Tenants(TenantsCommand),
     /// `tailwater dev`.
@@ -142,7 +135,11 @@ pub(crate) enum Parsed {
     /// `tailwater cells`.
     Cells(Box<CellsFlags>),
     /// `tailwater move`.
-    Move(MoveFlags),
+    Move(Box<MoveFlags>),
+    /// `tailwater history`.
+    History(Box<KeyHistoryFlags>),
+    /// `tailwater restore`.
+    Restore(Box<PutBackFlags>),
     /// `tailwater snapshot`.
     Snapshot(SnapshotCommand),
     /// `tailwater archive`.
@@ -202,6 +199,8 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
         Ok(Command::Tenants(command)) => Parsed::Tenants(command),
         Ok(Command::Dev(flags)) => Parsed::Dev(flags),
         Ok(Command::Move(flags)) => Parsed::Move(flags),
+        Ok(Command::History(flags)) => Parsed::History(flags),
+        Ok(Command::Restore(flags)) => Parsed::Restore(flags),
         Ok(Command::Snapshot(command)) => Parsed::Snapshot(command),
         Ok(Command::Bench(arguments)) => Parsed::Bench(arguments),
         Err(error) => Parsed::Exit(report(&error)),

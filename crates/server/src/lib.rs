@@ -51,6 +51,8 @@ pub fn run() -> ExitCode {
         Parsed::Tenants(command) => return commands::tenants::run(&command),
         Parsed::Dev(flags) => return dev::run(&flags),
         Parsed::Move(flags) => return moving::run(&flags),
+        Parsed::History(flags) => return commands::history::run(&flags),
+        Parsed::Restore(flags) => return commands::restore::run(&flags),
         Parsed::Snapshot(command) => return snapshot::run(&command),
         Parsed::Archive(flags) => return commands::archive::run(&flags),
         Parsed::Bench(flags) => return bench::run(*flags),

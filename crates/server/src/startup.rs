@@ -1,6 +1,7 @@
 //! The steps before a node serves: checking system limits, and founding or joining a cluster.
 
 pub(crate) mod bootstrap;
+pub(crate) mod copied_disk;
 pub(crate) mod first_start;
 pub(crate) mod founding;
 mod from_archive;

@@ -39,6 +39,11 @@ pub(crate) struct CellStatus {
     pub(crate) disk_bytes: u64,
     /// Empty for the home, or if the caller may not see keys.
     pub(crate) ranges: Vec<Range>,
+    /// Those of its members. Empty if the cell hasn't answered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) client_urls: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) peer_urls: Vec<String>,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -160,7 +165,7 @@ impl CellStatus {
     pub(crate) fn of_all(cells: &[Cell], told: &[Option<ConsultResponse>]) -> Vec<Self> {
         let describe = |(slot, cell): (usize, &Cell)| {
             let Some(told) = told.get(slot) else { return cell.into() };
-            let ConsultResponse { state, problem, revision, disk_bytes, has_leader, .. } =
+            let ConsultResponse { state, problem, revision, disk_bytes, has_leader, client_urls, .. } =
                 told.clone().unwrap_or_default();
             let plain = if has_leader {
                 "ready"
@@ -174,6 +179,7 @@ impl CellStatus {
                 problem,
                 revision,
                 disk_bytes,
+                client_urls,
                 ..cell.into()
             }
         };
@@ -206,7 +212,8 @@ impl From<&Cell> for CellStatus {
     fn from(cell: &Cell) -> Self {
         let ranges = cell.spans.iter().map(|span| KeyRange::from(span).to_etcd());
         let ranges = ranges.map(|(start, end)| Range::new(&start, &end)).collect();
-        Self { name: cell.name.clone(), cluster_id: hex(cell.cluster_id), ranges, ..Self::default() }
+        let peer_urls = cell.peer_urls.clone();
+        Self { name: cell.name.clone(), cluster_id: hex(cell.cluster_id), ranges, peer_urls, ..Self::default() }
     }
 }
 

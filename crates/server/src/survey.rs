@@ -2,30 +2,25 @@
 //! `tailwater status` prints the result, and `/ui` draws it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
-use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 use tailwater_transport::{LinkConfig, fetch_report, fetch_text};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::flags::{StatusFlags, refuse};
-use crate::status::{self, Away, CellStatus, MemberStatus, Node, Status};
+use crate::status::{Away, CellStatus, MemberStatus, Node, Status};
 
 mod answers;
 mod apart;
+mod command;
 mod table;
 
+pub(crate) use command::run;
 pub(crate) use table::render_cells;
 
-/// Timeouts of `tailwater status`: per node and in total.
-const PATIENCE: Duration = Duration::from_secs(3);
-const PATIENCE_IN_ALL: Duration = Duration::from_secs(60);
 /// How long a node waits for a member on a client's behalf.
 const PATIENCE_FOR_OTHERS: Duration = Duration::from_secs(2);
 /// How many of the endpoints are asked for the status of a member without a client URL.
@@ -34,8 +29,6 @@ const HELPERS_MAX: usize = 3;
 pub(crate) const MEMBER_STATUS: &str = "/status/members/";
 /// How long a node is remembered after it was last reported.
 const LATELY: Duration = Duration::from_secs(10);
-/// Maximum number of nodes to query. Larger clusters must be surveyed in parts.
-const NODES_MAX: usize = 4096;
 
 /// The result of a survey.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -221,73 +214,6 @@ impl Lately {
     }
 }
 
-/// Runs `tailwater status`.
-#[expect(clippy::print_stdout, reason = "a command for a terminal")]
-pub(crate) fn run(flags: &StatusFlags) -> ExitCode {
-    let endpoints: Vec<String> = flags.endpoints.split(',').map(|url| with_scheme(url.trim(), false)).collect();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (link, began) = (link(flags, &endpoints), Instant::now());
-    let waiting = async {
-        loop {
-            let surveyed = survey(&endpoints, link.clone()).await;
-            if flags.wait.is_none_or(|wait| began.elapsed() >= wait)
-                || surveyed.as_ref().is_ok_and(|it| it.unready().is_none())
-            {
-                return surveyed;
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    let survey = match runtime.map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(waiting)) {
-        Ok(survey) => survey,
-        Err(reason) => return refuse(&reason),
-    };
-    match flags.write_out.as_str() {
-        "json" => println!("{}", status::json(&survey)),
-        _ => print!("{}", table::render(&survey)),
-    }
-    flags.wait.and(survey.unready()).map_or(ExitCode::SUCCESS, |reason| refuse(&reason))
-}
-
-/// Builds the connection settings from the etcdctl-style TLS flags.
-fn link(flags: &StatusFlags, endpoints: &[String]) -> LinkConfig {
-    let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
-    let tls = TlsConfig {
-        cert_file: path(&flags.cert),
-        key_file: path(&flags.key),
-        trusted_ca_file: path(&flags.cacert),
-        ..TlsConfig::default()
-    };
-    // Any node with an endpoint's name might have answered there.
-    let hosts = endpoints.iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
-    let names = hosts.filter(|host| host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('['));
-    LinkConfig::for_client_urls(
-        ClientTls::new(tls).with_server_names(names.chain(flags.replica_server_names.clone()).collect()),
-    )
-}
-
-/// Queries the nodes at these client URLs, and every node that they report.
-///
-/// # Errors
-/// Fails if none of the endpoints answers.
-async fn survey(endpoints: &[String], link: LinkConfig) -> Result<Survey, String> {
-    let doors = endpoints.iter().map(|url| vec![Door::Client(url.clone())]).collect();
-    let asking = Asking {
-        clients: link.clone(),
-        peers: link,
-        prefers_peers: false,
-        patience: PATIENCE,
-        patience_in_all: PATIENCE_IN_ALL,
-        nodes_max: NODES_MAX,
-    };
-    let survey = ask_all(doors, None, Vec::new(), &asking).await;
-    if survey.nodes.iter().any(|surveyed| surveyed.answered) {
-        return Ok(survey);
-    }
-    let reasons: Vec<_> = survey.errors.iter().map(|error| format!("{}: {}", error.endpoint, error.reason)).collect();
-    Err(format!("no endpoint answers; {}", reasons.join("; ")))
-}
-
 /// Queries the nodes at the URLs in `doors` and the recently seen nodes in `lately`. Also queries every node listed in
 /// a response or in `own`, which is the status of the calling node.
 pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, asking: &Asking) -> Survey {
@@ -419,7 +345,9 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     }
     for (id, status) in answers {
         let parent = parent_of(&status.node);
-        let (node, stands_aside) = (status.node.clone(), apart::stands_aside(status));
+        let (mut node, stands_aside) = (status.node.clone(), apart::stands_aside(status));
+        // Its /readyz fails, although other nodes may still read from it.
+        node.ready &= !status.leader.is_empty() || !members.contains_key(id.as_str());
         nodes.insert(id.clone(), Surveyed { node, answered: true, stands_aside, parent, ..Default::default() });
     }
     let taking_part = nodes.values().filter(|surveyed| !surveyed.stands_aside);

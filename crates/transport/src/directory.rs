@@ -83,6 +83,11 @@ impl Directory {
         }
     }
 
+    /// Returns the URLs that a member has announced.
+    pub(crate) fn announced_urls(&self, id: MemberId) -> Vec<String> {
+        self.heard.read().get(&id).cloned().unwrap_or_default()
+    }
+
     /// Makes a connection to a member available to other requests.
     pub(crate) fn share(&self, id: MemberId, connection: Channel) -> SharedConnection<'_> {
         let number = self.last_open.fetch_add(1, Ordering::Relaxed);

@@ -102,6 +102,7 @@ impl Greeter {
             to: to.0,
             peer_urls: self.directory.peer_urls(self.member_id),
             format_level: FORMAT_LEVEL,
+            own_urls: self.directory.announced_urls(self.member_id),
         }
     }
 

@@ -13,6 +13,7 @@ mod past;
 mod service;
 #[cfg(test)]
 mod tests;
+mod twin;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -199,6 +200,8 @@ pub(crate) struct Inner {
     /// Sender and reason of each refusal that was logged.
     refusals: Mutex<Vec<(u64, String)>>,
     announced: Announced,
+    /// See [`Peers::refused_for_twin`].
+    twin: watch::Sender<Option<String>>,
     /// See [`Peers::append_bytes_received`].
     appended: Received,
 }
@@ -216,6 +219,7 @@ impl Peers {
             stopping: watch::channel(false).0,
             refusals: Mutex::default(),
             announced: Announced::default(),
+            twin: watch::channel(None).0,
             appended: Received::default(),
         };
         Self { inner: Arc::new(inner), links: Arc::default() }

@@ -1,7 +1,9 @@
-//! Restores several cells at one revision.
+//! Restores several cells at one revision or time.
 //!
 //! Each cell has an archive of its own, and their writers don't cooperate. They needn't: a cell that has reached a
 //! revision never writes at or below it, so the cells' states at any one revision are what a list would show there.
+//!
+//! A time has no such revision, because a cell that is away or idle stays behind. So each cell is read at that time.
 
 use std::cell::RefCell;
 
@@ -51,11 +53,11 @@ impl Archive {
 }
 
 impl CellArchives<'_> {
-    /// Like [`Archive::replay`], for all cells that hold keys of `range`. The latest point, or that of a time, is the
-    /// lowest revision that any of them gives for it. `life` is the home's.
+    /// Like [`Archive::replay`], for all cells that hold keys of `range`. The latest point is the lowest revision at
+    /// which any of them ends. `life` is the home's.
     ///
     /// # Errors
-    /// Fails if any of these archives lacks the revision, or if one ends long before another.
+    /// Fails if any of these archives lacks the point, or if one ends long before another.
     pub async fn replay<S: Sink>(
         &self,
         (life, target): (Option<u64>, Target),
@@ -77,15 +79,17 @@ impl CellArchives<'_> {
         all.warnings.extend(warnings);
         let Some(table) = table_of_home(&all)? else { return Ok(all) };
         let (sink, mut merged) = (RefCell::new(&mut all.sink), Merged { slots: 1, ..Merged::default() });
+        let target = if matches!(target, Target::Time(_)) { target } else { Target::Revision(revision) };
         for slot in self.others(&table, range) {
             // A second attempt from an older base overwrites all that the first has passed on.
             let (name, new_sink) = (&table[slot].name, || Ok(Owned(&sink, &table, slot)));
-            let reading =
-                async { (self.open)(name)?.replay((None, Target::Revision(revision)), range, new_sink).await };
+            let reading = async { (self.open)(name)?.replay((None, target), range, new_sink).await };
             let part = reading.await.map_err(|error| of_cell(name, &error))?;
             if !part.part()?.is_some_and(|its| its.agrees(&table, slot) && its.message().part == *name) {
                 return Err(of_cell(name, &format!("its archive has another cluster at revision {revision}")));
             }
+            all.mark.revision = all.mark.revision.max(part.mark.revision);
+            all.mark.clock_ms = all.mark.clock_ms.max(part.mark.clock_ms);
             merged.slots |= 1 << slot.0;
             merged.leases.extend(part.state()?.leases);
             merged.quotas.extend(part.quotas()?.into_iter().filter(|quota| !quota.prefix.is_empty()));
@@ -102,7 +106,7 @@ impl CellArchives<'_> {
         Ok(self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await?.mark.into())
     }
 
-    /// Returns the revision that stands for `target` in all cells, and warnings about it.
+    /// Returns the revision at which the home is read for `target`, and warnings about it.
     async fn cut<S>(
         &self,
         table: &CellTable,
@@ -113,7 +117,7 @@ impl CellArchives<'_> {
         let written = async |archive: &Archive, life| archive.head(life).await.map(|it| it.map_or(0, |it| it.as_of_ms));
         let mut ends = vec![(home.mark.revision, written(self.home, home.life).await?, &table[Slot::HOME].name)];
         let (mut warnings, no_keys) = (Vec::new(), KeyRange::Key(bytes::Bytes::new()));
-        for slot in self.others(table, range).filter(|_| matches!(target, Target::Latest | Target::Time(_))) {
+        for slot in self.others(table, range).filter(|_| target == Target::Latest) {
             let name = &table[slot].name;
             let archive = (self.open)(name).map_err(|error| of_cell(name, &error))?;
             let end =

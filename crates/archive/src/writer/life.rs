@@ -26,7 +26,8 @@ impl Writer {
             let has_expired = self.archive.first_kept(number).await? == NONE_KEPT;
             if self.is_own(number, life.as_ref(), &cell).await? {
                 if number < last {
-                    return self.step_back(last, is_restored_since, &cell).await;
+                    let is_replaced = is_restored_since || self.is_replaced(number, last, &cell).await?;
+                    return self.step_back(last, is_replaced, &cell).await;
                 }
                 let after = self.head.borrow().message.to;
                 // Another past means that the members' disks were rolled back.

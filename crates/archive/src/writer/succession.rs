@@ -1,22 +1,71 @@
 //! Decides whether a cell may begin the next life, when the last one isn't its own.
 
 use tailwater_api::archive::{Life, Mark, NotesRequest, NotesResponse, Origin, Segment, notes_response::Sequel};
-use tailwater_model::{AlarmKind, Fact};
+use tailwater_model::{AlarmKind, Fact, Revision};
 use tokio::time::{sleep, timeout};
 
-use super::Writer;
 use super::collect::cursor;
 use super::health::Task;
 use super::life::history_of;
-use crate::ArchiveError;
+use super::{Feed, Writer};
 use crate::archive::{REVISIONS, folder, if_whole, numbered};
 use crate::requests::successor_name;
-use crate::restore::peer_hash;
+use crate::restore::{life_digest, peer_hash};
+use crate::{Archive, ArchiveError};
 
 /// Returns hashes of the members' peer URLs.
 pub(super) fn peers(facts: &[Fact]) -> Vec<u64> {
     let members = facts.iter().flat_map(|fact| if let Fact::Members(members) = fact { &members[..] } else { &[] });
     members.flat_map(|member| &member.peer_urls).map(|url| peer_hash(url)).collect()
+}
+
+impl Archive {
+    /// Returns the archive's highest revision and the cell's, if the cell was restored to a lower one. It would then use
+    /// revisions again that clients have seen. A cell among several gets its revision from the others.
+    ///
+    /// # Errors
+    /// Fails if the store or the leader doesn't answer.
+    #[doc(hidden)]
+    pub async fn revision_above(&self, feed: &dyn Feed) -> Result<Option<(Revision, Revision)>, ArchiveError> {
+        let ask = async |request: NotesRequest| match feed.notes(request).await {
+            Ok(answer) if answer.end.is_some() => Ok(answer),
+            Ok(NotesResponse { refusal, .. }) | Err(refusal) => Err(ArchiveError::Refused(refusal)),
+        };
+        // The archive is read first, because the cell may be writing to it.
+        let highest = self.highest_revision().await?;
+        let cell = ask(NotesRequest::default()).await?;
+        let own = Revision(cell.end.unwrap_or_default().revision);
+        if own >= highest || cell.restored.is_empty() || cell.table.is_some() {
+            return Ok(None);
+        }
+        let last = self.last_life().await?;
+        for number in 1..=last {
+            let life = if_whole(self.life(number).await)?;
+            if life.is_some_and(|life| life.history_id == history_of(&cell) || life_digest(&life) == cell.restored) {
+                return Ok(None);
+            }
+        }
+        Ok((!self.shares_past(last, &cell, ask).await?).then_some((highest, own)))
+    }
+
+    /// Whether the cell's data comes from the archive's cluster, as after a rollback or `--force-new-cluster`. A cluster
+    /// that was founded empty with the same flags has the same ID, but other terms.
+    async fn shares_past(
+        &self,
+        last: u64,
+        cell: &NotesResponse,
+        ask: impl AsyncFn(NotesRequest) -> Result<NotesResponse, ArchiveError>,
+    ) -> Result<bool, ArchiveError> {
+        let history_id = history_of(cell);
+        for life in (1..=last).rev() {
+            if let Some(mark) = self.newest_base(life).await?.0.and_then(|base| base.from) {
+                let request = NotesRequest { after: Some(Mark { history_id, ..mark }), ..NotesRequest::default() };
+                return Ok(mark.history_id == history_id || ask(request).await?.sequel() != Sequel::OtherPast);
+            }
+        }
+        // An archive without a base has nothing to lose.
+        Ok(true)
+    }
 }
 
 impl Writer {
@@ -48,7 +97,7 @@ impl Writer {
         let owner = if_whole(self.archive.life(last).await)?.map(|life| life.cluster_id);
         if owner == Some(cell.cluster_id) || self.has_same_members(last, owner.is_some(), cell).await? {
             let next = self.new_life(last + 1, cell);
-            if !cell.restored.is_empty() || self.shares_past(last, cell).await? {
+            if !cell.restored.is_empty() || self.archive.shares_past(last, cell, async |it| self.ask(it).await).await? {
                 return self.take_over(next).await;
             }
             let reason = "the archive has the data of an earlier cluster, which empty members can restore with \
@@ -57,20 +106,6 @@ impl Writer {
         }
         let owner = owner.map_or_else(|| "another cluster".to_owned(), |id| format!("cluster {id:x}"));
         self.await_hand_over(self.new_life(last + 1, cell), format!("the archive belongs to {owner}")).await
-    }
-
-    /// Whether the cell's data comes from the archive's cluster, as after a rollback or `--force-new-cluster`. A cluster
-    /// that was founded empty with the same flags has the same ID, but other terms.
-    async fn shares_past(&self, last: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
-        let history_id = history_of(cell);
-        for life in (1..=last).rev() {
-            if let Some(mark) = self.archive.newest_base(life).await?.0.and_then(|base| base.from) {
-                let request = NotesRequest { after: Some(Mark { history_id, ..mark }), ..NotesRequest::default() };
-                return Ok(mark.history_id == history_id || self.ask(request).await?.sequel() != Sequel::OtherPast);
-            }
-        }
-        // An archive without a base has nothing to lose.
-        Ok(true)
     }
 
     /// Whether the cell stands where the cluster of a life stood. A cluster's ID comes from its first members, so it
@@ -94,7 +129,7 @@ impl Writer {
     pub(super) async fn step_back(
         &self,
         last: u64,
-        is_restored: bool,
+        is_replaced: bool,
         cell: &NotesResponse,
     ) -> Result<u64, ArchiveError> {
         self.health.uncover();
@@ -102,7 +137,7 @@ impl Writer {
         let (life, revision) = (self.head.borrow().message.life, cell.end.unwrap_or_default().revision);
         let next =
             Life { origin: Some(Origin { life, revision, ..Origin::default() }), ..self.new_life(last + 1, cell) };
-        if !is_restored {
+        if !is_replaced {
             return self
                 .await_hand_over(next, format!("another cluster has begun incarnation {last} of the archive"))
                 .await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tailwater_eventlog::{EventLog, EventLogConfig, KeyIndex, LogState};
 use tailwater_model::Position;
-use tailwater_raft_log::{FoundLog, RaftLogConfig, RaftLogView, RealDisk};
+use tailwater_raft_log::{FoundLog, RaftLog, RaftLogConfig, RaftLogView, RealDisk};
 use tailwater_state::machine::Machine;
 
 use crate::error::raft_log_error;
@@ -27,6 +27,16 @@ pub enum Unproved {
     /// The history IDs differ.
     #[error("the cluster has begun another history since")]
     OtherHistory,
+}
+
+/// Makes the member start as *recovering*, so that it doesn't vote until it has all that it may have acknowledged.
+///
+/// # Errors
+/// Fails if the raft log's directory can't be written.
+#[doc(hidden)]
+pub fn start_recovering(data_dir: &Path) -> Result<(), StartError> {
+    let disk = RealDisk::new(data_dir.join("raft")).map_err(raft_log_error)?;
+    RaftLog::doubt_closed(&disk).map_err(raft_log_error)
 }
 
 /// The result of [`salvage`].

@@ -61,6 +61,7 @@ struct Shared {
     hashes: OnceLock<HashForwarder>,
     member_asker: OnceLock<MemberAsker>,
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
+    stale_snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<VouchForwarder>,
     name_key: OnceLock<NameKey>,
     /// Forwards requests for keys that the local fanout doesn't hold.
@@ -115,6 +116,7 @@ impl Gateway {
                 hashes: OnceLock::new(),
                 member_asker: OnceLock::new(),
                 snapshots_elsewhere: OnceLock::new(),
+                stale_snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
                 name_key: OnceLock::new(),
                 forwarder: OnceLock::new(),
@@ -163,13 +165,21 @@ impl Gateway {
         assert!(self.shared.snapshots_elsewhere.set(forwarder).is_ok(), "snapshots are forwarded in one way");
     }
 
-    /// `Maintenance.Snapshot`. Uses the local store if there is one, or else any member's.
-    pub(crate) async fn snapshot(&self) -> Result<SnapshotPieces, Fault> {
-        match (&self.shared.snapshots, self.shared.snapshots_elsewhere.get()) {
-            (Some(snapshots), _) => snapshots.open(),
-            (None, Some(elsewhere)) => elsewhere().await,
-            (None, None) => Err(Fault::unserved("etcdserverpb.Maintenance", "Snapshot")),
-        }
+    /// Like [`Gateway::forward_snapshots`], for clients that accept a snapshot without the newest writes.
+    ///
+    /// # Panics
+    /// If called more than once.
+    #[doc(hidden)]
+    pub fn forward_stale_snapshots(&self, forwarder: SnapshotForwarder) {
+        assert!(self.shared.stale_snapshots_elsewhere.set(forwarder).is_ok(), "snapshots are forwarded in one way");
+    }
+
+    pub(crate) fn snapshots(&self) -> Option<&Snapshots> {
+        self.shared.snapshots.as_ref()
+    }
+
+    pub(crate) fn snapshot_forwarder(&self, may_be_stale: bool) -> Option<&SnapshotForwarder> {
+        if may_be_stale { self.shared.stale_snapshots_elsewhere.get() } else { self.shared.snapshots_elsewhere.get() }
     }
 
     /// Returns the share of send buffer memory for a new client connection.

@@ -17,7 +17,7 @@ use crate::service::auth::Credentials;
 use crate::service::body::{Answer, CallBody};
 use crate::service::lease::KeepAliveCall;
 use crate::service::member_tasks::named_member;
-use crate::service::snapshot::SnapshotCall;
+use crate::service::snapshot::{Asked, SnapshotCall};
 use crate::service::tenants::{Observation, Traced};
 use crate::service::watch::WatchCall;
 use crate::wire::call;
@@ -58,7 +58,8 @@ impl Gateway {
             Err(reason) => return call::malformed_timeout(&reason),
         };
         let mut observation = Observation::start(self.clone(), method, head, origin);
-        let unready = self.unready().filter(|_| !method.is_served_unready());
+        let is_rescue = || method == Method::Snapshot && Asked::of(&head.headers).is_ok_and(Asked::is_served_unready);
+        let unready = self.unready().filter(|_| !method.is_served_unready() && !is_rescue());
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
             (Ok(()), Some(reason), _) => Err(Fault::Other(Code::Unavailable, reason.into())),
@@ -187,7 +188,8 @@ impl Gateway {
             Method::HashKv => Answer::message(&self.hash_kv(member()?, decode(message)?).await?)?,
             Method::Snapshot => {
                 let _: pb::SnapshotRequest = decode(message)?;
-                Answer::Stream(Box::new(SnapshotCall::new(self.snapshot().await?)))
+                let pieces = self.snapshot(Asked::of(&head.headers)?, by.origin.via).await?;
+                Answer::Stream(Box::new(SnapshotCall::new(pieces)))
             }
             Method::MoveLeader => Answer::message(&self.move_leader(by, decode(message)?).await?)?,
             Method::Downgrade => Answer::message(&self.downgrade(by, decode(message)?).await?)?,

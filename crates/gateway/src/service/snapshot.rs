@@ -24,10 +24,14 @@ use crate::metrics::SNAPSHOT_SECONDS;
 use crate::service::body::{Chunks, framed};
 use crate::wire::status::{Code, Fault};
 
+mod asked;
 mod facts;
+mod memory;
 mod merged;
 mod restore;
 
+pub use asked::unconfirmed;
+pub(crate) use asked::{Asked, refused};
 use facts::{check_names, facts};
 pub(crate) use merged::merge;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};

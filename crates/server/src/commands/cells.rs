@@ -16,8 +16,10 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
 use tokio::time::{Instant, sleep};
 
+use self::repair::Repair;
+use super::connection::{self, Connection, Purpose};
 use super::endpoints::{AskError, Endpoints};
-use crate::flags::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, refuse};
+use crate::flags::{AddFlags, CellsCommand, CellsFlags, refuse};
 use crate::status::{CellStatus, json};
 use crate::survey::render_cells;
 
@@ -39,7 +41,8 @@ pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
         None => overrides::render(flags.servers.as_deref().unwrap_or_default(), &flags.cell),
         Some(command) => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let printed = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(steer(command)));
+            let printed =
+                runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(Box::pin(steer(command))));
             printed.map_err(|error| format!("{error:#}"))
         }
     };
@@ -53,28 +56,29 @@ pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
 async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
     match command {
         CellsCommand::Init { name, cluster } => {
-            let mut cluster = connect(cluster, &cluster.endpoints)?;
+            let mut cluster = connect(&connection::open(cluster, Purpose::Change).await?);
             ask(&mut cluster, Some(Change::Init(Init { name: name.clone(), ..Init::default() }))).await?;
             Ok(render_cells(&await_cells(&mut cluster, |cells| cells.first().is_some_and(CellStatus::serves)).await?))
         }
         CellsCommand::Add(flags) => add(flags).await,
         CellsCommand::Show { write_out, cluster } => {
-            show(&mut connect(cluster, &cluster.endpoints)?.impatient(), write_out).await
+            show(&mut connect(&connection::open(cluster, Purpose::Read).await?).impatient(), write_out).await
         }
         CellsCommand::Replace { names, cell, accept_loss, repair } => {
-            repair::run(Action::Replace, repair::named(names, cell, repair).await?, *accept_loss, repair).await
+            let repair = Repair::open(repair).await?;
+            repair.run(Action::Replace, repair.named(names, cell).await?, *accept_loss).await
         }
         CellsCommand::Assemble { cell, dry_run, connect } => repair::assemble(cell, *dry_run, connect).await,
         CellsCommand::Remove { name, accept_loss, repair } => {
-            repair::run(Action::Remove, vec![Cell { name: name.clone(), ..Cell::default() }], *accept_loss, repair)
-                .await
+            let cell = Cell { name: name.clone(), ..Cell::default() };
+            Repair::open(repair).await?.run(Action::Remove, vec![cell], *accept_loss).await
         }
         CellsCommand::Locate { name, cell, repair } => {
-            repair::run(Action::Locate, repair::named(from_ref(name), from_ref(cell), repair).await?, false, repair)
-                .await
+            let repair = Repair::open(repair).await?;
+            repair.run(Action::Locate, repair.named(from_ref(name), from_ref(cell)).await?, false).await
         }
-        CellsCommand::Leave(repair) => repair::run(Action::Leave, Vec::new(), false, repair).await,
-        CellsCommand::Upgrade(repair) => repair::run(Action::Upgrade, Vec::new(), false, repair).await,
+        CellsCommand::Leave(repair) => Repair::open(repair).await?.run(Action::Leave, Vec::new(), false).await,
+        CellsCommand::Upgrade(repair) => Repair::open(repair).await?.run(Action::Upgrade, Vec::new(), false).await,
     }
 }
 
@@ -82,8 +86,9 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
 async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let spans = flags.spans.spans();
     ensure!(!spans.is_empty(), "name the cell's keys with --prefix or --range");
-    let (mut cluster, mut cell) =
-        (connect(&flags.cluster, &flags.cluster.endpoints)?, connect(&flags.cluster, &flags.cell)?);
+    let connection = connection::open(&flags.cluster, Purpose::Change).await?;
+    let mut cluster = connect(&connection);
+    let mut cell = connect(&connection.at(&flags.cell));
     let SteerResponse { table, revision, cells, .. } = ask(&mut cluster, None).await?;
     let table = table.context(NO_TABLE)?;
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
@@ -194,6 +199,6 @@ async fn ask(cluster: &mut Endpoints, change: Option<Change>) -> anyhow::Result<
     cluster.ask(STEER, &SteerRequest { change }).await
 }
 
-fn connect(flags: &ClusterFlags, endpoints: &str) -> anyhow::Result<Endpoints> {
-    Endpoints::new(endpoints, &flags.connect, "every node must run a release that has cells")
+fn connect(connection: &Connection) -> Endpoints {
+    Endpoints::new(connection, "every node must run a release that has cells")
 }

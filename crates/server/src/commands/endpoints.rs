@@ -1,15 +1,16 @@
 //! Calls to Tailwater's own methods, for commands.
 
-use std::sync::Arc;
+use std::error::Error as _;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use prost::Message;
-use tailwater_api::errors::{DETACHED, NO_LEADER, USER_EMPTY};
-use tailwater_mirror::{CallError, Connection, Dialer as _, GrpcDialer};
-use tokio::time::{Instant, sleep, timeout};
+use tailwater_api::errors::{AUTH_FAILED, DETACHED, NO_LEADER, PERMISSION_DENIED, USER_EMPTY};
+use tailwater_api::origin::is_unanswered;
+use tailwater_client::{Client, Error};
+use tokio::time::{Instant, sleep};
 
-use crate::flags::ConnectFlags;
+use super::connection::{Connection, reason};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,12 +19,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The endpoints of a cluster, of which one is used until it fails.
 pub(super) struct Endpoints {
-    dialer: GrpcDialer,
+    connection: Connection,
     /// The first URL is the one in use.
     urls: Vec<String>,
     /// What to do if an endpoint doesn't know the method.
     remedy: &'static str,
-    connection: Option<Arc<dyn Connection>>,
+    /// Has logged in at the first URL.
+    client: Option<Client>,
     /// When the cluster last answered.
     heard: Option<Instant>,
     silence_max: Duration,
@@ -42,6 +44,31 @@ pub(super) enum AskError {
     Failed { url: String, error: CallError },
 }
 
+/// Why one attempt has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    /// The request never left, so it had no effect.
+    #[error("{0}")]
+    Unsent(String),
+    /// The server didn't answer, although a proxy may have.
+    #[error("{0}")]
+    Unanswered(String),
+    #[error("{text}")]
+    Status { code: tonic::Code, text: String },
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        match &error {
+            Error::Call { status, .. } if status.source().is_none() && !is_unanswered(status) => {
+                Self::Status { code: status.code(), text: status.message().to_owned() }
+            }
+            Error::Call { .. } | Error::Timeout { .. } if !error.is_never_sent() => Self::Unanswered(reason(&error)),
+            _ => Self::Unsent(reason(&error)),
+        }
+    }
+}
+
 /// Whether a call may reach the cluster more than once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repeat {
@@ -50,6 +77,11 @@ enum Repeat {
 }
 
 impl AskError {
+    /// Whether a server has refused the user or the password.
+    pub(super) fn is_about_login(error: &anyhow::Error) -> bool {
+        Self::refusal(error).is_some_and(|text| [USER_EMPTY, AUTH_FAILED, PERMISSION_DENIED].contains(&text))
+    }
+
     /// Returns the message with which a server has refused the call, if `error` is such a refusal.
     pub(super) fn refusal(error: &anyhow::Error) -> Option<&str> {
         match error.downcast_ref::<Self>()? {
@@ -61,18 +93,9 @@ impl AskError {
 }
 
 impl Endpoints {
-    /// # Errors
-    /// Fails if the login is incomplete.
-    pub(super) fn new(endpoints: &str, connect: &ConnectFlags, remedy: &'static str) -> anyhow::Result<Self> {
-        let dialer = GrpcDialer::new(connect.tls()).with_login(connect.login()?);
-        Ok(Self {
-            dialer,
-            urls: connect.urls(endpoints),
-            remedy,
-            connection: None,
-            heard: None,
-            silence_max: SILENCE_MAX,
-        })
+    pub(super) fn new(connection: &Connection, remedy: &'static str) -> Self {
+        let urls = connection.urls();
+        Self { connection: connection.clone(), urls, remedy, client: None, heard: None, silence_max: SILENCE_MAX }
     }
 
     /// Waits only for an election, for a command that leaves nothing half done.
@@ -120,17 +143,17 @@ impl Endpoints {
             };
             let url = self.urls[0].clone();
             let has_tried_all = tries >= self.urls.len();
-            // Without a connection, it was the login that failed.
-            let may_have_effect = self.connection.is_some() && !had_no_effect(&error);
+            // Without a client, it was the login that failed.
+            let may_have_effect = self.client.is_some() && !had_no_effect(&error);
             match &error {
-                CallError::Status { code, .. } if *code == tonic::Code::Unimplemented as i32 => {
+                CallError::Status { code, .. } if *code == tonic::Code::Unimplemented => {
                     bail!(AskError::UnknownMethod { url, remedy: self.remedy })
                 }
                 CallError::Status { text, .. } if text == USER_EMPTY => bail!(AskError::NoUser { url }),
                 CallError::Status { text, .. } if has_tried_all && text.contains(DETACHED) => {
                     bail!(AskError::Failed { url, error })
                 }
-                CallError::Status { code, .. } if *code != tonic::Code::Unavailable as i32 => {
+                CallError::Status { code, .. } if *code != tonic::Code::Unavailable => {
                     bail!(AskError::Failed { url, error })
                 }
                 _ if repeat == Repeat::Never && may_have_effect => bail!(AskError::UnknownOutcome { url, error }),
@@ -141,7 +164,7 @@ impl Endpoints {
             if self.heard.map_or(has_tried_all, |heard| heard.elapsed() > self.silence_max) {
                 bail!(AskError::Failed { url, error });
             }
-            self.connection = None;
+            self.client = None;
             self.urls.rotate_left(1);
             sleep(RETRY_PAUSE).await;
         }
@@ -153,13 +176,15 @@ impl Endpoints {
         path: &'static str,
         request: &impl Message,
     ) -> Result<A, CallError> {
-        let silent = |_| CallError::Unanswered("no answer".into());
-        let connection = match &self.connection {
-            Some(connection) => connection,
-            None => self.connection.insert(self.dialer.dial(&self.urls[0]).await?),
+        let client = match &self.client {
+            Some(client) => client,
+            None => {
+                let client = self.connection.at(&self.urls[0]).builder(CALL_TIMEOUT).build()?;
+                client.log_in().await?;
+                self.client.insert(client)
+            }
         };
-        let answer =
-            timeout(CALL_TIMEOUT, connection.unary(path, request.encode_to_vec().into())).await.map_err(silent)??;
+        let answer = client.call_encoded(path, request.encode_to_vec().into()).await?;
         A::decode(answer).map_err(|error| CallError::Unanswered(error.to_string()))
     }
 }

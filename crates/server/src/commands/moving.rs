@@ -9,14 +9,16 @@ use clap::Args;
 use tailwater_api::errors::{ETCD_PREFIX, WARNING_PREFIX};
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_ctl::without_controls;
+use tailwater_tls::ClientTls;
 use tailwater_transport::LinkConfig;
 use tokio::signal::ctrl_c;
 use tokio::time::{sleep, timeout};
 
+use super::connection::{self, Connection, Purpose};
 use super::endpoints::{AskError, Endpoints};
 use super::question;
 use crate::config::check_urls;
-use crate::flags::{ConnectFlags, refuse};
+use crate::flags::{ClusterFlags, refuse};
 use crate::survey::{Asking, Door, ask_all};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,11 +61,8 @@ pub(crate) struct MoveFlags {
     /// Client URLs of an etcd that was restored from a recent snapshot; from now on it repeats every write, as the way back
     #[arg(long, value_name = "URLS", conflicts_with_all = ["finish", "status", "cancel", "drop_standby", "accept_new_etcd"])]
     standby: Option<String>,
-    /// Client URLs of this cluster (not of the etcd), separated by commas
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    endpoints: String,
     #[command(flatten)]
-    connect: ConnectFlags,
+    cluster: ClusterFlags,
 }
 
 /// Runs the command.
@@ -96,7 +95,8 @@ impl MoveFlags {
 async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
     let standby_urls = flags.standby.as_deref().map(|urls| check_urls("standby", urls)).transpose();
     let standby_urls = standby_urls.map_err(anyhow::Error::msg)?.unwrap_or_default();
-    let cluster = Endpoints::new(&flags.endpoints, &flags.connect, "give --endpoints the client URLs of the mirror")?;
+    let connection = connection::open(&flags.cluster, Purpose::Change).await?;
+    let cluster = Endpoints::new(&connection, "give --endpoints the client URLs of the mirror");
     let mut leader = Leader { cluster, job_id: 0, has_answered: false };
     let ended = match flags.action() {
         Action::Show => leader.show().await,
@@ -109,7 +109,7 @@ async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
     };
     if let Err(error) = &ended
         && !leader.has_answered
-        && let Some(text) = ask_status_pages(flags).await
+        && let Some(text) = ask_status_pages(&connection).await
     {
         print(&text);
         // Until it is ready, a mirror closes connections without a reason.
@@ -254,8 +254,8 @@ impl Leader {
 }
 
 /// Returns what the members say over HTTP. They answer that without a leader, and before the first copy.
-async fn ask_status_pages(flags: &MoveFlags) -> Option<String> {
-    let (link, patience) = (LinkConfig::for_client_urls(flags.connect.tls()), Duration::from_secs(1));
+async fn ask_status_pages(connection: &Connection) -> Option<String> {
+    let (link, patience) = (LinkConfig::for_client_urls(ClientTls::new(connection.tls())), Duration::from_secs(1));
     let asking = Asking {
         clients: link.clone(),
         peers: link,
@@ -264,7 +264,7 @@ async fn ask_status_pages(flags: &MoveFlags) -> Option<String> {
         patience_in_all: 2 * patience,
         nodes_max: 32,
     };
-    let doors = flags.connect.urls(&flags.endpoints).into_iter().map(|url| vec![Door::Client(url)]).collect();
+    let doors = connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect();
     Some(ask_all(doors, None, Vec::new(), &asking).await.mirror).filter(|text| !text.is_empty())
 }
 

@@ -11,6 +11,8 @@ mod restore;
 mod save;
 mod status;
 
+pub(super) use self::restore::open;
+
 /// Runs a snapshot subcommand.
 pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
     telemetry::start_log(&LogConfig::default());

@@ -11,8 +11,9 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 pub(super) use self::quota::QUOTAS;
+use super::connection::{self, Purpose};
 use super::endpoints::Endpoints;
-use crate::flags::{ClusterFlags, refuse};
+use crate::flags::ClusterFlags;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TenantsCommand {
@@ -43,17 +44,13 @@ pub(crate) fn run(command: &TenantsCommand) -> ExitCode {
             TenantsCommand::Quota(command) => quota::run(command).await,
         }
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(running)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => refuse(&format!("{error:#}")),
-    }
+    super::block_on(running)
 }
 
 impl Common {
-    fn connect(&self) -> anyhow::Result<Endpoints> {
+    async fn connect(&self, purpose: Purpose) -> anyhow::Result<Endpoints> {
         let remedy = "name a client URL, and upgrade that node and the members";
-        Endpoints::new(&self.cluster.endpoints, &self.cluster.connect, remedy).map(Endpoints::impatient)
+        Ok(Endpoints::new(&connection::open(&self.cluster, purpose).await?, remedy).impatient())
     }
 
     fn print(&self, json: &Value, text: String) -> anyhow::Result<()> {

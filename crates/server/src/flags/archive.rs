@@ -7,7 +7,7 @@ use clap::{ArgAction, ArgGroup, Args, Subcommand};
 use tailwater_text::duration;
 use tailwater_text::size;
 
-use super::{ConnectFlags, MemberFlags, RunningFlags};
+use super::{Bump, ClusterFlags, KeysFlags, MemberFlags};
 
 /// Where an archive is, and how to open it.
 #[derive(Clone, Debug, Args)]
@@ -156,6 +156,8 @@ pub(crate) struct DiffFlags {
 /// Flags of `tailwater archive restore`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("point").required(true).args(["revision", "time", "latest"]))]
+#[command(mut_group("keys", |keys| keys.conflicts_with_all(["MemberFlags", "snapshot", "bump_revision"])))]
+#[command(mut_arg("endpoints", |it| it.requires("keys")), mut_arg("discovery_srv", |it| it.requires("keys")))]
 pub(crate) struct PointFlags {
     /// Restore this revision
     #[arg(long, value_parser = revision())]
@@ -172,20 +174,20 @@ pub(crate) struct PointFlags {
     /// In a cluster of several cells: leave out this one; may be repeated
     #[arg(long, value_name = "CELL")]
     pub(crate) without: Vec<String>,
-    /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; Kubernetes needs 1000000000
-    #[arg(long, default_value_t = 0)]
-    pub(crate) bump_revision: u64,
+    /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; "auto" goes above all that the clock can tell too
+    #[arg(long, default_value = "0", value_parser = Bump::parse)]
+    pub(crate) bump_revision: Bump,
     #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]
     pub(crate) member: MemberFlags,
     /// Write a snapshot in etcd's format to this file
     #[arg(long, value_name = "FILE", conflicts_with = "MemberFlags", help_heading = "To a snapshot")]
     pub(crate) snapshot: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Into a running cluster")]
-    pub(crate) running: RunningFlags,
+    pub(crate) keys: KeysFlags,
     #[command(flatten)]
-    pub(crate) connect: ConnectFlags,
+    pub(crate) cluster: ClusterFlags,
 }
 
-fn revision() -> clap::builder::RangedI64ValueParser {
+pub(super) fn revision() -> clap::builder::RangedI64ValueParser {
     clap::value_parser!(i64).range(1..)
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use tailwater_api::cells::Span;
 
-use super::ConnectFlags;
+use super::{ClusterFlags, ConnectFlags};
 
 /// `tailwater cells`. Without a subcommand, it prints kube-apiserver flags for clusters that stay separate.
 #[derive(Clone, Debug, Args)]
@@ -118,16 +118,6 @@ pub(crate) struct AddFlags {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,
-}
-
-/// How to reach the cluster.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ClusterFlags {
-    /// Client URLs of the cluster, separated by commas
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    pub(crate) endpoints: String,
-    #[command(flatten)]
-    pub(crate) connect: ConnectFlags,
 }
 
 /// The keys of a cell.

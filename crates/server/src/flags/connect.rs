@@ -1,99 +1,94 @@
-//! The flags with which a command identifies itself to a server. They match etcdctl's.
+//! The flags with which every command reaches a cluster. They match etcdctl's.
 
-use std::path::PathBuf;
-
-use anyhow::bail;
 use clap::Args;
-use tailwater_api::etcdserverpb::AuthenticateRequest;
-use tailwater_client::{Client, TlsFiles};
-use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 
-/// TLS files and a login.
-#[derive(Clone, Debug, Args)]
+/// Where the cluster is, and how to connect to it.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Connection, also from etcdctl's ETCDCTL_* variables")]
+pub(crate) struct ClusterFlags {
+    /// Client URLs of the cluster, separated by commas [default: 127.0.0.1:2379]
+    #[arg(long)]
+    pub(crate) endpoints: Option<String>,
+    /// Domain whose SRV records name the client URLs
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "endpoints")]
+    pub(crate) discovery_srv: Option<String>,
+    /// Suffix of those records' service name
+    #[arg(long, value_name = "NAME")]
+    discovery_srv_name: Option<String>,
+    /// Accept SRV records of URLs without TLS [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_discovery: Option<String>,
+    #[command(flatten)]
+    pub(crate) connect: ConnectFlags,
+}
+
+/// TLS files, a login and timeouts.
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ConnectFlags {
     /// CA certificates for verifying the server
     #[arg(long)]
-    pub(crate) cacert: Option<PathBuf>,
+    cacert: Option<String>,
     /// Client certificate for TLS
-    #[arg(long, requires = "key")]
-    pub(crate) cert: Option<PathBuf>,
+    #[arg(long)]
+    pub(super) cert: Option<String>,
     /// Key of --cert
-    #[arg(long, requires = "cert")]
-    pub(crate) key: Option<PathBuf>,
+    #[arg(long)]
+    pub(super) key: Vec<String>,
     /// Accept any server certificate, as a node with --auto-tls needs
     #[arg(long, conflicts_with = "cacert")]
-    pub(crate) insecure_skip_tls_verify: bool,
+    insecure_skip_tls_verify: bool,
+    /// With false, endpoints without a scheme use TLS [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_transport: Option<String>,
     /// User, as NAME:PASSWORD, or as NAME with --password
     #[arg(long)]
     pub(crate) user: Option<String>,
     /// The user's password
-    #[arg(long, requires = "user")]
+    #[arg(long)]
     pub(crate) password: Option<String>,
+    /// Timeout for connecting [default: 2s]
+    #[arg(long, value_name = "DURATION")]
+    dial_timeout: Option<String>,
+    /// Timeout for each call
+    #[arg(long, value_name = "DURATION")]
+    command_timeout: Option<String>,
+    /// Interval between pings, at least 10s
+    #[arg(long, value_name = "DURATION")]
+    keepalive_time: Option<String>,
+    /// Timeout for a ping
+    #[arg(long, value_name = "DURATION")]
+    keepalive_timeout: Option<String>,
 }
 
-impl ConnectFlags {
-    /// Splits a list of endpoints. An endpoint without a scheme uses TLS if a TLS flag is given.
-    pub(crate) fn urls(&self, endpoints: &str) -> Vec<String> {
-        let is_secure = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
-        endpoints.split(',').map(|endpoint| with_scheme(endpoint.trim(), is_secure)).collect()
+impl ClusterFlags {
+    /// For a cluster that another flag than `--endpoints` names.
+    pub(crate) fn at(endpoints: &str, connect: &ConnectFlags) -> Self {
+        Self { endpoints: Some(endpoints.to_owned()), connect: connect.clone(), ..Self::default() }
     }
 
-    pub(crate) fn tls(&self) -> ClientTls {
-        ClientTls::new(TlsConfig {
-            trusted_ca_file: self.cacert.clone(),
-            client_cert_file: self.cert.clone(),
-            client_key_file: self.key.clone(),
-            is_self_signed: self.insecure_skip_tls_verify,
-            ..TlsConfig::default()
-        })
-    }
-
-    /// Returns a client of these endpoints.
-    ///
-    /// # Errors
-    /// Fails if an endpoint, a file or the login can't be used.
-    pub(crate) fn client(&self, endpoints: &str) -> anyhow::Result<Client> {
-        let urls = self.urls(endpoints);
-        let is_secure = urls.iter().any(|url| url.starts_with("https://") || url.starts_with("unixs:"));
-        let mut builder = Client::builder(urls);
-        if is_secure {
-            let (ca_file, cert_file, key_file) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
-            builder = builder.tls(TlsFiles { ca_file, cert_file, key_file });
-        }
-        if self.insecure_skip_tls_verify {
-            builder = builder.accept_any_certificate();
-        }
-        if let Some(login) = self.login()? {
-            builder = builder.user(login.name, login.password);
-        }
-        Ok(builder.build()?)
-    }
-
-    /// Returns these flags as arguments for [`tailwater_ctl::connect`].
+    /// Returns these flags as arguments for [`tailwater_ctl::Connection`], which checks them. Empty ones count as unset.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let text = |path: &PathBuf| path.display().to_string();
+        let connect = &self.connect;
         let flags = [
-            ("cacert", self.cacert.as_ref().map(text)),
-            ("cert", self.cert.as_ref().map(text)),
-            ("key", self.key.as_ref().map(text)),
-            ("insecure-skip-tls-verify", self.insecure_skip_tls_verify.then(|| "true".to_owned())),
-            ("user", self.user.clone()),
-            ("password", self.password.clone()),
+            ("discovery-srv", &self.discovery_srv),
+            ("discovery-srv-name", &self.discovery_srv_name),
+            ("insecure-discovery", &self.insecure_discovery),
+            ("cacert", &connect.cacert),
+            ("cert", &connect.cert),
+            ("key", &connect.key.last().cloned()),
+            ("insecure-skip-tls-verify", &connect.insecure_skip_tls_verify.then(|| "true".to_owned())),
+            ("insecure-transport", &connect.insecure_transport),
+            ("user", &connect.user),
+            ("password", &connect.password),
+            ("dial-timeout", &connect.dial_timeout),
+            ("command-timeout", &connect.command_timeout),
+            ("keepalive-time", &connect.keepalive_time),
+            ("keepalive-timeout", &connect.keepalive_timeout),
         ];
-        flags.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
-    }
-
-    /// Returns the login, or `None` without `--user`.
-    ///
-    /// # Errors
-    /// Fails if the user has no password.
-    pub(crate) fn login(&self) -> anyhow::Result<Option<AuthenticateRequest>> {
-        let Some(user) = &self.user else { return Ok(None) };
-        let (name, password) = match (user.split_once(':'), &self.password) {
-            (_, Some(password)) => (user.as_str(), password.as_str()),
-            (Some((name, password)), None) => (name, password),
-            (None, None) => bail!("--user {user:?} needs a password: --user={user}:PASSWORD, or --password"),
-        };
-        Ok(Some(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() }))
+        let set =
+            flags.into_iter().filter_map(|(name, value)| Some((name, value.as_ref().filter(|it| !it.is_empty())?)));
+        // An empty list of endpoints must not become the default one.
+        let set = set.chain(self.endpoints.as_ref().map(|endpoints| ("endpoints", endpoints)));
+        set.map(|(name, value)| format!("--{name}={value}")).collect()
     }
 }

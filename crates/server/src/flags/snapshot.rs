@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tailwater_text::duration;
 
-use super::{ConnectFlags, SpanFlags, serve_flags};
+use super::{ClusterFlags, ConnectFlags, SpanFlags, StoreFlags, serve_flags};
 use crate::config::Config;
 
 /// `tailwater snapshot`.
@@ -14,7 +14,7 @@ use crate::config::Config;
 pub(crate) enum SnapshotCommand {
     /// Store a snapshot of a server in a file.
     #[command(args_override_self = true)]
-    Save(SaveFlags),
+    Save(Box<SaveFlags>),
     /// Summarize a snapshot and check its integrity.
     #[command(args_override_self = true)]
     Status(SnapshotStatusFlags),
@@ -42,11 +42,17 @@ pub(crate) struct SaveFlags {
     /// In a cluster of several cells: leave out this one, such as a lost one; may be repeated
     #[arg(long, value_name = "CELL", value_parser = super::cells::name)]
     pub(crate) without: Vec<String>,
-    /// Client URLs, separated by commas; the first one that responds is used
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    pub(crate) endpoints: String,
+    /// Through a fanout or gateway without a quorum: save the store of the member that is furthest ahead
+    #[arg(long, group = "state", conflicts_with = "without")]
+    pub(crate) allow_stale: bool,
+    /// At a fanout without a quorum: save the keys in its memory, for `tailwater restore --snapshot`
+    #[arg(long, group = "state", conflicts_with = "without")]
+    pub(crate) from_memory: bool,
+    /// At a detached cell: save only its own data
+    #[arg(long, group = "state", conflicts_with = "without")]
+    pub(crate) detached: bool,
     #[command(flatten)]
-    pub(crate) connect: ConnectFlags,
+    pub(crate) cluster: ClusterFlags,
 }
 
 /// Flags of `tailwater snapshot status`.
@@ -76,10 +82,10 @@ pub(crate) struct RestoreFlags {
     /// Don't verify the checksum at the end of the file; a database copied from a data directory has none
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
-    /// Increase the latest revision by this amount, so that clients don't mistake old data for new
-    #[arg(long, default_value_t = 0)]
-    pub(crate) bump_revision: u64,
-    /// Compact all history below the raised revision, so that watchers notice; needed with --bump-revision
+    /// Increase the latest revision by this amount, so that clients don't mistake old data for new; "auto" goes above all that the clock and --archive can tell
+    #[arg(long, default_value = "0", value_parser = Bump::parse)]
+    pub(crate) bump_revision: Bump,
+    /// Compact all history below the raised revision, so that watchers notice; needed with an amount for --bump-revision
     #[arg(long)]
     pub(crate) mark_compacted: bool,
     /// Restore only this cell. It serves no keys until `tailwater cells replace` or `assemble`
@@ -95,6 +101,21 @@ pub(crate) struct RestoreFlags {
     pub(crate) except: bool,
     #[command(flatten, next_help_heading = "With --from")]
     pub(crate) connect: ConnectFlags,
+    #[command(flatten, next_help_heading = "With --bump-revision=auto")]
+    pub(crate) store: StoreFlags,
+}
+
+/// The value of `--bump-revision`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bump {
+    By(u64),
+    Auto,
+}
+
+impl Bump {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::By).or(Err("give a number, or \"auto\"")) }
+    }
 }
 
 /// The member whose data directory a restore creates.

@@ -1,7 +1,7 @@
 //! Runs the archive's writer on a thread of its own, so that neither clients nor heartbeats wait for it.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
@@ -21,6 +21,7 @@ const STORE_THREADS_MAX: usize = 4;
 /// Threads that read this node's state: one for segments and one for a base. They are separate, so that a store that
 /// hangs can't keep the writer from collecting changes before they are compacted.
 const READ_THREADS_MAX: usize = 2;
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Stops the writer when it is dropped.
 pub(super) struct Running {
@@ -63,6 +64,30 @@ pub(super) fn start(
         reads.shutdown_background();
     })?;
     Ok(Some(Running { _stop: stop }))
+}
+
+/// Fails if the cluster was restored to a lower revision than its archive has. Waits for as long as the store is away.
+pub(super) async fn check_revisions(
+    config: &Config,
+    write_plane: Arc<dyn Plane>,
+    source: Arc<dyn Source>,
+) -> anyhow::Result<()> {
+    let Some(archiving) = &config.archiving else { return Ok(()) };
+    let (url, problems) = (archiving.url.clone(), config.problems.clone());
+    let node = Node { write_plane, source, reads: Handle::current(), url, problems };
+    loop {
+        match archiving.archive.revision_above(&node).await {
+            Ok(None) => return Ok(()),
+            Ok(Some((highest, own))) => anyhow::bail!(
+                "this member was restored to revision {own}, but clients of the archive {} have seen revision \
+                 {highest}, and would miss writes. Restore again with --bump-revision=auto and this --archive. Give a \
+                 copy another --archive, or none",
+                archiving.url
+            ),
+            // The writer reports what fails.
+            Err(_) => tokio::time::sleep(CHECK_PAUSE).await,
+        }
+    }
 }
 
 /// Returns a runtime with at most this many threads for blocking calls.
@@ -126,7 +151,6 @@ impl Feed for Node {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
-    use std::time::Duration;
 
     use super::*;
 

@@ -185,8 +185,11 @@ impl FanoutNode {
             let asked = hashes::ask(members.clone(), link.clone(), at.unwrap_or(Revision(0)));
             Box::pin(async { asked.await.map_err(hashes::fault) })
         }));
-        let (members, link) = (directory.clone(), self.config.link());
-        gateway.forward_snapshots(Box::new(move || Box::pin(snapshots::ask(members.clone(), link.clone()))));
+        let write_plane = Arc::new(router.clone());
+        let elsewhere = snapshots::Elsewhere { directory: directory.clone(), link: self.config.link(), write_plane };
+        let stale = elsewhere.clone();
+        gateway.forward_snapshots(Box::new(move || Box::pin(elsewhere.clone().current())));
+        gateway.forward_stale_snapshots(Box::new(move || Box::pin(stale.clone().stale())));
         let (seen, members, link) = (fanout.clone(), directory.clone(), self.config.link());
         gateway.forward_logins(Box::new(move |shown| {
             Box::pin(logins::ask(seen.snapshot(), members.clone(), link.clone(), shown))

@@ -30,11 +30,14 @@ use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing, maintenance, pacing};
-use crate::startup::{first_start, wrong_disk};
+use crate::startup::{copied_disk, first_start, wrong_disk};
 use crate::telemetry;
 
 /// Delay between attempts to publish this member's name and client URLs while there is no leader.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a restored member waits for its archive before it serves. The check then goes on.
+const ARCHIVE_CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
 /// save too little memory.
@@ -128,6 +131,7 @@ impl MemberNode {
             reported_version = config.reported_version,
             "starting a tailwater server"
         );
+        host.control.block_on(copied_disk::check_note(config, identity))?;
         let peer = PeerSide::new(config, &data_dir)?;
         let (consensus, source) = {
             let _inside = host.control.enter();
@@ -141,7 +145,8 @@ impl MemberNode {
         if members.iter().all(|member| member.id.0 != identity.member_id) {
             members.clone_from(&data_dir.members);
         }
-        wrong_disk::check(config, identity, &members).inspect_err(|_| consensus.stop())?;
+        let is_copy = || host.control.block_on(copied_disk::check_listed(config, identity, &members, peer.peers()));
+        wrong_disk::check(config, identity, &members).and_then(|()| is_copy()).inspect_err(|_| consensus.stop())?;
         log_label::write(&config.data_dir, identity);
         if let Some(port) = waiting_port {
             port.close();
@@ -252,6 +257,9 @@ impl MemberNode {
                 if self.config.initial_corrupt_check {
                     check.at_start().await?;
                 }
+                let mut revisions = Box::pin(self.check_revisions());
+                // A store that is away must not keep the member from serving.
+                let checked = tokio::time::timeout(ARCHIVE_CHECK_MAX, &mut revisions).await.ok().transpose()?;
                 self.open()?;
                 self.host.tell_ready(None);
                 let own = MemberId(self.identity.member_id);
@@ -267,12 +275,19 @@ impl MemberNode {
                 let mode = self.config.auto_compaction;
                 let has_cells = || self.consensus.table().borrow().is_some();
                 let compaction = auto_compact(mode, self.write_plane.clone(), own, newest, has_cells);
-                tokio::join!(
-                    compaction,
-                    self.keep_members(),
-                    self.keep_alarm(),
-                    check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
-                );
+                let keeping = async {
+                    tokio::join!(
+                        compaction,
+                        self.keep_members(),
+                        self.keep_alarm(),
+                        self.keep_mirror_led(),
+                        check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
+                    )
+                };
+                tokio::select! {
+                    _ = keeping => {}
+                    Err(error) = revisions, if checked.is_none() => return Err(error),
+                }
                 Ok(Ending::Own)
             };
             tokio::select! {
@@ -282,10 +297,28 @@ impl MemberNode {
                     Some(reason) => Err(remedy::for_stop(&reason)),
                     None => Ok(Ending::Own),
                 },
+                twin = self.peer.peers().refused_for_twin() => {
+                    Err(copied_disk::stay_out(&self.config, self.identity, &self.peer.directory().members(), &twin))
+                }
                 () = self.keep_cells() => bail!("routing to cells stopped unexpectedly"),
                 told = told_to_end() => told,
             }
         })
+    }
+
+    /// Fails if this member was restored to a revision below its archive's.
+    async fn check_revisions(&self) -> anyhow::Result<()> {
+        if self.consensus.past().restored.is_empty() {
+            return Ok(());
+        }
+        archiving::check_revisions(&self.config, self.write_plane.clone(), Arc::new(self.source.clone())).await
+    }
+
+    async fn keep_mirror_led(&self) {
+        if self.mirroring.is_some() {
+            mirroring::take_over(&self.consensus, &self.mirror, &self.peer.age(&self.consensus), &*self.write_plane)
+                .await;
+        }
     }
 
     async fn keep_alarm(&self) {

@@ -1,6 +1,7 @@
 //! Hosts a member's mirror: the write plane that may pass requests on to an etcd, and the thread that follows it.
 
 mod keep;
+mod take_over;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tailwater_mirror::{GrpcDialer, Mirror, MirrorConfig};
 use tailwater_transport::{LinkConfig, fetch_text};
 use tokio::runtime::{Builder, Runtime};
 
+pub(super) use self::take_over::take_over;
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::peers::upstream::TELL_INTERVAL;

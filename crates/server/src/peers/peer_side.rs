@@ -245,6 +245,10 @@ impl PeerSide {
         self.runtime.handle()
     }
 
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
     /// Returns the list of members.
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.peers.directory().clone()

@@ -95,7 +95,10 @@ pub(crate) fn serve(
     tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
     tail.report_with(move || describer.describe());
     let members = directory.clone();
-    tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));
+    let write_plane = Arc::new(router.clone());
+    tail.serve_snapshots(
+        snapshots::Elsewhere { directory: directory.clone(), link: link.clone(), write_plane }.opener(),
+    );
     tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));
     // Greet with this node's ID, so that a caller that expects another node notices.
     let greeter = Greeter::new(MemberId(id.0), directory.clone());

@@ -67,6 +67,35 @@ pub(crate) fn render(survey: &Survey) -> String {
         put_line(&mut out, &problem);
         out.push('\n');
     }
+    put_furthest(&mut out, survey);
+    put_nodes(&mut out, survey);
+    let slowest = survey.slowest(STREAMS_SHOWN_MAX);
+    if !slowest.is_empty() {
+        out.push_str("\nslowest watch streams\n");
+        let mut rows = vec![["NODE", "PEER", "RANGE", "BACKLOG", "HELD"].map(str::to_owned).to_vec()];
+        rows.extend(slowest.into_iter().map(slow_row));
+        put_columns(&mut out, &rows);
+    }
+    put_errors(&mut out, survey);
+    out
+}
+
+/// Like [`render`], followed by the nodes of the other cells.
+pub(super) fn render_with_cells(survey: &Survey, others: &[(String, Survey)]) -> String {
+    let mut out = render(survey);
+    for (name, cell) in others {
+        out.push('\n');
+        put_line(&mut out, &format!("cell {name}"));
+        put_furthest(&mut out, cell);
+        if !cell.nodes.is_empty() {
+            put_nodes(&mut out, cell);
+        }
+        put_errors(&mut out, cell);
+    }
+    out
+}
+
+fn put_nodes(out: &mut String, survey: &Survey) {
     let mut rows = vec![
         [
             "NODE",
@@ -88,19 +117,35 @@ pub(crate) fn render(survey: &Survey) -> String {
         .to_vec(),
     ];
     rows.extend(survey.nodes.iter().map(row));
-    put_columns(&mut out, &rows);
-    let slowest = survey.slowest(STREAMS_SHOWN_MAX);
-    if !slowest.is_empty() {
-        out.push_str("\nslowest watch streams\n");
-        let mut rows = vec![["NODE", "PEER", "RANGE", "BACKLOG", "HELD"].map(str::to_owned).to_vec()];
-        rows.extend(slowest.into_iter().map(slow_row));
-        put_columns(&mut out, &rows);
-    }
+    put_columns(out, &rows);
+}
+
+fn put_errors(out: &mut String, survey: &Survey) {
     for error in &survey.errors {
         out.push('\n');
-        put_line(&mut out, &format!("no answer from {}: {}", error.endpoint, error.reason));
+        put_line(out, &format!("no answer from {}: {}", error.endpoint, error.reason));
     }
-    out
+}
+
+/// After the loss of a majority, names the node that has the most writes.
+fn put_furthest(out: &mut String, survey: &Survey) {
+    let voters = || survey.nodes.iter().filter(|it| it.is_member && !it.is_learner);
+    if voters().filter(|it| it.answered).count() * 2 > voters().count()
+        || survey.nodes.iter().any(|it| it.answered && it.is_leader)
+    {
+        return;
+    }
+    let holders = survey.nodes.iter().filter(|it| it.answered && !it.stands_aside && !it.node.is_only_gateway());
+    let Some(furthest) = holders.max_by_key(|it| (it.node.revision, it.is_member, !it.node.is_partial)) else { return };
+    let Surveyed { node, is_member, .. } = furthest;
+    put_line(
+        out,
+        &format!("Most members don't answer. {} is furthest ahead, at revision {}.", node.name, node.revision),
+    );
+    if !is_member {
+        put_line(out, "Keep it running, and save its keys: \"Loss of a majority\" in docs/operating/runbook.md");
+    }
+    out.push('\n');
 }
 
 /// Renders the cells of a cluster.

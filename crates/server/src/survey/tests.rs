@@ -208,9 +208,3 @@ fn cycle_in_stale_responses_omits_no_node() {
     let ring = BTreeMap::from([alone("a", &["b", "a"]), alone("b", &["a", "b"])]);
     assert_eq!(compose(&ring, Vec::new(), Vec::new()).nodes.len(), 2);
 }
-
-#[tokio::test]
-async fn endpoints_that_do_not_answer_are_named() {
-    let error = survey(&["http://127.0.0.1:1".into()], LinkConfig::default()).await.expect_err("nobody is there");
-    assert!(error.starts_with("no endpoint answers; http://127.0.0.1:1: "), "{error}");
-}

@@ -23,6 +23,7 @@ mod lifecycle;
 mod limits;
 mod lists;
 mod open_files;
+mod restore;
 mod restore_prefix;
 mod route;
 mod space;

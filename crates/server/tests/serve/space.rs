@@ -67,6 +67,7 @@ async fn a_member_ends_its_own_alarm_also_after_a_restart() {
     let mut server = server.again(home.path().join("again"));
     server.wait_ready();
     assert!(has_alarm(&server));
+    assert!(server.command("status").unwrap().contains("NOSPACE is raised"));
     empty(&server);
     until("writes work again", async || put(&server, 0).await.is_some()).await;
     assert!(!has_alarm(&server));

@@ -17,6 +17,7 @@ mod logins;
 mod loss;
 mod maintenance;
 mod serving;
+mod snapshots;
 
 /// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

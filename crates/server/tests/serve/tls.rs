@@ -1,6 +1,7 @@
 //! Tests TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
 mod authorities;
+mod commands;
 mod gateways;
 pub(crate) mod pki;
 

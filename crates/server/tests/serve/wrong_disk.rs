@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use tailwater_testkit::wait_until;
+use tailwater_testkit::{free_port, wait_until};
 
 use crate::cluster::{Cluster, kill};
 use crate::kept::{copy, export, put, stop};
@@ -39,21 +39,49 @@ fn a_disk_of_another_member_or_cluster_is_refused_or_reported() {
     copy(&cluster.data(1), &cluster.data(2));
     refused(cluster.start(2, &QUICK), "belongs to member m1");
 
-    // Under a name of its own, the copy looks like a member that has moved.
+    // Under a name of its own, the copy looks like a member that has moved, unless its twin answers.
     let mut second = cluster.start(1, &QUICK);
     second.wait_ready();
-    let mut third = cluster.start(2, &["--name=moved"]);
-    third.wait_for("serving peer traffic");
-    let told = status(&first);
-    assert!(told.contains("runs on a copy of the disk of m1") && told.contains("\nm1  "), "{told}");
+    refused(cluster.start(2, &["--name=moved"]), "is a second copy of member");
 
-    drop(third);
     fs::remove_dir_all(cluster.data(2)).unwrap();
     let alone = format!("--initial-cluster=m2={}", cluster.peer_urls[2][0]);
     let mut third = cluster.start(2, &[&alone, "--initial-cluster-token=another"]);
     third.wait_ready();
     let told = status(&first);
     assert!(told.contains("belongs to another cluster") && told.matches("\nm2  ").count() == 1, "{told}");
+}
+
+#[test]
+fn a_copy_stays_out_until_the_member_list_names_it() {
+    let mut cluster = Cluster::new();
+    let [first, second, _third] = start_all(&mut cluster);
+    stop(second);
+    copy(&cluster.data(1), &cluster.data(7));
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let own = [
+        format!("--data-dir={}", cluster.data(7).display()),
+        format!("--listen-peer-urls={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+        format!("--listen-client-urls=http://127.0.0.1:{}", free_port()),
+    ];
+    let moved: Vec<_> = own.iter().map(String::as_str).chain(QUICK).collect();
+    let mut second = cluster.start(1, &QUICK);
+    second.wait_ready();
+    refused(cluster.start(1, &moved), "which takes part at");
+    put(&second, "after the copy");
+    stop(second);
+    let mut again = cluster.start(1, &moved);
+    again.wait_for("no other member lists this address");
+    let log = again.log();
+    let update = log.split("`tailwater ").nth(1).unwrap().split('`').next().unwrap();
+    wait_until("the list is changed", || first.command(update).is_ok());
+    drop(again);
+    let mut copy = cluster.start(1, &moved);
+    copy.wait_for("it is recovering");
+    copy.wait_ready();
+    // The original is the copy now.
+    refused(cluster.start(1, &QUICK), "is a second copy of member");
 }
 
 #[test]

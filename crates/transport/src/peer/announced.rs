@@ -1,9 +1,11 @@
-//! Tracks the format levels that members announce. A level is only valid while the stream that announced it is open,
-//! because a member may restart with a different release.
+//! Tracks the format levels and URLs that members announce. They are only valid while the stream that announced them is
+//! open, because a member may restart with a different release or address.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tailwater_api::peer::Hello;
 use tailwater_model::MemberId;
 
 /// The format levels that members announce.
@@ -14,9 +16,17 @@ pub(super) struct Announced {
 
 #[derive(Debug, Default)]
 struct Streams {
-    /// Number, sender, and level of each open stream, the oldest first.
-    open: Vec<(u64, MemberId, u32)>,
+    /// The oldest comes first.
+    open: Vec<Open>,
     next: u64,
+}
+
+#[derive(Debug)]
+struct Open {
+    number: u64,
+    from: MemberId,
+    level: u32,
+    own_urls: Vec<String>,
 }
 
 /// Represents an open stream. Dropped when the stream ends.
@@ -27,18 +37,19 @@ pub(super) struct Announcement {
 }
 
 impl Announced {
-    /// Records a new stream from a member, together with the format level that the member supports.
-    pub(super) fn begin(&self, from: MemberId, level: u32) -> Announcement {
+    /// Records a new stream from a member.
+    pub(super) fn begin(&self, hello: Hello) -> Announcement {
         let mut streams = self.streams.lock();
         let number = streams.next;
         streams.next += 1;
-        streams.open.push((number, from, level));
+        let Hello { from, format_level: level, own_urls, .. } = hello;
+        streams.open.push(Open { number, from: MemberId(from), level, own_urls });
         Announcement { streams: Arc::clone(&self.streams), number }
     }
 
     /// Returns the members that have an open stream, sorted.
     pub(super) fn senders(&self) -> Vec<MemberId> {
-        let mut senders: Vec<_> = self.streams.lock().open.iter().map(|(_, from, _)| *from).collect();
+        let mut senders: Vec<_> = self.streams.lock().open.iter().map(|open| open.from).collect();
         senders.sort_unstable();
         senders.dedup();
         senders
@@ -48,12 +59,18 @@ impl Announced {
     /// because streams from a machine that lost power can take a long time to close.
     pub(super) fn level(&self, of: MemberId) -> u32 {
         let streams = self.streams.lock();
-        streams.open.iter().rfind(|(_, from, _)| *from == of).map_or(1, |(_, _, level)| (*level).max(1))
+        streams.open.iter().rfind(|open| open.from == of).map_or(1, |open| open.level.max(1))
+    }
+
+    /// Returns the URLs that a member has announced on its open streams.
+    pub(super) fn own_urls(&self, of: MemberId) -> BTreeSet<String> {
+        let streams = self.streams.lock();
+        streams.open.iter().filter(|open| open.from == of).flat_map(|open| open.own_urls.clone()).collect()
     }
 }
 
 impl Drop for Announcement {
     fn drop(&mut self) {
-        self.streams.lock().open.retain(|(number, ..)| *number != self.number);
+        self.streams.lock().open.retain(|open| open.number != self.number);
     }
 }

@@ -200,6 +200,10 @@ impl LinkShared {
     /// Logs why the link is down. Doesn't repeat the message until the link has been up again or the reason changes.
     fn report(&self, kind: LaneKind, url: &str, broken: &Broken, was_up: bool) {
         let refusal = match broken {
+            Broken::Status(status) if status.code() == tonic::Code::AlreadyExists => {
+                self.inner.twin.send_replace(Some(status.message().to_owned()));
+                return;
+            }
             Broken::Status(status) => RefusalReason::of(status),
             _ => None,
         };

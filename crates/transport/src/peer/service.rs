@@ -70,8 +70,13 @@ impl Peer for PeerService {
                 return Err(refusal);
             }
         };
-        self.peers.heard_of(from, hello.map(|hello| hello.peer_urls.as_slice()).unwrap_or_default());
-        let announcement = inner.announced.begin(from, hello.map_or(0, |hello| hello.format_level));
+        let hello = hello.cloned().unwrap_or_default();
+        if let Some(url) = self.peers.find_twin(from, &hello.own_urls, inner.announced.own_urls(from)).await {
+            inner.log_refusal(Some(&hello), remote, &Status::already_exists(format!("it runs at {url} already")));
+            return Err(Status::already_exists(url));
+        }
+        self.peers.heard_of(from, &hello.peer_urls);
+        let announcement = inner.announced.begin(hello);
         let received = counter!(names::RECEIVED_BYTES, "From" => hex(from));
         let failures = counter!(names::RECEIVED_FAILURES, "From" => hex(from));
         let acks = Acks {

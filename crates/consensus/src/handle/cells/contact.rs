@@ -182,7 +182,8 @@ impl Consensus {
             .members
             .iter()
             .filter(|member| is_absent(member.id))
-            .map(|member| member.name.clone())
+            // A member that has never started has no name yet.
+            .map(|member| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() })
             .collect()
     }
 

@@ -30,7 +30,7 @@ use super::{Client, Routes, txn};
 use crate::Gateway;
 use crate::route::{call_headers, headers, wanted, watch};
 use crate::service::auth::Credentials;
-use crate::service::snapshot;
+use crate::service::snapshot::{self, Asked};
 use crate::wire::answers::{Answers, status_of};
 use crate::wire::call::{Decoded, Input, decode, with_prefix};
 use crate::wire::checks;
@@ -351,8 +351,15 @@ impl Call<'_> {
     }
 
     async fn snapshot(&self) -> Result<Response<Body>, Fault> {
+        let refused = |text: String| snapshot::refused(&text);
+        match Asked::of(&self.head.headers)? {
+            Asked::Current => {}
+            Asked::Memory => return self.send_to_own().await,
+            Asked::Detached => return Err(snapshot::refused("--detached needs a member or fanout of a detached cell")),
+            Asked::Stale if !self.routes.table.has_several() => return self.send_to_own().await,
+            Asked::Stale => return Err(snapshot::refused("with several cells, leave out a lost one with --without")),
+        }
         let (client, table) = (self.client()?, &self.routes.table);
-        let refused = |text| Fault::Other(Code::FailedPrecondition, format!("tailwater: {text}"));
         let mut all = table.all();
         for name in self.head.headers.get_all(snapshot::WITHOUT_CELL) {
             all = all.without(table.named(name.to_str().unwrap_or_default()).map_err(refused)?);

@@ -60,7 +60,7 @@ pub(super) fn check_names(auth: &Auth) -> Result<(), Fault> {
     Err(Fault::Other(Code::FailedPrecondition, text))
 }
 
-fn auth(facts: &AuthFacts) -> Auth {
+pub(super) fn auth(facts: &AuthFacts) -> Auth {
     Auth {
         is_enabled: facts.enabled,
         revision: facts.revision,

@@ -6,11 +6,13 @@ use tailwater_model::{CellTable, KeyRange, Revision, Slot, StorageError};
 
 use super::{remark, say};
 use crate::config::open_archive;
-use crate::flags::{ArchiveFlags, StoreFlags};
+use crate::flags::StoreFlags;
 
 /// One archive, or those of all cells.
 pub(super) struct Chosen<'a> {
-    flags: &'a ArchiveFlags,
+    store: &'a StoreFlags,
+    /// The value of `--cell`.
+    cell: Option<&'a str>,
     /// The home's archive, or that of `--cell`.
     pub(super) first: Archive,
     /// The last table, if several cells are chosen.
@@ -19,32 +21,37 @@ pub(super) struct Chosen<'a> {
 
 impl<'a> Chosen<'a> {
     /// `named` is the archive that `--archive` names.
-    pub(super) async fn new(flags: &'a ArchiveFlags, named: Archive) -> anyhow::Result<Self> {
+    pub(super) async fn new(
+        store: &'a StoreFlags,
+        cell: Option<&'a str>,
+        is_restore: bool,
+        named: Archive,
+    ) -> anyhow::Result<Self> {
         let table = named.table().await?;
-        let Some(name) = &flags.cell else {
+        let Some(name) = cell else {
             return Ok(Self {
-                flags,
+                store,
+                cell,
                 first: named,
                 table: table.filter(|it| it.message().part == it[Slot::HOME].name),
             });
         };
         // The last table may lack a cell that an earlier revision has.
         let unknown = table.as_ref().and_then(|table| table.named(name).err());
-        let first = match open(&flags.store, name) {
-            _ if table.as_ref().is_some_and(|table| table.message().part == *name) => named,
+        let first = match open(store, name) {
+            _ if table.as_ref().is_some_and(|table| table.message().part == name) => named,
             Ok(archive) if !archive.is_empty().await? => archive,
-            _ if table.is_none() && matches!(flags.command, crate::flags::ArchiveCommand::Restore(_)) => named,
+            _ if table.is_none() && is_restore => named,
             _ => anyhow::bail!(unknown.unwrap_or_else(|| format!("the archive has no cell {name}"))),
         };
-        Ok(Self { flags, first, table: None })
+        Ok(Self { store, cell, first, table: None })
     }
 
     /// Returns the archives that hold keys of `range`. They have names if several cells are chosen.
     pub(super) fn holding(&self, range: &KeyRange) -> Vec<(Option<&str>, Result<Archive, ArchiveError>)> {
         let Some(table) = &self.table else { return vec![(None, Ok(self.first.clone()))] };
         let (key, range_end) = range.to_etcd();
-        let open =
-            |slot| if slot == Slot::HOME { Ok(self.first.clone()) } else { open(&self.flags.store, &table[slot].name) };
+        let open = |slot| if slot == Slot::HOME { Ok(self.first.clone()) } else { open(self.store, &table[slot].name) };
         table.owners(&key, &range_end).iter().map(|slot| (Some(&*table[slot].name), open(slot))).collect()
     }
 
@@ -69,18 +76,18 @@ impl<'a> Chosen<'a> {
         range: &KeyRange,
         new_sink: impl FnMut() -> Result<S, StorageError>,
     ) -> anyhow::Result<Replayed<S>> {
-        let Some(name) = &self.flags.cell else {
-            let open = &|name: &str| open(&self.flags.store, name);
+        let Some(name) = self.cell else {
+            let open = &|name: &str| open(self.store, name);
             return Ok(CellArchives { home: &self.first, open, without }.replay(point, range, new_sink).await?);
         };
         ensure!(without.is_empty(), "give either --cell or --without");
         let replayed = self.first.replay(point, range, new_sink).await?;
-        let part = replayed.part()?.filter(|table| table.message().part == *name);
+        let part = replayed.part()?.filter(|table| table.message().part == name);
         part.map(|_| replayed).with_context(|| format!("the archive has no cell {name} at that point"))
     }
 
     pub(super) async fn latest(&self) -> Result<Point, ArchiveError> {
-        CellArchives { home: &self.first, open: &|name| open(&self.flags.store, name), without: &[] }.latest().await
+        CellArchives { home: &self.first, open: &|name| open(self.store, name), without: &[] }.latest().await
     }
 
     /// See [`Archive::highest_revision`].

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tailwater_archive::{Directory, Point, Replayed, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{KeyRange, Revision};
 
 use super::{Chosen, escaped, prefix, remark, say};
+use crate::commands::bump::automatic;
 use crate::commands::cells::AWAITS_PLACE;
 use crate::data_dir::{self, DataDir};
-use crate::flags::PointFlags;
+use crate::flags::{Bump, PointFlags};
 use crate::peers::snapshots;
 
 /// The memtable and the cache of a store that is only read once.
@@ -21,8 +22,10 @@ const CELL_BUMP: u64 = 1_000_000_000;
 pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Result<()> {
     let target = flags.revision.map(Revision).map(Target::Revision).or(flags.time.map(Target::Time));
     let point = (flags.life, target.unwrap_or(Target::Latest));
-    if let Some(prefix) = &flags.running.prefix {
-        return prefix::run(archive, point, prefix, flags).await;
+    if !flags.keys.prefix.is_empty() {
+        // The missing cells' keys would be deleted.
+        ensure!(flags.without.is_empty(), prefix::FINDS_CELLS);
+        return prefix::run(archive, point, &flags.keys, &flags.cluster).await;
     }
     // The store is built beside its destination, so that a failed restore leaves nothing there.
     let build = async |beside: &Path| {
@@ -32,20 +35,23 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         let state = scratch.path().join("state");
         let replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
+        let asked = match flags.bump_revision {
+            Bump::By(amount) => amount,
+            Bump::Auto => automatic(Revision(replayed.mark.revision), archive.highest_revision().await?)?,
+        };
         let bump = match replayed.part()?.filter(|_| flags.snapshot.is_none()) {
             // It gets a still higher revision with its place in the table, but only the archive may know how high.
             Some(table) => {
                 remark(&format!("The cell {} {AWAITS_PLACE}.", escaped(table.message().part.as_bytes())));
-                bump_above(
-                    Revision(replayed.mark.revision),
-                    archive.highest_revision().await?,
-                    flags.bump_revision.max(CELL_BUMP),
-                )
+                bump_above(Revision(replayed.mark.revision), archive.highest_revision().await?, asked.max(CELL_BUMP))
             }
-            None => bump(archive, Revision(replayed.mark.revision), flags.bump_revision).await?,
+            None => bump(archive, Revision(replayed.mark.revision), asked).await?,
         };
+        if flags.bump_revision == Bump::Auto && flags.snapshot.is_none() {
+            remark(&format!("Any other member needs --bump-revision={bump}."));
+        }
         let revision = replayed.finish(bump)?;
-        let raised = if flags.bump_revision > 0 { format!(", raised to revision {revision},") } else { String::new() };
+        let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };
         anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
     };
     if let Some(file) = &flags.snapshot {
@@ -73,7 +79,7 @@ async fn bump(archive: &Chosen<'_>, restored: Revision, asked: u64) -> anyhow::R
         ));
     } else if bump == 0 && highest > restored {
         remark(&format!(
-            "Warning: clients may have seen revision {highest}. If they will use this data, add --bump-revision=1000000000."
+            "Warning: clients may have seen revision {highest}. If they will use this data, add --bump-revision=auto."
         ));
     }
     Ok(bump)

@@ -25,11 +25,14 @@ pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
 
 pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
     let ends = RefCell::new(Vec::new());
+    let kept = RefCell::new(Vec::new());
     let list = async |archive: &Archive| {
         let lives = archive.summary().await?;
         ends.borrow_mut().push(
             lives.iter().flat_map(|life| &life.stretches).next_back().map(|it| (it.last.revision, it.last.clock_ms)),
         );
+        let stretches = lives.iter().flat_map(|life| &life.stretches);
+        kept.borrow_mut().push(stretches.map(|it| it.first.revision..=it.last.revision).collect::<Vec<_>>());
         list_lives(&lives)
     };
     chosen.each(list).await?;
@@ -43,6 +46,9 @@ pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
             "Warning: one cell's archive ends {seconds} s before another's, which reaches revision {}.",
             last.0
         ));
+    }
+    if !kept.take().iter().all(|stretches| stretches.iter().any(|stretch| stretch.contains(&first.0))) {
+        return say(&format!("One cell ends at revision {}, which another lacks. Restore each with --cell.", first.0));
     }
     say(&format!("All cells reach revision {}.", first.0))
 }

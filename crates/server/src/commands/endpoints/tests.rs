@@ -2,13 +2,15 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use bytes::Bytes;
-use clap::{Args as _, Command, FromArgMatches as _};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tailwater_api::errors::STOPPED;
+use tailwater_mirror::{CallError, Dialer as _, GrpcDialer};
+use tailwater_tls::ClientTls;
 use tonic::Status;
 
 use super::*;
@@ -53,18 +55,18 @@ async fn serve(first: Reply) -> (Endpoints, Arc<AtomicUsize>) {
             tokio::spawn(builder.serve_connection(TokioIo::new(socket), service.clone()));
         }
     });
-    let matches = ConnectFlags::augment_args(Command::new("test")).get_matches_from(["test"]);
-    let connect = ConnectFlags::from_arg_matches(&matches).expect("the defaults");
-    (Endpoints::new(&format!("{url},{url}"), &connect, "").expect("there is no login"), calls)
+    let connection = Connection::new(&[format!("--endpoints={url},{url}")], false).expect("the defaults");
+    (Endpoints::new(&connection, ""), calls)
 }
 
-/// A mirror uses the same connections to its etcd.
+/// These are the connections of a mirror to its etcd.
 #[tokio::test]
 async fn a_proxys_answer_breaks_the_connection() {
     for reply in DEAD_SERVER {
         for is_stream in [false, true] {
             let (endpoints, calls) = serve(reply).await;
-            let connection = endpoints.dialer.dial(&endpoints.urls[0]).await.expect("a connection");
+            let dialer = GrpcDialer::new(ClientTls::new(endpoints.connection.tls()));
+            let connection = dialer.dial(&endpoints.urls[0]).await.expect("a connection");
             let first = if is_stream {
                 connection.stream(PATH, Vec::new()).await.err()
             } else {

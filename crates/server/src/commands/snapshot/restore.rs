@@ -7,31 +7,35 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_gateway::{Restoration, Restored, Restoring};
-use tailwater_model::{CellTable, KeyRange, Slot};
-use tailwater_snapshot::{Limits, SnapshotReader};
+use tailwater_model::{CellTable, KeyRange, Revision, Slot};
+use tailwater_snapshot::{Limits, Shape, SnapshotReader};
 
 use self::online::Download;
+use crate::commands::archive;
+use crate::commands::bump::automatic;
 use crate::commands::cells::{AWAITS_PLACE, layout};
+use crate::commands::print::say;
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
-use crate::flags::RestoreFlags;
+use crate::flags::{Bump, RestoreFlags};
 
 /// Creates the data directory. Each founding member is restored from the same file.
 ///
 /// # Errors
 /// Fails if the flags conflict, the file is corrupt, or the directory can't be created.
 pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
-    if flags.bump_revision > 0 && !flags.mark_compacted {
-        bail!("--mark-compacted required if --bump-revision > 0");
-    }
-    if flags.bump_revision == 0 && flags.mark_compacted {
-        bail!("--mark-compacted disallowed without --bump-revision");
+    match (flags.bump_revision, flags.mark_compacted) {
+        (Bump::By(1..), false) => bail!("--mark-compacted required if --bump-revision > 0"),
+        (Bump::By(0), true) => bail!("--mark-compacted disallowed without --bump-revision"),
+        (Bump::By(_), _) => ensure!(flags.store.archive.is_empty(), "--archive needs --bump-revision=auto"),
+        (Bump::Auto, _) => {}
     }
     let config = flags.member.config()?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
-    let restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: flags.bump_revision };
+    let mut restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0 };
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
         (Some(file), _) => {
             let (reader, name) = open(file, flags.skip_hash_check)?;
+            restoring.bump_revision = bump(flags, &reader)?;
             tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
             let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
             ensure!(!ranges.iter().any(KeyRange::is_empty), "--range wants a first key that is below the end");
@@ -67,7 +71,26 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         leases,
         "restored snapshot"
     );
+    if flags.bump_revision == Bump::Auto {
+        let (revision, amount) = (numbers.revision, restoring.bump_revision);
+        say(&format!(
+            "The revision is raised to {revision}. Any other member needs --bump-revision={amount} --mark-compacted."
+        ))?;
+    }
     Ok(())
+}
+
+/// Returns by how much to raise the revision.
+fn bump(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::Result<u64> {
+    if let Bump::By(amount) = flags.bump_revision {
+        return Ok(amount);
+    }
+    let mut highest = Revision(0);
+    if !flags.store.archive.is_empty() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        highest = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
+    }
+    automatic(Revision(Shape::of(reader, &reader.facts()?)?.revision), highest)
 }
 
 /// Returns the table and the slot for `--cell`, and warns of what the restored store will lack.
@@ -100,7 +123,7 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
 }
 
 /// Opens and checks the file to restore. Also returns its name, for messages.
-fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<File>, String)> {
+pub(in crate::commands) fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<File>, String)> {
     let (path, is_snapshot) = database(path);
     let named = || path.display().to_string();
     let file = File::open(&path).with_context(named)?;

@@ -1,67 +1,134 @@
-//! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file.
+//! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file, and says what that file holds.
 
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
 use tailwater_api::etcdserverpb as pb;
-use tailwater_api::etcdserverpb::auth_client::AuthClient;
-use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use tailwater_ctl::without_controls;
-use tailwater_transport::{LinkConfig, connect};
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
+use tailwater_api::grpc::SNAPSHOT;
+use tailwater_ctl::{complain, without_controls};
+use tailwater_snapshot::{Limits, Shape, SnapshotReader};
+use tokio::time::timeout;
+use tonic::Streaming;
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
 
+use crate::commands::connection::{self, Connection, Purpose};
+use crate::commands::print::say;
+use crate::commands::question;
 use crate::flags::SaveFlags;
 
-/// Saves a snapshot from the first endpoint that responds. The file gets its final name only when it is complete and
-/// durable.
+/// How long a node may take to name its cluster, or to confirm that it is current.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node may take to begin the snapshot.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// One endpoint, and what it has said of itself.
+struct Source {
+    connection: Connection,
+    header: Option<pb::ResponseHeader>,
+    /// Whether the leader has confirmed that this node has all acknowledged writes.
+    is_current: bool,
+}
+
+/// Saves a snapshot from the first endpoint that is current, or else from the first that gives one. The file gets its
+/// final name only when it is complete and durable.
 ///
 /// # Errors
 /// Fails if no endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
-#[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let version = runtime.block_on(async {
-        let pieces = open(flags).await?;
-        anyhow::Ok(tailwater_client::store_snapshot(pieces, &flags.file).await?)
+    let (source, version) = runtime.block_on(async {
+        // The command reports its failures by itself.
+        let (source, pieces) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
+        anyhow::Ok((source, tailwater_client::store_snapshot(pieces, &flags.file).await?))
     })?;
-    println!("Snapshot saved at {}", flags.file.display());
+    say(&format!("Snapshot saved at {}", flags.file.display()))?;
     // The version comes from the server, so escape control characters.
-    println!("Server version {}", without_controls(&version, &[]));
+    say(&format!("Server version {}", without_controls(&version, &[])))?;
+    let id = source.header.map(|header| format!(" {:x}", header.cluster_id)).unwrap_or_default();
+    complain(&format!("It is of the cluster{id} at {}.", source.connection.urls().join(",")));
+    if source.is_current {
+        return Ok(());
+    }
+    let revision = revision_of(&flags.file)?;
+    let held = source.header.map_or(0, |header| header.revision);
+    ensure!(
+        !flags.from_memory || revision >= held,
+        "the file has only revision {revision} of {held}, because this node's release can't save its memory; read its \
+         keys with `tailwater get --consistency=s`"
+    );
+    let lack = if flags.detached { "the other cells' keys" } else { "acknowledged writes" };
+    complain(&format!("warning: the snapshot has revision {revision}, and may lack {lack}"));
+    if flags.allow_stale && revision < held {
+        complain(&format!("warning: this node has revision {held}; at a fanout, --from-memory saves its keys"));
+    }
     Ok(())
 }
 
-/// Opens a snapshot stream on the first endpoint that accepts the request.
-async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::SnapshotResponse>> {
-    let (link, login) = (LinkConfig::for_client_urls(flags.connect.tls()), flags.connect.login()?);
-    let mut failed = anyhow::anyhow!("--endpoints is empty");
-    for url in flags.connect.urls(&flags.endpoints) {
-        let opened = async {
-            let channel = connect(&url, &link).await?;
-            let mut request = tonic::Request::new(pb::SnapshotRequest::default());
-            for name in &flags.without {
-                request.metadata_mut().append(tailwater_gateway::WITHOUT_CELL, name.parse()?);
-            }
-            if let Some(login) = &login {
-                request.metadata_mut().insert("token", log_in(channel.clone(), login.clone()).await?);
-            }
-            let answer = MaintenanceClient::new(channel).snapshot(request).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| refused(&status))
-        };
-        match opened.await {
-            Ok(messages) => return Ok(messages),
-            Err(error) => {
-                let reason = link.refusal_by(&url).await.unwrap_or_else(|| error.root_cause().to_string());
-                failed = anyhow::anyhow!("{url}: {}", reason.strip_prefix(&format!("{url}: ")).unwrap_or(&reason));
-            }
+async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Streaming<pb::SnapshotResponse>)> {
+    // Nobody reads which cluster a script has saved.
+    let purpose = if question::is_terminal() { Purpose::Read } else { Purpose::Change };
+    let connection = connection::open(&flags.cluster, purpose).await?;
+    connection::check_one_cluster(&connection).await?;
+    let mut failures = Vec::new();
+    let mut others = Vec::new();
+    for url in connection.urls() {
+        let source = Source::ask(connection.at(&url), flags).await?;
+        if !source.is_current {
+            others.push(source);
+            continue;
+        }
+        match source.begin(flags).await {
+            Ok(pieces) => return Ok((source, pieces)),
+            Err(error) => failures.push(error.to_string()),
         }
     }
-    Err(failed)
+    others.sort_by_key(|source| std::cmp::Reverse(source.header.map(|header| header.revision)));
+    for source in others {
+        match source.begin(flags).await {
+            Ok(pieces) => return Ok((source, pieces)),
+            Err(error) => failures.push(error.to_string()),
+        }
+    }
+    Err(anyhow!(failures.join("; ")))
 }
 
-/// Logs in and returns the token.
-async fn log_in(channel: Channel, request: pb::AuthenticateRequest) -> anyhow::Result<MetadataValue<Ascii>> {
-    let answer = AuthClient::new(channel).authenticate(request).await.map_err(|status| refused(&status))?;
-    Ok(answer.into_inner().token.parse()?)
+/// Returns the metadata that asks for less than the current state.
+fn state(flags: &SaveFlags) -> Option<&'static str> {
+    let states = [(flags.allow_stale, "stale"), (flags.from_memory, "memory"), (flags.detached, "detached")];
+    states.into_iter().find(|(is_asked, _)| *is_asked).map(|(_, state)| state)
 }
 
-fn refused(status: &tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", status.message())
+impl Source {
+    async fn ask(connection: Connection, flags: &SaveFlags) -> anyhow::Result<Self> {
+        let client = connection.builder(QUESTION_TIMEOUT).build()?;
+        let status = timeout(QUESTION_TIMEOUT, client.status(pb::StatusRequest {})).await;
+        let header = status.ok().and_then(|status| status.ok()?.header);
+        // A snapshot of several cells is always confirmed, and the cell that is left out may be this node's.
+        let mut is_current = !flags.without.is_empty();
+        if !is_current && header.is_some() && state(flags).is_none() {
+            let members = client.member_list(pb::MemberListRequest { linearizable: true });
+            is_current = timeout(QUESTION_TIMEOUT, members).await.is_ok_and(|members| members.is_ok());
+        }
+        Ok(Self { connection, header, is_current })
+    }
+
+    async fn begin(&self, flags: &SaveFlags) -> anyhow::Result<Streaming<pb::SnapshotResponse>> {
+        let mut builder = self.connection.builder(BEGIN_TIMEOUT);
+        for name in &flags.without {
+            builder = builder.metadata(tailwater_gateway::WITHOUT_CELL, name.parse()?);
+        }
+        if let Some(state) = state(flags) {
+            builder = builder.metadata(SNAPSHOT, state.parse()?);
+        }
+        let begun = builder.build()?.snapshot(pb::SnapshotRequest {}).await;
+        begun.map_err(|error| anyhow!("{}: {}", self.connection.urls().join(","), connection::reason(&error)))
+    }
+}
+
+fn revision_of(file: &Path) -> anyhow::Result<i64> {
+    let reader = SnapshotReader::open(File::open(file)?, Limits::default())?;
+    Ok(Shape::of(&reader, &reader.facts()?)?.revision)
 }

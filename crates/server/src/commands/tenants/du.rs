@@ -14,6 +14,7 @@ use tailwater_snapshot::{Change, Limits, SnapshotReader};
 use tailwater_text::size::binary;
 
 use super::{Common, table};
+use crate::commands::connection::Purpose;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Flags {
@@ -34,7 +35,13 @@ pub(super) async fn run(Flags { prefix, snapshot, limit, common }: &Flags) -> an
     let prefix = Bytes::from(prefix.clone());
     let UsageResponse { total, children, largest_keys } = match snapshot {
         Some(path) => of_file(path, prefix).with_context(|| path.display().to_string())?,
-        None => common.connect()?.ask("/tailwater.tenants.v1.Tenants/Usage", &UsageRequest { prefix }).await?,
+        None => {
+            common
+                .connect(Purpose::Read)
+                .await?
+                .ask("/tailwater.tenants.v1.Tenants/Usage", &UsageRequest { prefix })
+                .await?
+        }
     };
     let total = total.unwrap_or_default();
     let cells = |size: &Size| {

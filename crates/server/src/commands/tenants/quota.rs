@@ -9,6 +9,7 @@ use tailwater_model::readable;
 use tailwater_text::size;
 
 use super::{Common, table};
+use crate::commands::connection::Purpose;
 
 pub(in crate::commands) const QUOTAS: &str = "/tailwater.tenants.v1.Tenants/Quotas";
 
@@ -94,7 +95,7 @@ pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
         }
         Command::List(common) => (None, common, "There are no quotas.\n"),
     };
-    let mut cluster = common.connect()?;
+    let mut cluster = common.connect(if change.is_some() { Purpose::Change } else { Purpose::Read }).await?;
     let mut answer: QuotasResponse = cluster.ask(QUOTAS, &QuotasRequest { change: None }).await?;
     // The list has found an endpoint that serves, which the change needs because it is sent only once.
     if change.is_some() {

@@ -10,6 +10,7 @@ use tailwater_model::readable;
 use tailwater_text::size::binary;
 
 use super::{Common, table};
+use crate::commands::connection::Purpose;
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 const RATES: [&str; 6] = ["CALLS/S", "WRITES/S", "LISTS/S", "REFUSED/S", "IN/S", "OUT/S"];
@@ -27,7 +28,7 @@ pub(crate) struct Flags {
 }
 
 pub(super) async fn run(Flags { once, limit, common }: &Flags) -> anyhow::Result<()> {
-    let mut cluster = common.connect()?;
+    let mut cluster = common.connect(Purpose::Read).await?;
     let is_live = !once && common.write_out == "table" && std::io::stdout().is_terminal();
     loop {
         let top: TopResponse = cluster.ask("/tailwater.tenants.v1.Tenants/Top", &TopRequest {}).await?;

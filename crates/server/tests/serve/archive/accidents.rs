@@ -1,6 +1,9 @@
 //! The ways out of a damaged archive, a wrong restore and a wrong flag.
 
+use tailwater_testkit::wait_until;
+
 use super::*;
+use crate::cluster::kill;
 
 /// Waits until `tailwater status` has a text, and returns what follows it.
 pub(super) fn await_status(server: &Server, text: &str) -> String {
@@ -76,13 +79,68 @@ fn another_cluster_gets_the_archive_only_by_hand_over() {
     let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
     archived.write(2, "put key first");
     archived.command(&format!("restore --latest --data-dir={}", archived.path("moved/data").display())).unwrap();
-    archived.server = Server::start_in(&archived.path("moved"), &[&archived.flag, SHORTEST_CLOCK]);
+    let moved = Server::start_in(&archived.path("moved"), &[&archived.flag, SHORTEST_CLOCK]);
+    let mut old = std::mem::replace(&mut archived.server, moved);
+    kill(&mut old);
     let shown = await_status(&archived.server, "run `tailwater archive ");
     for _ in 0..2 {
         assert!(archived.command(shown.split('`').next().unwrap()).unwrap().contains("incarnation 2"));
     }
     archived.write(3, "put key second");
     assert!(archived.command("hand-over 1234").unwrap_err().contains("a cluster still writes"));
+    let mut old = old.again(archived.path("old.log"));
+    old.wait_ready();
+    await_status(&old, "raised CORRUPT");
+}
+
+impl Archived {
+    /// Restores the latest point under the old cluster's ID, but with other ports, and starts it.
+    fn start_restored(&self, name: &str, bump: &str) -> Server {
+        let peer = self.server.arguments.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=")).unwrap();
+        let data = self.path(&format!("{name}/data"));
+        let restore = format!("restore --revision=2 --bump-revision={bump} --data-dir={}", data.display());
+        self.command(&format!("{restore} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"))
+            .unwrap();
+        let port = free_port();
+        let mut arguments = serve_flags(port, &data);
+        arguments.extend([self.flag.clone(), SHORTEST_CLOCK.into()]);
+        Server::spawn(port, self.path(&format!("{name}.log")), &arguments)
+    }
+}
+
+#[test]
+fn a_restore_stops_only_a_cluster_that_was_down() {
+    for was_down in [true, false] {
+        let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+        archived.write(2, "put key first");
+        // A paused cluster is like one that can't reach the store.
+        archived.server.signal(if was_down { "KILL" } else { "STOP" });
+        let _restored = archived.start_restored("restored", "auto");
+        wait_until("it has taken over", || archived.command("list").unwrap().contains("Incarnation 2"));
+        if !was_down {
+            archived.server.signal("CONT");
+            await_status(&archived.server, "give this one another --archive");
+        }
+        if !was_down {
+            archived.server.signal("KILL");
+        }
+        archived.server.wait();
+        let mut again = archived.server.again(archived.path("again.log"));
+        again.wait_ready();
+        await_status(&again, if was_down { "raised CORRUPT" } else { "give this one another --archive" });
+        assert_eq!(again.command("put key second").is_err(), was_down);
+    }
+}
+
+#[test]
+fn a_member_that_was_restored_below_its_archive_does_not_serve() {
+    let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+    archived.write(2, "put key first");
+    archived.write(3, "put key second");
+    kill(&mut archived.server);
+    let mut restored = archived.start_restored("restored", "0");
+    restored.wait_for("have seen revision 3");
+    assert_eq!(restored.wait().code(), Some(1));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! One archive of several cells.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use tailwater_testkit::wait_until;
 
 use super::{Cell, assemble, assert_refused, replace};
@@ -102,4 +104,28 @@ fn a_dead_cell_is_left_out_or_replaced_from_its_own_end() {
     new.flags.clear();
     new.start();
     home.says("cells show", "not archived");
+}
+
+#[test]
+fn a_cell_that_was_away_holds_no_time_back_and_keeps_its_last_revision_in_all_archives() {
+    let (home, mut cell, archive) = archived();
+    let run = |words: &str| command(&format!("archive {words} {archive}"));
+    cell.kill();
+    home.ok("put a 2");
+    home.ok("put a 3");
+    std::thread::sleep(Duration::from_millis(300));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap();
+    let point = format!("--time={} {archive}", tailwater_archive::format_time(now));
+    std::thread::sleep(Duration::from_millis(300));
+    home.ok("del a");
+    let all = format!("archive restore {point} --snapshot={}", home.path("all"));
+    wait_until("the cell is named", || command(&all).unwrap_err().contains("cell b: "));
+    run("base --cell=home").unwrap();
+    run("prune --keep-latest").unwrap();
+    assert!(run("list").unwrap().contains("All cells reach revision"));
+
+    cell.start();
+    put(&home, &archive, "b 1");
+    home.ok(&format!("restore {point} --prefix=a --prefix=b"));
+    assert_eq!(home.all(), "a 3 b 0");
 }

@@ -242,3 +242,25 @@ fn timed_a_paused_cell_does_not_slow_down_calls_that_can_do_without_it() {
         assert!(began.elapsed() < Duration::from_millis(1500), "{line} has waited for the cell");
     }
 }
+
+#[test]
+fn a_home_is_replaced_from_a_backup_that_is_older_than_the_password() {
+    let (mut home, mut cell) = two_cells();
+    for line in ["user add root:old", "user grant-role root root", "auth enable"] {
+        home.ok(line);
+    }
+    home.login = "--user=root:old".into();
+    let restore = home.save("");
+    for line in ["user add admin:new", "user grant-role admin root", "user add guest:new"] {
+        home.ok(line);
+    }
+    cell.login = "--user=guest:new".into();
+    home.restore(&format!("{restore} --cell=home"));
+    assert!(cell.ok("status").contains("\ncell home\n"));
+    home.refuses(&format!("snapshot save {}", home.path("nightly")), "--detached");
+    home.save("--detached");
+    cell.refuses(&replace("home", &home), "permission denied");
+    cell.login = "--user=admin:new".into();
+    cell.ok(&replace("home", &home));
+    assert_eq!(cell.all(), "a 1 b 1");
+}

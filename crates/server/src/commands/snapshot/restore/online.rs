@@ -6,16 +6,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use tailwater_api::etcdserverpb::AuthenticateRequest;
 use tailwater_api::mirror::Lease;
 use tailwater_api::mvccpb::Event;
 use tailwater_consensus::{RestoredState, StoredLease};
 use tailwater_gateway::{Restoration, Restored, Restoring};
 use tailwater_mirror::{Dialer, Etcd, GrpcDialer, OnlineCopy};
 use tailwater_model::LeaseId;
+use tailwater_tls::ClientTls;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::flags::ConnectFlags;
+use crate::commands::connection::{self, Purpose};
+use crate::flags::{ClusterFlags, ConnectFlags};
 
 /// The copy fails if etcd has further revisions, but sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -36,7 +39,10 @@ impl Download {
     /// Fails if no endpoint can be used, or the file can't be written.
     pub(super) fn begin(endpoints: &str, flags: &ConnectFlags, directory: &Path) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let (dialer, urls) = (GrpcDialer::new(flags.tls()).with_login(flags.login()?), flags.urls(endpoints));
+        let connection = runtime.block_on(connection::open(&ClusterFlags::at(endpoints, flags), Purpose::Read))?;
+        let login = connection.login().cloned().map(|(name, password)| AuthenticateRequest { name, password });
+        let dialer = GrpcDialer::new(ClientTls::new(connection.tls())).with_login(login);
+        let urls = connection.urls();
         let copy = runtime.block_on(async {
             let etcd = Etcd::connect(&dialer, &urls).await?;
             tracing::info!("downloading a snapshot");

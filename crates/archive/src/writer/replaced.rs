@@ -1,0 +1,62 @@
+//! Decides whether the cluster of a later life has replaced this one, or is only a copy that has taken its archive.
+//!
+//! A replaced cluster must stop taking writes. But a copy for staging must never stop a running production, so a cluster
+//! counts as replaced only if the operator has handed its archive over, or if it was down meanwhile.
+
+use tailwater_api::archive::{Mark, NotesRequest, NotesResponse, notes_response::Sequel};
+
+use super::Writer;
+use super::life::history_of;
+use crate::ArchiveError;
+use crate::archive::{folder, if_whole};
+use crate::requests::successor_name;
+
+impl Writer {
+    /// The head must be that of the cell's `own` life.
+    pub(super) async fn is_replaced(&self, own: u64, last: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+        let mut taken_ms = None;
+        for number in own + 1..=last {
+            let Some(life) = if_whole(self.archive.life(number).await)? else { continue };
+            if self.archive.exists(&successor_name(number - 1, life.history_id)).await? {
+                return Ok(true);
+            }
+            taken_ms.get_or_insert(life.began_ms);
+        }
+        // After the next restart, nothing else might show that the cell was running.
+        let was_running = format!("{}/{:x}", folder(own + 1, "running"), history_of(cell));
+        if self.archive.exists(&was_running).await? {
+            return Ok(false);
+        }
+        if let Some(taken_ms) = taken_ms
+            && self.was_down(taken_ms, cell).await?
+        {
+            return Ok(true);
+        }
+        self.archive.create_marker(&was_running).await?;
+        Ok(false)
+    }
+
+    /// Whether the cell has had an election since its last segment, and no write just before `taken_ms`.
+    async fn was_down(&self, taken_ms: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+        let archived = self.head.borrow().message.to;
+        let Some(mut after) = archived.filter(|end| end.term != cell.end.unwrap_or_default().term) else {
+            return Ok(false);
+        };
+        // A cluster that has failed is quiet for twice as long before another takes over.
+        let before_ms = u64::try_from(self.archive.intervals.quiet.as_millis() / 2).unwrap_or(u64::MAX);
+        loop {
+            let answer = self.ask(NotesRequest { after: Some(after), ..NotesRequest::default() }).await?;
+            match answer.sequel() {
+                Sequel::Follows => {}
+                // A cluster that was down has written too little to lose its notes.
+                Sequel::Lost => return Ok(false),
+                Sequel::OtherPast => return Ok(true),
+            }
+            match answer.notes.iter().find(|note| note.clock_ms >= taken_ms.saturating_sub(before_ms)) {
+                Some(note) => return Ok(note.clock_ms > taken_ms),
+                None if answer.notes.is_empty() => return Ok(true),
+                None => after = Mark { notes: after.notes + answer.notes.len() as u64, ..after },
+            }
+        }
+    }
+}

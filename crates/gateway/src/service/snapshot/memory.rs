@@ -1,0 +1,79 @@
+//! A snapshot of the keys in a fanout's memory. After the loss of a majority, they may be the last copy of some writes.
+//!
+//! It has no history and no quotas. A fanout doesn't know the TTLs of leases, so each gets the shortest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tailwater_api::cells::Table;
+use tailwater_fanout::Fanout;
+use tailwater_model::{Event, KeyRange, Revision, Source, SourceError};
+use tailwater_snapshot::{Facts, Lease, RowRevision, WriteError};
+
+use super::asked::refused;
+use super::{Ended, Planned, Row, Rows, STORAGE_VERSION, SnapshotPieces, SnapshotThread, facts, unknown};
+use crate::wire::status::Fault;
+
+/// Bytes of keys in one read. The values are shared, not copied.
+const CHUNK_BYTES: usize = 64 << 20;
+
+struct Memory {
+    /// One put for each key, in the order of their revisions.
+    events: Vec<Arc<Event>>,
+    table: Option<Table>,
+}
+
+/// Starts a snapshot of `fanout`, whose cell has the ID `cluster_id`.
+pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, Fault> {
+    if !fanout.scope().is_all() {
+        return Err(refused("this fanout holds only its --prefixes; use one that holds all keys"));
+    }
+    let (source, state) = (fanout.source(), fanout.snapshot());
+    let mut table = state.cells.as_ref().map(|table| table.without_secret());
+    for cell in table.iter_mut().flat_map(|table| &mut table.cells) {
+        cell.is_left_out = !cell.is_removed && cell.cluster_id != cluster_id;
+    }
+    SnapshotThread::start(move |thread| {
+        let (revision, events) = live_keys(&*source).map_err(|error| Ended::Failed(unknown(error)))?;
+        if events.last().is_some_and(|event| event.revision() > revision) || source.transfer_end() > revision {
+            return Err(Ended::Failed(refused("this fanout still gets writes; take an ordinary snapshot")));
+        }
+        let ids = events.iter().map(|event| event.lease().0).filter(|id| *id != 0);
+        // The file orders leases by their big-endian bytes.
+        let leases: BTreeMap<_, _> = ids.map(|id| (id.to_be_bytes(), Lease { id, ttl: 1, remaining_ttl: 0 })).collect();
+        let facts = Facts {
+            auth: facts::auth(&state.auth),
+            scheduled_compaction: Some(revision.0),
+            finished_compaction: Some(revision.0),
+            storage_version: Some(STORAGE_VERSION.to_owned()),
+            ..Facts::default()
+        };
+        let leases = leases.into_values().collect();
+        thread.send(&Planned::new(Memory { events, table }, revision.0, facts, leases, Vec::new())?)
+    })
+}
+
+fn live_keys(source: &dyn Source) -> Result<(Revision, Vec<Arc<Event>>), SourceError> {
+    let (begun, _) = source.transfer_begin()?;
+    let mut chunk = source.transfer(&KeyRange::all(), None, CHUNK_BYTES)?;
+    let mut events = chunk.events;
+    while let Some(after) = chunk.resume_after {
+        chunk = source.transfer(&KeyRange::all(), Some(&after), CHUNK_BYTES)?;
+        events.extend(chunk.events);
+    }
+    events.sort_unstable_by_key(|event| (event.revision(), event.sub()));
+    Ok((begun.revision, events))
+}
+
+impl Rows for Memory {
+    fn table(&self) -> Option<Table> {
+        self.table.clone()
+    }
+
+    fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
+        for event in &self.events {
+            each(RowRevision { main: event.revision().0, sub: i64::from(event.sub()) }, Row::Put(&event.key_value()))?;
+        }
+        Ok(())
+    }
+}

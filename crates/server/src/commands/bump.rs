@@ -1,0 +1,49 @@
+//! `--bump-revision=auto`.
+//!
+//! The new revision is the time in microseconds since 1970. A cluster's revision grows more slowly than that, so it lies
+//! above those of all earlier restores, without a record of them.
+
+use anyhow::ensure;
+use tailwater_model::Revision;
+
+use crate::node::archiving::now_ms;
+
+/// Clients may have seen revisions that no backup has. This is far more than those.
+const MARGIN: u64 = 1_000_000_000;
+/// Clients that hold revisions in floating point are exact below 2^53. This leaves them 10^15 more.
+const REVISION_MAX: u64 = (1 << 53) - 1_000_000_000_000_000;
+
+/// Returns by how much to raise the `restored` revision. `highest` is the highest one that an archive knows of.
+///
+/// # Errors
+/// Fails if the result would be too high.
+pub(super) fn automatic(restored: Revision, highest: Revision) -> anyhow::Result<u64> {
+    at(now_ms(), restored.0.unsigned_abs(), highest.0.unsigned_abs())
+}
+
+fn at(now_ms: u64, restored: u64, highest: u64) -> anyhow::Result<u64> {
+    let (clock, known) = (now_ms.saturating_mul(1000), restored.max(highest));
+    // Passing the clock without need would put this revision above that of the next restore.
+    let revision = if clock > known { clock } else { known.saturating_add(MARGIN) };
+    ensure!(
+        revision <= REVISION_MAX,
+        "--bump-revision=auto would give revision {revision}, which is too close to 2^53; check the clock, or give an amount"
+    );
+    Ok(revision - restored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_revision_passes_the_clock_and_the_archive_and_stays_exact_in_floating_point() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let raised = |now_ms, restored, highest| at(now_ms, restored, highest).ok().map(|bump| restored + bump);
+        assert_eq!(raised(NOW_MS, 7, 9), Some(NOW_MS * 1000));
+        assert_eq!(raised(NOW_MS + 1, NOW_MS * 1000 + 5, 0), Some(NOW_MS * 1000 + 1000));
+        assert_eq!(raised(0, 7, NOW_MS), Some(NOW_MS + MARGIN));
+        assert_eq!(raised(0, NOW_MS, 0), Some(NOW_MS + MARGIN));
+        assert_eq!((raised(5 * NOW_MS, 7, 9), raised(NOW_MS, 7, 1 << 53)), (None, None));
+    }
+}

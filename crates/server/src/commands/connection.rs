@@ -1,0 +1,195 @@
+//! Chooses the cluster that a command reaches, and how it logs in there. Flags win over the `ETCDCTL_*` variables.
+//!
+//! Earlier releases ignored the variables, and a script may have set them for another cluster. So they never lead a
+//! change to another address, and never break a command line that works without them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::future::join_all;
+use tailwater_api::errors::USER_EMPTY;
+use tailwater_client::{Error, api};
+pub(crate) use tailwater_ctl::Connection;
+use tailwater_tls::{Target, with_scheme};
+use tokio::time::timeout;
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
+
+use super::question;
+use crate::flags::ClusterFlags;
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+/// The timeout of a call that tries a connection out.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a command does to its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It reads pages that need no login.
+    Look,
+    Read,
+    /// It changes the cluster, or nobody would notice that it has read the wrong one.
+    Change,
+}
+
+/// How far a connection gets.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rights {
+    Anonymous,
+    User,
+    Root,
+}
+
+/// Returns the connection of the flags alone, unless the variables get further.
+///
+/// # Errors
+/// Fails if a flag can't be used, or a variable names another cluster than the one that would be changed.
+pub(crate) async fn open(flags: &ClusterFlags, purpose: Purpose) -> anyhow::Result<Connection> {
+    let mut flags = flags.clone();
+    if let Some(user) = flags.connect.user.as_ref().filter(|user| !user.contains(':')) {
+        let password = flags.connect.password.take().or_else(|| variable("ETCDCTL_PASSWORD"));
+        ensure!(
+            password.is_some() || question::is_terminal(),
+            "--user {user:?} needs a password: --user={user}:PASSWORD, or --password"
+        );
+        flags.connect.password = password;
+    }
+    if !is_named(&flags) && default_endpoint(variable).is_err() {
+        return with_variables(&flags, purpose);
+    }
+    let alone = Connection::new(&flags.arguments(), false).map_err(anyhow::Error::msg)?;
+    ensure!(alone.endpoints().iter().any(|endpoint| !endpoint.is_empty()), "--endpoints is empty");
+    if !has_variables() {
+        return Ok(alone);
+    }
+    let own = rights(&alone).await.ok();
+    if own >= Some(if purpose == Purpose::Look { Rights::Anonymous } else { Rights::Root }) {
+        return Ok(alone);
+    }
+    if let Some((user, password)) = alone.login() {
+        // The user may have typed this already.
+        (flags.connect.user, flags.connect.password) = (Some(user.clone()), Some(password.clone()));
+    } else if would_wait_for_password() {
+        return Ok(alone);
+    }
+    let filled = async {
+        let filled = with_variables(&flags, purpose)?;
+        anyhow::Ok((rights(&filled).await?, filled))
+    };
+    match filled.await {
+        Ok((rights, filled)) if Some(rights) > own => return Ok(filled),
+        Err(error) if own <= Some(Rights::Anonymous) => {
+            tailwater_ctl::complain(&format!("warning: with the ETCDCTL_* variables: {error}"));
+        }
+        _ => {}
+    }
+    Ok(alone)
+}
+
+/// Returns the connection of the flags and all variables, without trying it.
+///
+/// # Errors
+/// See [`open`].
+pub(crate) fn with_variables(flags: &ClusterFlags, purpose: Purpose) -> anyhow::Result<Connection> {
+    let mut flags = flags.clone();
+    if purpose == Purpose::Change && !is_named(&flags) {
+        flags.endpoints = Some(default_endpoint(variable)?);
+    }
+    Connection::new(&flags.arguments(), true).map_err(anyhow::Error::msg)
+}
+
+/// Fails if the endpoints that answer belong to different clusters. A client would use any of them.
+pub(crate) async fn check_one_cluster(connection: &Connection) -> anyhow::Result<()> {
+    let ask = async |url: String| {
+        let client = connection.at(&url).builder(TRIAL_TIMEOUT).build().ok()?;
+        let status = client.status(api::StatusRequest {}).with_subscriber(NoSubscriber::new());
+        Some((timeout(TRIAL_TIMEOUT, status).await.ok()?.ok()?.header?.cluster_id, url))
+    };
+    let urls = connection.urls();
+    if urls.len() < 2 {
+        return Ok(());
+    }
+    let clusters: BTreeMap<_, _> = join_all(urls.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let named: Vec<_> = clusters.iter().map(|(id, url)| format!("{url} is of cluster {id:x}")).collect();
+    ensure!(named.len() < 2, "the endpoints belong to different clusters: {}", named.join(", "));
+    Ok(())
+}
+
+/// Returns why a call has failed, without the endpoint.
+pub(crate) fn reason(error: &Error) -> String {
+    match error {
+        Error::Timeout { waited, .. } => format!("no answer within {waited:?}"),
+        _ if error.reason().contains("frame with invalid size") => {
+            "the answer isn't gRPC; check the port, and whether it needs https://".into()
+        }
+        _ => error.reason(),
+    }
+}
+
+fn is_named(flags: &ClusterFlags) -> bool {
+    flags.endpoints.is_some() || flags.discovery_srv.is_some()
+}
+
+fn variable(name: &str) -> Option<String> {
+    Some(std::env::var_os(name)?.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
+}
+
+fn has_variables() -> bool {
+    std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with("ETCDCTL_") && name != "ETCDCTL_API")
+}
+
+fn would_wait_for_password() -> bool {
+    let lacks_password = variable("ETCDCTL_USER").is_some_and(|user| !user.contains(':'));
+    lacks_password && variable("ETCDCTL_PASSWORD").is_none() && !question::is_terminal()
+}
+
+async fn rights(connection: &Connection) -> anyhow::Result<Rights> {
+    let client = connection.builder(TRIAL_TIMEOUT).build()?;
+    let is_denied = |error: &Error| error.code() == Some(tonic::Code::PermissionDenied);
+    // A trial that fails is no news for the log.
+    match client.status(api::StatusRequest {}).with_subscriber(NoSubscriber::new()).await {
+        Err(error) if error.reason() == USER_EMPTY || is_denied(&error) => return Ok(Rights::Anonymous),
+        Err(error) => bail!("{}: {}", connection.urls().join(","), reason(&error)),
+        Ok(_) => {}
+    }
+    let users = client.user_list(api::AuthUserListRequest {}).with_subscriber(NoSubscriber::new()).await;
+    Ok(if users.is_err_and(|error| is_denied(&error)) { Rights::User } else { Rights::Root })
+}
+
+/// Returns the default endpoint, with https if `ETCDCTL_ENDPOINTS` says so. Fails if a variable names another address.
+fn default_endpoint(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<String> {
+    let is_default = |target: &Target| [DEFAULT_ENDPOINT, "localhost:2379"].contains(&target.authority().as_str());
+    let mut is_secure = false;
+    for name in ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS"] {
+        let value = variable(name).unwrap_or_default();
+        for endpoint in value.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()) {
+            let Some(target) = Target::of(&with_scheme(endpoint, false)).filter(is_default) else {
+                bail!(
+                    "{name} names {value}, but this command would use {DEFAULT_ENDPOINT}; name the cluster with \
+                     --endpoints"
+                );
+            };
+            is_secure |= target.is_secure();
+        }
+    }
+    Ok(if is_secure { with_scheme(DEFAULT_ENDPOINT, true) } else { DEFAULT_ENDPOINT.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variable_never_leads_a_change_to_another_address() {
+        let with = |set: &str, value: &str| default_endpoint(|name| (name == set).then(|| value.to_owned())).ok();
+        for same in ["", "127.0.0.1:2379", "http://127.0.0.1:2379/, localhost:2379"] {
+            assert_eq!(with("ETCDCTL_ENDPOINTS", same).as_deref(), Some(DEFAULT_ENDPOINT), "{same}");
+        }
+        assert_eq!(with("ETCDCTL_ENDPOINTS", "https://localhost:2379").as_deref(), Some("https://127.0.0.1:2379"));
+        for other in ["127.0.0.1:2479", "127.0.0.1:2379,other:2379", "unix://localhost:2379", "\u{fffd}"] {
+            assert_eq!(with("ETCDCTL_ENDPOINTS", other), None, "{other}");
+        }
+        assert_eq!(with("ETCDCTL_DISCOVERY_SRV", "example.test"), None);
+    }
+}

@@ -1,0 +1,136 @@
+//! `tailwater history`: shows the versions of a key since the last compaction, by a watch from the past.
+
+mod kubernetes;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::Bytes;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_client::{Client, Error, api};
+use tailwater_text::size;
+use tokio::time::{Instant, timeout};
+
+use super::connection::{self, Purpose};
+use super::print::{escaped, remark, say};
+use crate::flags::ClusterFlags;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A server answers a request for progress only once the watch has caught up, so it is repeated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a server may search its history without an answer.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// Flags of `tailwater history`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KeyHistoryFlags {
+    /// The key
+    #[arg(value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    /// Also print the values
+    #[arg(long)]
+    values: bool,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+/// Prints versions, oldest first.
+#[derive(Default)]
+struct Printer {
+    shows_values: bool,
+    /// The revision of the last version that was printed.
+    last: i64,
+    /// Whether that version exists, and isn't being deleted.
+    is_alive: bool,
+    /// The revision before the last deletion began.
+    before_deletion: Option<i64>,
+}
+
+impl Printer {
+    /// A delete has the version 0.
+    fn print(&mut self, version: &KeyValue) -> anyhow::Result<()> {
+        let revision = version.mod_revision;
+        if revision <= self.last {
+            return Ok(());
+        }
+        let is_terminating = kubernetes::is_terminating(&version.value);
+        let is_alive = version.version > 0 && !is_terminating;
+        if self.is_alive && !is_alive {
+            self.before_deletion = Some(revision - 1);
+        }
+        (self.last, self.is_alive) = (revision, is_alive);
+        if version.version == 0 {
+            return say(&format!("{revision:>12}  delete"));
+        }
+        let value = if self.shows_values { escaped(&version.value) } else { size::decimal(version.value.len() as u64) };
+        say(&format!("{revision:>12}  put{}  {value}", if is_terminating { " (terminating)" } else { "" }))
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(flags: &KeyHistoryFlags) -> ExitCode {
+    super::block_on(Box::pin(history(flags)))
+}
+
+async fn history(flags: &KeyHistoryFlags) -> anyhow::Result<()> {
+    let connection = connection::open(&flags.cluster, Purpose::Read).await?;
+    connection::check_one_cluster(&connection).await?;
+    let (client, key) = (connection.builder(CALL_TIMEOUT).build()?, Bytes::from(flags.name.clone()));
+    let failed = |error: Error| anyhow!("{}: {}", connection.urls().join(","), connection::reason(&error));
+    let read = |revision| client.range(api::RangeRequest { key: key.clone(), revision, ..Default::default() });
+    let newest = read(0).await.map_err(failed)?.header.unwrap_or_default().revision;
+    let mut printer = Printer { shows_values: flags.values, ..Printer::default() };
+    let mut oldest = 1;
+    while let Some(compacted) = replay(&client, &key, oldest..=newest, &mut printer).await? {
+        oldest = compacted;
+        for version in &read(compacted).await.map_err(failed)?.kvs {
+            printer.print(version)?;
+        }
+    }
+    let key = escaped(&key);
+    ensure!(
+        printer.last > 0,
+        "the cluster's history has no version of {key}, which must be a whole key; `tailwater archive history` reaches back before the last compaction"
+    );
+    if oldest > 1 {
+        remark(&format!("The history before revision {oldest} is compacted."));
+    }
+    printer
+        .before_deletion
+        .map_or(Ok(()), |before| say(&format!("Revision {before} is the last before it was deleted.")))
+}
+
+/// Prints the versions in `revisions`. Returns the compacted revision if they begin below it.
+async fn replay(
+    client: &Client,
+    key: &Bytes,
+    revisions: std::ops::RangeInclusive<i64>,
+    printer: &mut Printer,
+) -> anyhow::Result<Option<i64>> {
+    let start_revision = *revisions.start();
+    let mut watch = client.watch(api::WatchCreateRequest { key: key.clone(), start_revision, ..Default::default() });
+    let mut heard = Instant::now();
+    loop {
+        let Ok(answer) = timeout(PROGRESS_INTERVAL, watch.next()).await else {
+            ensure!(heard.elapsed() < SILENCE_MAX, "the cluster doesn't answer the watch");
+            watch.request_progress();
+            continue;
+        };
+        let answer = answer?.context("the cluster has ended the watch")?;
+        if answer.compact_revision > start_revision {
+            return Ok(Some(answer.compact_revision));
+        }
+        ensure!(!answer.canceled, "the cluster has ended the watch: {}", answer.cancel_reason);
+        heard = Instant::now();
+        for version in answer.events.iter().filter_map(|event| event.kv.as_ref()) {
+            printer.print(version)?;
+        }
+        let progress = answer.header.filter(|_| answer.events.is_empty()).map_or(0, |header| header.revision);
+        if progress.max(printer.last) >= *revisions.end() {
+            return Ok(None);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Prints lines and keys, for the commands that show or restore history.
+
+use std::io::{ErrorKind, Write as _};
+
+use tailwater_archive::Difference;
+
+/// Prints a line for people, outside the output that scripts read.
+pub(super) fn remark(line: &str) {
+    writeln!(std::io::stderr(), "{line}").ok();
+}
+
+/// Prints a line. A reader that has left, such as `head`, is no error.
+pub(super) fn say(line: &str) -> anyhow::Result<()> {
+    match writeln!(std::io::stdout(), "{line}") {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn say_difference(key: &[u8], difference: Difference) -> anyhow::Result<()> {
+    let sign = match difference {
+        Difference::Added => '+',
+        Difference::Changed => '~',
+        Difference::Deleted => '-',
+    };
+    say(&format!("{sign} {}", escaped(key)))
+}
+
+/// Returns a key or a value as one line that a terminal shows and doesn't obey.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let character = |character: char| match character {
+        '"' | '\'' => character.to_string(),
+        _ => character.escape_debug().to_string(),
+    };
+    let chunk = |chunk: std::str::Utf8Chunk<'_>| {
+        chunk.valid().chars().map(character).collect::<String>() + &chunk.invalid().escape_ascii().to_string()
+    };
+    bytes.utf8_chunks().map(chunk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_stay_on_one_line_and_keep_their_letters() {
+        assert_eq!(escaped("/größe/\"a\"\n\x1b[2J\\".as_bytes()), "/größe/\"a\"\\n\\u{1b}[2J\\\\");
+        assert_eq!(escaped(b"k8s\0\xff"), "k8s\\0\\xff");
+    }
+}

@@ -1,0 +1,112 @@
+//! `tailwater restore`: finds the earlier state of some keys, which `put_back` then writes.
+
+mod put_back;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use tailwater_api::errors::COMPACTED;
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_model::{CellTable, Scope};
+use tailwater_snapshot::{Change, Shape};
+
+pub(super) use self::put_back::PutBack;
+use super::print::remark;
+use crate::flags::PutBackFlags;
+use crate::telemetry::{self, LogConfig};
+
+/// The chosen keys as they once were.
+pub(super) struct Earlier {
+    /// Says when that was, such as "revision 7".
+    pub(super) name: String,
+    pub(super) keys: BTreeMap<Bytes, Version>,
+    /// The TTLs of leases by their IDs, where they are known.
+    pub(super) ttls: BTreeMap<i64, i64>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Version {
+    pub(super) value: Bytes,
+    pub(super) lease: i64,
+}
+
+impl From<&KeyValue> for Version {
+    fn from(key_value: &KeyValue) -> Self {
+        Self { value: key_value.value.clone(), lease: key_value.lease }
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(flags: &PutBackFlags) -> ExitCode {
+    telemetry::start_log(&LogConfig::warnings());
+    super::block_on(Box::pin(restore(flags)))
+}
+
+async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
+    let flags = &flags.clone().with_single_keys()?;
+    if !flags.store.archive.is_empty() {
+        return Box::pin(super::archive::put_back(flags)).await;
+    }
+    let put_back = PutBack::connect(&flags.keys, &flags.cluster).await?;
+    let earlier = match (&flags.snapshot, flags.revision) {
+        (Some(path), revision) => of_snapshot(path, revision, &put_back.scope)?,
+        (None, Some(revision)) => of_history(&put_back, revision).await?,
+        (None, None) => bail!("--time needs --archive"),
+    };
+    put_back.finish(&put_back.preview(earlier).await?).await
+}
+
+async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Earlier> {
+    let mut keys = BTreeMap::new();
+    let read = put_back.each_key(revision, |found| drop(keys.insert(found.key.clone(), found.into()))).await;
+    ensure!(
+        !read.as_ref().is_err_and(|error| error.reason() == COMPACTED),
+        "the cluster has compacted revision {revision}; take the keys from a --snapshot or an --archive"
+    );
+    read.with_context(|| format!("cannot read revision {revision}"))?;
+    Ok(Earlier { name: format!("revision {revision}"), keys, ttls: BTreeMap::new() })
+}
+
+fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope) -> anyhow::Result<Earlier> {
+    let (reader, name) = super::snapshot::open(path, false)?;
+    if let Some(table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
+        // Those keys would be deleted.
+        let owners = scope.spans().iter().flat_map(|span| table.split(span)).map(|(slot, _)| &table[slot]);
+        if let Some(cell) = owners.into_iter().find(|cell| cell.is_left_out) {
+            bail!("{name} was saved without the cell {}, which holds some of these keys", cell.name);
+        }
+    }
+    let shape = Shape::of(&reader, &reader.facts()?)?;
+    let (revision, oldest) = (revision.unwrap_or(shape.revision), shape.compacted.max(1));
+    ensure!(
+        (oldest..=shape.revision).contains(&revision),
+        "{name} has only the revisions from {oldest} to {}",
+        shape.revision
+    );
+    let mut keys = BTreeMap::new();
+    let mut history = reader.history()?;
+    while let Some((_, change)) = history.next()?.filter(|(at, _)| at.main <= revision) {
+        match change {
+            Change::Put { key_value, .. } if scope.contains(&key_value.key) => {
+                keys.insert(key_value.key.clone(), Version::from(&key_value));
+            }
+            Change::Delete { key } => drop(keys.remove(key.as_slice())),
+            Change::Put { .. } | Change::Bump => {}
+        }
+    }
+    if keys.is_empty() && oldest < revision {
+        remark(&format!("{name} also has earlier revisions, from {oldest} on; --revision chooses one."));
+    }
+    let mut ttls = BTreeMap::new();
+    let mut leases = reader.leases()?;
+    while let Some(lease) = leases.next()? {
+        // Our snapshots give the shortest TTL to a lease whose own they don't know.
+        if lease.ttl > 1 {
+            ttls.insert(lease.id, lease.ttl);
+        }
+    }
+    Ok(Earlier { name: format!("revision {revision} of {name}"), keys, ttls })
+}

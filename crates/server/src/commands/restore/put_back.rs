@@ -1,0 +1,239 @@
+//! Makes some keys of a running cluster what they once were, whatever the source of their earlier state.
+//!
+//! The changes are ordinary writes, so watchers see them and the rest of the cluster goes on. They aren't atomic, but
+//! the command is safe to repeat. A key that a client writes meanwhile is left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_archive::Difference;
+use tailwater_client::{Client, Error, api};
+use tailwater_ctl::complain;
+use tailwater_model::{KeyRange, Scope};
+
+use super::{Earlier, Version};
+use crate::commands::connection::{self, Purpose};
+use crate::commands::print::{escaped, say, say_difference};
+use crate::commands::question;
+use crate::flags::{ClusterFlags, KeysFlags};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of keys in one read of the cluster.
+const PAGE_KEYS: i64 = 500;
+/// Number of writes in flight.
+const WRITES_MAX: usize = 64;
+
+/// A cluster that has answered, and the keys that it is to get back.
+pub(in crate::commands) struct PutBack<'a> {
+    flags: &'a KeysFlags,
+    client: Client,
+    pub(in crate::commands) scope: Scope,
+    pub(in crate::commands) endpoints: String,
+    pub(in crate::commands) cluster_id: u64,
+}
+
+/// The writes that bring the earlier state back.
+pub(in crate::commands) struct Plan {
+    /// See [`Earlier::name`].
+    name: String,
+    repairs: BTreeMap<Bytes, Repair>,
+    /// The leases that have ended, and are granted again with their IDs and their full TTLs.
+    grants: Vec<api::LeaseGrantRequest>,
+}
+
+/// What must happen to one key.
+struct Repair {
+    /// The key's current revision; 0 if it doesn't exist.
+    mod_revision: i64,
+    /// `None` deletes the key.
+    put: Option<Version>,
+}
+
+impl Repair {
+    fn difference(&self) -> Difference {
+        match (self.mod_revision, &self.put) {
+            (_, None) => Difference::Deleted,
+            (0, Some(_)) => Difference::Added,
+            (_, Some(_)) => Difference::Changed,
+        }
+    }
+
+    fn lease(&self) -> i64 {
+        self.put.as_ref().map_or(0, |put| put.lease)
+    }
+}
+
+impl Plan {
+    /// Returns the highest revision of any value that the plan overwrites or deletes.
+    pub(in crate::commands) fn newest_replaced(&self) -> i64 {
+        self.repairs.values().map(|repair| repair.mod_revision).max().unwrap_or(0)
+    }
+
+    fn counts(&self) -> String {
+        let count = |difference| self.repairs.values().filter(|repair| repair.difference() == difference).count();
+        let [added, changed, deleted] = [Difference::Added, Difference::Changed, Difference::Deleted].map(count);
+        format!("{added} to add, {changed} to change, {deleted} to delete")
+    }
+}
+
+impl<'a> PutBack<'a> {
+    /// Connects, and checks that the user may read. The variables choose the cluster only if a user confirms it.
+    pub(in crate::commands) async fn connect(flags: &'a KeysFlags, cluster: &ClusterFlags) -> anyhow::Result<Self> {
+        let connection = if question::is_terminal() {
+            connection::with_variables(cluster, Purpose::Read)?
+        } else if flags.yes {
+            connection::with_variables(cluster, Purpose::Change)?
+        } else {
+            connection::open(cluster, Purpose::Change).await?
+        };
+        connection::check_one_cluster(&connection).await?;
+        let prefixes = flags.prefix.iter().map(|prefix| KeyRange::prefixed(prefix.clone().into()));
+        let keys = flags.single.iter().map(|key| KeyRange::Key(key.clone().into()));
+        let ranges: Vec<_> = prefixes.chain(keys).collect();
+        let (key, range_end) = ranges.first().context("name the keys with --prefix or --key")?.to_etcd();
+        let (client, endpoints) = (connection.builder(CALL_TIMEOUT).build()?, connection.endpoints().join(","));
+        let answer = client.range(api::RangeRequest { key, range_end, count_only: true, ..Default::default() }).await;
+        let unread = |error| anyhow!("cannot read the cluster at {endpoints}: {}", connection::reason(&error));
+        let cluster_id = answer.map_err(unread)?.header.unwrap_or_default().cluster_id;
+        Ok(Self { flags, client, scope: Scope::new(&ranges), endpoints, cluster_id })
+    }
+
+    /// Passes each chosen key to `each`, as it is at `revision`. 0 means now.
+    pub(super) async fn each_key(&self, revision: i64, mut each: impl FnMut(&KeyValue)) -> Result<(), Error> {
+        for (key, range_end) in self.scope.spans().iter().map(KeyRange::to_etcd) {
+            let mut request = api::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+            loop {
+                let page = self.client.range(request.clone()).await?;
+                page.kvs.iter().for_each(&mut each);
+                let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+                request.key = [&last.key[..], &[0]].concat().into();
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints what would change. On a terminal, also shows the cluster and the counts.
+    pub(in crate::commands) async fn preview(&self, earlier: Earlier) -> anyhow::Result<Plan> {
+        let Earlier { name, keys, ttls } = earlier;
+        let was_empty = keys.is_empty();
+        let repairs = self.compare(keys).await.context("cannot read the cluster")?;
+        if was_empty && repairs.is_empty() {
+            let now = if self.flags.missing { "" } else { ", neither now nor" };
+            complain(&format!("warning: no key has this prefix or name{now} at that point"));
+        }
+        let mut plan = Plan { name, repairs, grants: Vec::new() };
+        let left_out = self.find_leases(&mut plan, &ttls).await.context("cannot read the cluster's leases")?;
+        for (key, repair) in &plan.repairs {
+            say_difference(key, repair.difference())?;
+        }
+        for key in &left_out {
+            say(&format!("! {}", escaped(key)))?;
+        }
+        if !left_out.is_empty() {
+            say(&format!(
+                "Keys left out (!), because their leases have ended and the TTLs are unknown: {}.",
+                left_out.len()
+            ))?;
+        }
+        if question::is_terminal() {
+            let prefixes = self.flags.prefix.iter().map(|prefix| format!("Prefix:  {}\n", escaped(prefix.as_bytes())));
+            let (prefixes, counts): (String, _) = (prefixes.collect(), plan.counts());
+            let Self { cluster_id, endpoints, .. } = self;
+            question::show(&format!(
+                "Cluster: {cluster_id:x} at {endpoints}\n{prefixes}Back to: {}\nKeys:    {counts}\n",
+                plan.name
+            ))?;
+        }
+        Ok(plan)
+    }
+
+    /// Asks the user, if there is one, and writes.
+    pub(in crate::commands) async fn finish(&self, plan: &Plan) -> anyhow::Result<()> {
+        let Plan { name, repairs, .. } = plan;
+        if self.flags.dry_run {
+            return say(&format!("Keys that differ from {name}: {}. Nothing was written.", repairs.len()));
+        }
+        if question::is_terminal() && !self.flags.yes && !repairs.is_empty() {
+            ensure!(question::confirm("Write these changes?").await?, "cancelled; nothing was written");
+        }
+        let overtaken = self.apply(plan).await?;
+        say(&format!("Keys restored to {name}: {}.", repairs.len() - overtaken.len()))?;
+        let first = overtaken.first().map(|key| escaped(key)).unwrap_or_default();
+        ensure!(
+            overtaken.is_empty(),
+            "clients wrote {} keys meanwhile, such as {first}; they were left alone",
+            overtaken.len()
+        );
+        Ok(())
+    }
+
+    /// Returns the writes that turn the cluster's keys into `wanted`.
+    async fn compare(&self, mut wanted: BTreeMap<Bytes, Version>) -> Result<BTreeMap<Bytes, Repair>, Error> {
+        let mut repairs = BTreeMap::new();
+        let compare = |now: &KeyValue| {
+            let put = wanted.remove(&now.key);
+            if !self.flags.missing && put != Some(now.into()) {
+                repairs.insert(Bytes::copy_from_slice(&now.key), Repair { mod_revision: now.mod_revision, put });
+            }
+        };
+        self.each_key(0, compare).await?;
+        repairs.extend(wanted.into_iter().map(|(key, put)| (key, Repair { mod_revision: 0, put: Some(put) })));
+        Ok(repairs)
+    }
+
+    /// Adds the leases that have ended to the plan. Removes the keys of those without a TTL, and returns them.
+    async fn find_leases(&self, plan: &mut Plan, ttls: &BTreeMap<i64, i64>) -> Result<Vec<Bytes>, Error> {
+        let needed: BTreeSet<_> = plan.repairs.values().map(Repair::lease).filter(|id| *id != 0).collect();
+        let mut unknown = BTreeSet::new();
+        for id in needed {
+            if self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: false }).await?.ttl >= 0 {
+                continue;
+            }
+            if let Some(&ttl) = ttls.get(&id) {
+                plan.grants.push(api::LeaseGrantRequest { id, ttl });
+            } else {
+                unknown.insert(id);
+            }
+        }
+        Ok(plan.repairs.extract_if(.., |_, repair| unknown.contains(&repair.lease())).map(|(key, _)| key).collect())
+    }
+
+    /// Makes the repairs, and returns the keys that clients have written meanwhile.
+    async fn apply<'p>(&self, plan: &'p Plan) -> anyhow::Result<Vec<&'p Bytes>> {
+        let unwritable = |key: &Bytes| format!("cannot write {}", escaped(key));
+        if let Some(key) = plan.repairs.keys().next() {
+            // No key has this revision, so this only checks the user's rights.
+            let checked = self.client.compare_and_delete(key.clone(), i64::MAX).await;
+            checked.with_context(|| unwritable(key) + ", so nothing was written")?;
+        }
+        let writing = async {
+            for grant in &plan.grants {
+                self.client.lease_grant(*grant).await?;
+            }
+            let writes = stream::iter(&plan.repairs)
+                .map(|(key, repair)| async move { self.write(key, repair).await.with_context(|| unwritable(key)) });
+            writes.buffer_unordered(WRITES_MAX).try_filter_map(async |key| Ok(key)).try_collect().await
+        };
+        let written = tokio::select! {
+            written = writing => written,
+            Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+        };
+        written.context("the keys may be partly restored; run the command again")
+    }
+
+    /// Returns the key if a client has written it since it was read.
+    async fn write<'p>(&self, key: &'p Bytes, repair: &Repair) -> Result<Option<&'p Bytes>, Error> {
+        let written = match repair.put.clone() {
+            Some(Version { value, lease }) => {
+                let put = api::PutRequest { key: key.clone(), value, lease, ..Default::default() };
+                self.client.compare_and_put(put, repair.mod_revision).await?
+            }
+            None => self.client.compare_and_delete(key.clone(), repair.mod_revision).await?,
+        };
+        Ok(written.is_none().then_some(key))
+    }
+}

@@ -1,0 +1,47 @@
+//! Makes this member a mirror's leader if it can reach the etcd, and the leader can't.
+//!
+//! Only the leader talks to etcd, and it can't know whether another member would do better. So the followers find out.
+
+use std::time::Duration;
+
+use tailwater_consensus::Consensus;
+use tailwater_consensus::plane::{Plane, Request};
+use tailwater_mirror::Mirror;
+use tokio::time::timeout;
+
+use crate::node::freshness::MemberAge;
+use crate::node::rounds::next_round;
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The etcd must answer this many looks in a row. A leader whose etcd has just come back needs fewer to notice.
+const LOOKS: u32 = 5;
+
+/// Never returns.
+pub(in crate::node) async fn take_over(
+    consensus: &Consensus,
+    mirror: &Mirror,
+    age: &MemberAge,
+    write_plane: &dyn Plane,
+) {
+    let own = consensus.member_id();
+    let (mut looks, mut last_leader) = (0, own);
+    // If leading doesn't help, the cause lies elsewhere. So each member tries once in each outage.
+    let mut has_tried = false;
+    loop {
+        next_round(LOOK_INTERVAL).await;
+        let (leader, report) = (consensus.status().leader, age.for_readers());
+        has_tried &= report.is_leaderless || report.age.is_none_or(|age| age > LOOK_INTERVAL * 2);
+        // A mirror counts as leaderless while its leader doesn't hear from etcd.
+        let is_cut_off = report.is_leaderless && leader.0 != 0 && leader != own && leader == last_leader;
+        let may_lead = !has_tried && consensus.is_voter() && consensus.mirror().borrow().state.follows();
+        let is_better = is_cut_off && may_lead && timeout(ETCD_TIMEOUT, mirror.reaches_source()).await == Ok(true);
+        looks = if is_better { looks + 1 } else { 0 };
+        last_leader = leader;
+        if looks >= LOOKS && consensus.status().leader == leader {
+            tracing::warn!("the leader can't reach the etcd, and this member can; taking over");
+            has_tried = write_plane.ask_leader(Request::MoveLeader(own)).await.is_ok();
+            looks = 0;
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! `tailwater status`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+use futures_util::future::join_all;
+use tailwater_tls::{ClientTls, with_scheme};
+use tailwater_transport::{FetchError, LinkConfig, fetch_text};
+use tokio::time::Instant;
+
+use super::{Asking, Door, Survey, Surveyed, ask_all, table};
+use crate::commands::connection::{self, Connection, Purpose};
+use crate::flags::{StatusFlags, refuse};
+use crate::status::{self, CellStatus};
+
+/// Timeouts per node and in total.
+const PATIENCE: Duration = Duration::from_secs(3);
+const PATIENCE_IN_ALL: Duration = Duration::from_secs(60);
+/// Maximum number of nodes to query. Larger clusters must be surveyed in parts.
+const NODES_MAX: usize = 4096;
+/// A learner has a state of its own.
+const READYZ: &str = "/readyz?exclude=non_learner";
+const NOSPACE: &str = "NOSPACE is raised, so writes are refused. See \"NOSPACE\" in docs/operating/runbook.md";
+
+/// Runs the command.
+#[expect(clippy::print_stdout, reason = "a command for a terminal")]
+pub(crate) fn run(flags: &StatusFlags) -> ExitCode {
+    let running = async {
+        let (survey, asking) = wait(flags).await?;
+        match flags.write_out.as_str() {
+            "json" => println!("{}", status::json(&survey)),
+            _ => print!("{}", table::render_with_cells(&survey, &other_cells(&survey, &asking).await)),
+        }
+        flags.wait.and(survey.unready()).map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(Box::pin(running))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => refuse(&format!("{error:#}")),
+    }
+}
+
+/// Repeats the survey until all is ready, or `--wait` is over.
+async fn wait(flags: &StatusFlags) -> anyhow::Result<(Survey, Asking)> {
+    let began = Instant::now();
+    let mut connection = connection::open(&flags.cluster, Purpose::Look).await?;
+    loop {
+        let asking = asking(flags, &connection);
+        let surveyed = survey(&connection, &asking).await;
+        if flags.wait.is_none_or(|wait| began.elapsed() >= wait)
+            || surveyed.as_ref().is_ok_and(|it| it.unready().is_none())
+        {
+            return Ok((surveyed?, asking));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // Only a cluster that answers shows whether it needs the variables.
+        if surveyed.is_err() && connection.login().is_none() {
+            connection = connection::open(&flags.cluster, Purpose::Look).await?;
+        }
+    }
+}
+
+fn asking(flags: &StatusFlags, connection: &Connection) -> Asking {
+    // Any node with an endpoint's name might have answered there.
+    let hosts = connection.urls().into_iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
+    let names = hosts.filter(|host| host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('['));
+    let names = names.chain(flags.replica_server_names.clone()).collect();
+    let link = LinkConfig::for_client_urls(ClientTls::new(connection.tls()).with_server_names(names));
+    Asking {
+        clients: link.clone(),
+        peers: link,
+        prefers_peers: false,
+        patience: PATIENCE,
+        patience_in_all: PATIENCE_IN_ALL,
+        nodes_max: NODES_MAX,
+    }
+}
+
+/// Queries the endpoints, and every node that they report.
+///
+/// # Errors
+/// Fails if none of the endpoints answers.
+async fn survey(connection: &Connection, asking: &Asking) -> anyhow::Result<Survey> {
+    let doors = |(url, endpoint): (String, &String)| {
+        // The TLS flags may be meant only for the other nodes, as in earlier releases.
+        let mut doors = vec![Door::Client(with_scheme(endpoint, false)), Door::Client(url)];
+        doors.dedup();
+        doors
+    };
+    let survey = ask(connection.urls().into_iter().zip(connection.endpoints()).map(doors).collect(), asking).await;
+    if survey.nodes.iter().any(|surveyed| surveyed.answered) {
+        return Ok(survey);
+    }
+    let reasons: Vec<_> = survey.errors.iter().map(|error| format!("{}: {}", error.endpoint, error.reason)).collect();
+    bail!("no endpoint answers; {}", reasons.join("; "))
+}
+
+/// Like [`ask_all`], but a node is ready only if its `/readyz` agrees.
+async fn ask(doors: Vec<Vec<Door>>, asking: &Asking) -> Survey {
+    let mut survey = ask_all(doors, None, Vec::new(), asking).await;
+    let confirm = async |Surveyed { node, .. }: &mut Surveyed| {
+        let Some(url) = node.client_urls.first() else { return };
+        // The node may have answered at another URL, so only a refusal counts.
+        node.ready = !is_refusal(&fetch_text(url, READYZ, asking.patience, &asking.clients).await);
+    };
+    join_all(survey.nodes.iter_mut().filter(|it| it.answered && it.node.ready).map(confirm)).await;
+    if is_full(&survey, asking).await {
+        survey.warnings.push(NOSPACE.into());
+    }
+    survey
+}
+
+/// Whether NOSPACE is raised. Only `/health` shows that without a login.
+async fn is_full(survey: &Survey, asking: &Asking) -> bool {
+    let mut serving = survey.nodes.iter().filter(|it| it.answered && it.node.ready && !it.node.is_only_gateway());
+    let Some(url) = serving.find_map(|it| it.node.client_urls.first()) else { return false };
+    let probe = async |path| fetch_text(url, path, asking.patience, &asking.clients).await;
+    is_refusal(&probe("/health?serializable=true").await)
+        && probe("/health?serializable=true&exclude=NOSPACE").await.is_ok()
+}
+
+fn is_refusal(answer: &Result<String, FetchError>) -> bool {
+    matches!(answer, Err(FetchError::Answer { reason, .. }) if reason.starts_with("503"))
+}
+
+/// Surveys the cells that `survey` isn't about, and returns them with their names.
+async fn other_cells(survey: &Survey, asking: &Asking) -> Vec<(String, Survey)> {
+    let is_other = |cell: &&CellStatus| {
+        !survey.nodes.iter().any(|it| it.node.peer_urls.iter().any(|url| cell.peer_urls.contains(url)))
+    };
+    let ask_cell = async |cell: &CellStatus| {
+        let clients: Vec<_> = cell.client_urls.iter().map(|url| vec![Door::Client(url.clone())]).collect();
+        let peers = cell.peer_urls.iter().map(|url| vec![Door::Peer(url.clone())]).collect();
+        (cell.name.clone(), ask(if clients.is_empty() { peers } else { clients }, asking).await)
+    };
+    // Nodes of earlier releases don't name the cells' URLs.
+    let others = survey.cells.iter().filter(|cell| !cell.peer_urls.is_empty()).filter(is_other);
+    join_all(others.map(ask_cell)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::ClusterFlags;
+
+    #[tokio::test]
+    async fn endpoints_that_do_not_answer_are_named() {
+        let connection = Connection::new(&["--endpoints=127.0.0.1:1".into()], false).expect("a URL");
+        let cluster = ClusterFlags::default();
+        let flags = StatusFlags { replica_server_names: Vec::new(), wait: None, write_out: String::new(), cluster };
+        let error = survey(&connection, &asking(&flags, &connection)).await.expect_err("nobody is there").to_string();
+        assert!(error.starts_with("no endpoint answers; http://127.0.0.1:1: "), "{error}");
+    }
+}

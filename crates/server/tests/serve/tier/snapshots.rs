@@ -1,0 +1,63 @@
+//! Tests that a snapshot through a fanout is current, or says that it isn't.
+
+use tailwater_testkit::wait_until;
+
+use super::*;
+use crate::support::command;
+
+/// Returns what the command has written to its errors, and the revision of its file if it has succeeded.
+fn save(server: &Server, flags: &[&str]) -> (String, Option<i64>) {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, endpoints) = (folder.path().join("backup"), format!("--endpoints=127.0.0.1:{}", server.port));
+    let (code, errors) =
+        outcome(tailwater(&[&["snapshot", "save", file.to_str().unwrap(), &endpoints], flags].concat()));
+    let status = (code == Some(0)).then(|| command(&format!("snapshot status {}", file.display())).unwrap());
+    (errors, status.map(|status| status.split(", ").nth(1).unwrap().parse().unwrap()))
+}
+
+#[test]
+fn a_snapshot_never_comes_from_a_member_that_is_behind() {
+    let members = Members::start(3);
+    let mut fanout = members.fanout("fanout", &[]);
+    fanout.wait_ready();
+    for member in &members.servers {
+        member.signal("STOP");
+        wait_until("the others take writes", || fanout.command("put key value").is_ok());
+        let revision = fanout.revision_of("get key");
+        member.signal("CONT");
+        let (errors, saved) = save(&fanout, &[]);
+        assert!(saved >= Some(revision) && errors.contains("It is of the cluster"), "{errors}");
+    }
+}
+
+#[test]
+fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
+    let mut members = Members::start(3);
+    let mut fanout = members.fanout("front", &[]);
+    fanout.wait_ready();
+    fanout.command("put early 1").unwrap();
+    members.servers[2].signal("TERM");
+    members.servers[2].wait();
+    wait_until("the others take writes", || fanout.command("put late 1").is_ok());
+    let revision = fanout.revision_of("get late");
+    members.kill(0);
+    members.kill(1);
+    members.servers[2] = members.spawn(2, &[]);
+    members.servers[2].wait_for("serving peer traffic");
+
+    assert_eq!(save(&fanout, &[]).1, None);
+    let status = fanout.command("status").unwrap();
+    assert!(status.contains(&format!("front is furthest ahead, at revision {revision}")), "{status}");
+    let row = status.lines().find(|line| line.starts_with("m2 ")).unwrap();
+    assert!(row.contains("not ready"), "{status}");
+    let (errors, saved) = save(&fanout, &["--allow-stale"]);
+    assert!(saved.is_some_and(|saved| saved < revision) && errors.contains("may lack acknowledged writes"), "{errors}");
+    let rescued = members.home.path().join("rescued").display().to_string();
+    fanout.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
+
+    members.kill(2);
+    members.restart(2, &["--force-new-cluster"]);
+    wait_until("the fanout has the survivor's keys", || fanout.command("get late") == Ok(String::new()));
+    fanout.command(&format!("restore --snapshot={rescued} --prefix=late")).unwrap();
+    assert_eq!(fanout.command("get late").unwrap(), "late\n1\n");
+}

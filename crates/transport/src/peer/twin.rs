@@ -1,0 +1,47 @@
+//! Finds a second process with a member's ID, which runs on a copy of that member's disk.
+//!
+//! A member that has moved also comes with other URLs, and its old streams may stay open for a while. So only an answer
+//! from the other process is proof.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tailwater_model::MemberId;
+
+use super::Peers;
+use crate::{ClusterReport, fetch_report};
+
+/// How long the other process may take to answer. A hello may wait for longer.
+const ANSWER_MAX: Duration = Duration::from_millis(1500);
+const URLS_MAX: usize = 16;
+
+impl Peers {
+    /// Returns the one of `urls` at which the member `id` runs, unless that is the process with `own_urls`.
+    #[doc(hidden)]
+    pub async fn find_twin(
+        &self,
+        id: MemberId,
+        own_urls: &[String],
+        urls: impl IntoIterator<Item = String>,
+    ) -> Option<String> {
+        let is_twin = |report: &ClusterReport| {
+            report.node.id == id && report.node.peer_urls.iter().all(|url| !own_urls.contains(url))
+        };
+        let ask = |url: String| async move {
+            let report = fetch_report(&url, self.directory().cluster_id(), ANSWER_MAX, &self.inner.config.link).await;
+            report.ok().filter(is_twin).map(|_| url)
+        };
+        // Earlier releases don't name their own URLs.
+        let others = urls.into_iter().filter(|url| !own_urls.is_empty() && !own_urls.contains(url));
+        let asking: Vec<_> = others.take(URLS_MAX).map(ask).collect();
+        join_all(asking).await.into_iter().flatten().next()
+    }
+
+    /// Waits until another member refuses this one for a twin that takes part already. Returns the twin's URL.
+    #[doc(hidden)]
+    pub async fn refused_for_twin(&self) -> String {
+        let mut twin = self.inner.twin.subscribe();
+        let found = twin.wait_for(Option::is_some).await.expect("this transport holds the sender");
+        found.clone().unwrap_or_default()
+    }
+}
