@@ -125,7 +125,8 @@ fn a_cell_that_was_away_holds_no_time_back_and_keeps_its_last_revision_in_all_ar
     assert!(run("list").unwrap().contains("All cells reach revision"));
 
     cell.start();
-    put(&home, &archive, "b 1");
+    home.says("put b 1", "OK");
+    put(&home, &archive, "b 2");
     home.ok(&format!("restore {point} --prefix=a --prefix=b"));
     assert_eq!(home.all(), "a 3 b 0");
 }

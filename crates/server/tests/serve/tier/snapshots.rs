@@ -15,6 +15,16 @@ fn save(server: &Server, flags: &[&str]) -> (String, Option<i64>) {
     (errors, status.map(|status| status.split(", ").nth(1).unwrap().parse().unwrap()))
 }
 
+/// Makes a put as soon as the cluster takes one, and returns its revision.
+fn put_soon(server: &Server, key: &str) -> i64 {
+    let mut answer = Err(String::new());
+    wait_until("the cluster takes writes", || {
+        answer = server.command(&format!("put {key} 1 -w json"));
+        answer.is_ok()
+    });
+    serde_json::from_str::<serde_json::Value>(&answer.unwrap()).unwrap()["header"]["revision"].as_i64().unwrap()
+}
+
 #[test]
 fn a_snapshot_never_comes_from_a_member_that_is_behind() {
     let members = Members::start(3);
@@ -22,11 +32,14 @@ fn a_snapshot_never_comes_from_a_member_that_is_behind() {
     fanout.wait_ready();
     for member in &members.servers {
         member.signal("STOP");
-        wait_until("the others take writes", || fanout.command("put key value").is_ok());
-        let revision = fanout.revision_of("get key");
+        let revision = put_soon(&fanout, "key");
         member.signal("CONT");
-        let (errors, saved) = save(&fanout, &[]);
-        assert!(saved >= Some(revision) && errors.contains("It is of the cluster"), "{errors}");
+        // A snapshot may be refused during an election.
+        wait_until("a snapshot is saved", || {
+            let (errors, saved) = save(&fanout, &[]);
+            assert!(saved.is_none_or(|saved| saved >= revision && errors.contains("It is of the cluster")), "{errors}");
+            saved.is_some()
+        });
     }
 }
 
@@ -35,11 +48,11 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     let mut members = Members::start(3);
     let mut fanout = members.fanout("front", &[]);
     fanout.wait_ready();
-    fanout.command("put early 1").unwrap();
+    put_soon(&fanout, "early");
     members.servers[2].signal("TERM");
     members.servers[2].wait();
-    wait_until("the others take writes", || fanout.command("put late 1").is_ok());
-    let revision = fanout.revision_of("get late");
+    let revision = put_soon(&fanout, "late");
+    wait_until("the fanout has it", || fanout.command("get late").is_ok());
     members.kill(0);
     members.kill(1);
     members.servers[2] = members.spawn(2, &[]);
@@ -58,6 +71,7 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     members.kill(2);
     members.restart(2, &["--force-new-cluster"]);
     wait_until("the fanout has the survivor's keys", || fanout.command("get late") == Ok(String::new()));
-    fanout.command(&format!("restore --snapshot={rescued} --prefix=late")).unwrap();
+    let restore = format!("restore --snapshot={rescued} --prefix=late");
+    wait_until("the keys are back", || fanout.command(&restore).is_ok());
     assert_eq!(fanout.command("get late").unwrap(), "late\n1\n");
 }
