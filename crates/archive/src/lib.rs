@@ -13,6 +13,7 @@
 //! life-K/wanted/M           a request for base M
 //! life-K/successors/H       the cluster with history H may begin the next life
 //! life-K/fenced/H           the point at which that cluster raised CORRUPT because of this life
+//! life-K/running/H          that cluster was running when this life began, so it wasn't replaced
 //! revisions/R               a restored cluster has reached revision R, even if it never begins a life
 //! cells/NAME/               the archive of another cell, if this is the home's
 //! ```

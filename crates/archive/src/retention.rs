@@ -64,10 +64,10 @@ impl Archive {
     /// # Errors
     /// Fails if the store does, or an object needs another key or release.
     pub async fn plan_expiry(&self, retention: Retention) -> Result<Option<Expiry>, ArchiveError> {
-        self.plan_expiry_keeping(retention, Revision(i64::MAX)).await
+        self.plan_expiry_keeping(retention, None).await
     }
 
-    /// Like [`Archive::plan_expiry`], but `kept` stays restorable.
+    /// Like [`Archive::plan_expiry`], but the revision `kept` stays restorable.
     ///
     /// # Errors
     /// See [`Archive::plan_expiry`].
@@ -75,7 +75,7 @@ impl Archive {
     pub async fn plan_expiry_keeping(
         &self,
         retention: Retention,
-        kept: Revision,
+        kept: Option<Revision>,
     ) -> Result<Option<Expiry>, ArchiveError> {
         // A full store may have had no room for the first base of the last life.
         for life in self.lives(None).await?.rev() {
@@ -92,7 +92,7 @@ impl Archive {
         &self,
         head: &Segment,
         retention: Retention,
-        kept: Revision,
+        kept: Option<Revision>,
         done: Option<&Expiry>,
     ) -> Result<Option<Expiry>, ArchiveError> {
         let (Some(newest), _) = self.newest_base(head.life).await? else { return Ok(None) };
@@ -120,7 +120,7 @@ impl Archive {
             // The deletion before the first kept base may have been interrupted.
             if is_first && first_kept > 1
                 || may_begin(&bases, at)
-                    && first_point(base).revision <= kept
+                    && kept.is_none_or(|kept| first_point(base).revision <= kept)
                     && unless_lost(self.prove(base, *base == newest).await)?.is_some()
             {
                 let mut earlier_lives = 0;

@@ -3,9 +3,10 @@
 //! Each cell has an archive of its own, and their writers don't cooperate. They needn't: a cell that has reached a
 //! revision never writes at or below it, so the cells' states at any one revision are what a list would show there.
 //!
-//! A time has no such revision, because a cell that is away or idle stays behind. So each cell is read at that time.
+//! No one revision stands for a time, because a cell that is down or idle stays behind. So each cell is read at that time.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use tailwater_model::{CellTable, Event, KeyRange, Revision, Slot, StorageError};
 
@@ -38,17 +39,29 @@ impl Archive {
     /// # Errors
     /// Fails if the store does.
     pub async fn table(&self) -> Result<Option<CellTable>, ArchiveError> {
+        Ok(self.last_table().await?.filter(CellTable::has_several))
+    }
+
+    /// Like [`Archive::table`], but also for a home without other cells. Its table still names the removed ones.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[doc(hidden)]
+    pub async fn last_table(&self) -> Result<Option<CellTable>, ArchiveError> {
         for life in self.lives(None).await?.rev() {
             match self.head(life).await {
-                Ok(Some(head)) => {
-                    return Ok(head.table.and_then(|it| CellTable::new(it).ok()).filter(CellTable::has_several));
-                }
+                Ok(Some(head)) => return Ok(head.table.and_then(|it| CellTable::new(it).ok())),
                 Err(error @ ArchiveError::Store(_)) => return Err(error),
                 // Whoever reads the archive next reports that.
                 Ok(None) | Err(_) => {}
             }
         }
         Ok(None)
+    }
+
+    /// Returns the time up to which a life has all writes; 0 if its last segment is lost.
+    async fn written_ms(&self, life: u64) -> Result<u64, ArchiveError> {
+        Ok(self.head(life).await?.map_or(0, |head| head.as_of_ms))
     }
 }
 
@@ -71,22 +84,37 @@ impl CellArchives<'_> {
                 return Err(ArchiveError::Refused("the home can't be left out; restore each cell with --cell".into()));
             }
         }
-        let (revision, warnings) = self.cut(&table, &all, target, range).await?;
-        if revision.0 < all.mark.revision {
-            drop(all);
-            all = self.home.replay((life, Target::Revision(revision)), range, new_sink).await?;
+        if target == Target::Latest {
+            let (revision, warnings) = self.shared_end(&table, &all, range).await?;
+            if revision.0 < all.mark.revision {
+                drop(all);
+                all = self.home.replay((life, Target::Revision(revision)), range, new_sink).await?;
+            }
+            all.warnings.extend(warnings);
         }
-        all.warnings.extend(warnings);
         let Some(table) = table_of_home(&all)? else { return Ok(all) };
+        let (target, wanted_ms) = match target {
+            Target::Time(time) => (target, time),
+            _ => (Target::Revision(Revision(all.mark.revision)), all.mark.clock_ms),
+        };
+        let last_cells = self.home.head(all.life).await?.and_then(|head| head.table).unwrap_or_default().cells;
         let (sink, mut merged) = (RefCell::new(&mut all.sink), Merged { slots: 1, ..Merged::default() });
-        let target = if matches!(target, Target::Time(_)) { target } else { Target::Revision(revision) };
         for slot in self.others(&table, range) {
-            // A second attempt from an older base overwrites all that the first has passed on.
+            // A second attempt overwrites all that the first has passed on.
             let (name, new_sink) = (&table[slot].name, || Ok(Owned(&sink, &table, slot)));
-            let reading = async { (self.open)(name)?.replay((None, target), range, new_sink).await };
+            let is_removed = last_cells.get(slot.0).is_some_and(|cell| cell.is_removed);
+            let reading = async {
+                let archive = (self.open)(name)?;
+                match archive.replay((None, target), range, new_sink).await {
+                    Err(ArchiveError::TooNew(end)) if is_removed => {
+                        self.end_of_removed(&archive, end, wanted_ms, range, new_sink).await
+                    }
+                    part => part,
+                }
+            };
             let part = reading.await.map_err(|error| of_cell(name, &error))?;
             if !part.part()?.is_some_and(|its| its.agrees(&table, slot) && its.message().part == *name) {
-                return Err(of_cell(name, &format!("its archive has another cluster at revision {revision}")));
+                return Err(of_cell(name, &"its archive has another cluster at that point"));
             }
             all.mark.revision = all.mark.revision.max(part.mark.revision);
             all.mark.clock_ms = all.mark.clock_ms.max(part.mark.clock_ms);
@@ -106,30 +134,47 @@ impl CellArchives<'_> {
         Ok(self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await?.mark.into())
     }
 
-    /// Returns the revision at which the home is read for `target`, and warnings about it.
-    async fn cut<S>(
+    /// Reads the `end` of a removed cell's archive, if that is close to the time that is wanted. The archive stops
+    /// growing when the cell is removed, so it never covers the moments after its last heartbeat.
+    async fn end_of_removed<S: Sink>(
+        &self,
+        archive: &Archive,
+        end: Point,
+        wanted_ms: u64,
+        range: &KeyRange,
+        new_sink: impl FnMut() -> Result<S, StorageError>,
+    ) -> Result<Replayed<S>, ArchiveError> {
+        let mut part = archive.replay((None, Target::Revision(end.revision)), range, new_sink).await?;
+        let written_ms = archive.written_ms(part.life).await?;
+        if Duration::from_millis(wanted_ms.saturating_sub(written_ms)) > self.silence_max() {
+            return Err(ArchiveError::TooNew(end));
+        }
+        let end = Point { clock_ms: written_ms, ..end };
+        part.warnings.push(format!("it was removed, and its archive ends at {end}, so any later writes are missing"));
+        Ok(part)
+    }
+
+    /// Returns the lowest revision at which the archive of any cell ends, and warnings about it.
+    async fn shared_end<S>(
         &self,
         table: &CellTable,
         home: &Replayed<S>,
-        target: Target,
         range: &KeyRange,
     ) -> Result<(Revision, Vec<String>), ArchiveError> {
-        let written = async |archive: &Archive, life| archive.head(life).await.map(|it| it.map_or(0, |it| it.as_of_ms));
-        let mut ends = vec![(home.mark.revision, written(self.home, home.life).await?, &table[Slot::HOME].name)];
+        let mut ends = vec![(home.mark.revision, self.home.written_ms(home.life).await?, &table[Slot::HOME].name)];
         let (mut warnings, no_keys) = (Vec::new(), KeyRange::Key(bytes::Bytes::new()));
-        for slot in self.others(table, range).filter(|_| target == Target::Latest) {
+        for slot in self.others(table, range) {
             let name = &table[slot].name;
             let archive = (self.open)(name).map_err(|error| of_cell(name, &error))?;
-            let end =
-                archive.replay((None, target), &no_keys, || Ok(Discard)).await.map_err(|it| of_cell(name, &it))?;
-            ends.push((end.mark.revision, written(&archive, end.life).await?, name));
+            let end = archive.replay((None, Target::Latest), &no_keys, || Ok(Discard)).await;
+            let end = end.map_err(|error| of_cell(name, &error))?;
+            ends.push((end.mark.revision, archive.written_ms(end.life).await?, name));
             warnings.extend(end.warnings.iter().map(|warning| format!("cell {name}: {warning}")));
         }
         ends.sort();
         let ((revision, first_ms, first), (highest, last_ms, last)) = (ends[0], ends[ends.len() - 1]);
-        // An idle cell writes only its heartbeats.
-        let apart = std::time::Duration::from_millis(last_ms.saturating_sub(first_ms));
-        if target == Target::Latest && revision < highest && apart > 2 * self.home.intervals.heartbeat {
+        let apart = Duration::from_millis(last_ms.saturating_sub(first_ms));
+        if revision < highest && apart > self.silence_max() {
             return Err(ArchiveError::Refused(format!(
                 "the archive of the cell {first} ends {} s before that of the cell {last}. Take all cells back to there \
                  with --revision={revision}, leave one out with --without, or restore each with --cell",
@@ -137,6 +182,11 @@ impl CellArchives<'_> {
             )));
         }
         Ok((Revision(revision), warnings))
+    }
+
+    /// Returns how far a working archive may end before another. An idle cell writes only its heartbeats.
+    fn silence_max(&self) -> Duration {
+        2 * self.home.intervals.heartbeat
     }
 
     fn others(&self, table: &CellTable, range: &KeyRange) -> impl Iterator<Item = Slot> {

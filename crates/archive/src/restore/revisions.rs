@@ -26,20 +26,6 @@ impl Archive {
         Ok(Revision(highest))
     }
 
-    /// Returns the revision at which the last life with any data ends.
-    ///
-    /// # Errors
-    /// Fails if the store does.
-    #[doc(hidden)]
-    pub async fn end_revision(&self) -> Result<Option<Revision>, ArchiveError> {
-        for life in self.lives(None).await?.rev() {
-            if let Some(revision) = self.last_revision(life).await? {
-                return Ok(Some(Revision(revision)));
-            }
-        }
-        Ok(None)
-    }
-
     async fn last_revision(&self, life: u64) -> Result<Option<i64>, ArchiveError> {
         let begun = if_whole(self.life(life).await)?.and_then(|life| Some(life.origin?.revision));
         let based = self.newest_base(life).await?.0.and_then(|base| Some(base.to?.revision));

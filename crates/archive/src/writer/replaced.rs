@@ -1,7 +1,7 @@
 //! Decides whether the cluster of a later life has replaced this one, or is only a copy that has taken its archive.
 //!
-//! A replaced cluster must stop taking writes. But a copy for staging must never stop a running production, so a cluster
-//! counts as replaced only if the operator has handed its archive over, or if it was down meanwhile.
+//! A replaced cluster must stop taking writes. But a staging copy must never stop a running production cluster. So a
+//! cluster counts as replaced only if the operator has handed its archive over, or if it was down when the other began.
 
 use tailwater_api::archive::{Mark, NotesRequest, NotesResponse, notes_response::Sequel};
 
@@ -12,7 +12,7 @@ use crate::archive::{folder, if_whole};
 use crate::requests::successor_name;
 
 impl Writer {
-    /// The head must be that of the cell's `own` life.
+    /// Whether any life after the cell's `own` has replaced the cell. The head of `own` must be loaded.
     pub(super) async fn is_replaced(&self, own: u64, last: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
         let mut taken_ms = None;
         for number in own + 1..=last {
@@ -22,7 +22,7 @@ impl Writer {
             }
             taken_ms.get_or_insert(life.began_ms);
         }
-        // After the next restart, nothing else might show that the cell was running.
+        // The answer is stored, because a later election could make the cell look as if it had been down.
         let was_running = format!("{}/{:x}", folder(own + 1, "running"), history_of(cell));
         if self.archive.exists(&was_running).await? {
             return Ok(false);
@@ -42,7 +42,7 @@ impl Writer {
         let Some(mut after) = archived.filter(|end| end.term != cell.end.unwrap_or_default().term) else {
             return Ok(false);
         };
-        // A cluster that has failed is quiet for twice as long before another takes over.
+        // Another cluster takes over only after a quiet interval. Half of it allows for clocks that differ.
         let before_ms = u64::try_from(self.archive.intervals.quiet.as_millis() / 2).unwrap_or(u64::MAX);
         loop {
             let answer = self.ask(NotesRequest { after: Some(after), ..NotesRequest::default() }).await?;

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 
 use tailwater_api::archive::{Base, Segment};
-use tailwater_model::Revision;
 use tokio::time::{Instant, sleep};
 
 use super::Writer;
@@ -110,8 +109,7 @@ impl Writer {
         loop {
             let attempt = async {
                 let head = Segment { uptime_ms: self.uptime_ms(), ..self.head.borrow().message.clone() };
-                let planned = self.archive.expiry(&head, self.config.retention, Revision(i64::MAX), done.as_ref());
-                if let Some(expiry) = planned.await? {
+                if let Some(expiry) = self.archive.expiry(&head, self.config.retention, None, done.as_ref()).await? {
                     self.archive.expire(&expiry).await?;
                     done = Some(expiry);
                 }

@@ -20,8 +20,8 @@ pub(super) fn peers(facts: &[Fact]) -> Vec<u64> {
 }
 
 impl Archive {
-    /// Returns the archive's highest revision and the cell's, if the cell was restored to a lower one. It would then use
-    /// revisions again that clients have seen. A cell among several gets its revision from the others.
+    /// Returns the archive's highest revision and the cell's, if the cell was restored to a lower one and would reuse
+    /// revisions that clients have seen. One of several cells isn't checked, because the others raise its revision.
     ///
     /// # Errors
     /// Fails if the store or the leader doesn't answer.
@@ -125,7 +125,7 @@ impl Writer {
         Ok(earlier.is_empty() && !has_other_id || own.iter().any(|peer| earlier.contains(peer)))
     }
 
-    /// Handles a cell whose life has ended. If a cluster was restored in its place, the two must not both take writes.
+    /// Handles a cell whose life has ended. If another cluster has replaced it, the two must not both take writes.
     pub(super) async fn step_back(
         &self,
         last: u64,
@@ -162,7 +162,7 @@ impl Writer {
         // Disks from before the alarm don't have it, and nobody has disarmed it there.
         let Some(raised) = after.filter(|_| answer.sequel() != Sequel::OtherPast) else {
             self.feed.stop_writes().await.map_err(ArchiveError::Refused)?;
-            tracing::error!(life, "another cluster was restored from this one's archive; raising CORRUPT");
+            tracing::error!(life, "another cluster has taken over this one's archive; raising CORRUPT");
             let raised = self.ask(NotesRequest::default()).await?.end.unwrap_or_default();
             self.fenced.set(Some((life, raised)));
             return Ok(self.archive.put(&name, &raised).await.map(|()| true)?);

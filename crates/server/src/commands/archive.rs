@@ -2,6 +2,7 @@
 
 mod cells;
 mod check;
+mod history;
 mod maintain;
 mod prefix;
 mod restore;
@@ -30,10 +31,10 @@ pub(crate) fn run(flags: &ArchiveFlags) -> ExitCode {
     super::block_on(Box::pin(with_archive(&flags.store, flags.cell.as_deref(), is_restore, work)))
 }
 
-/// `tailwater restore --archive`.
+/// Runs `tailwater restore --archive`.
 pub(super) async fn put_back(flags: &PutBackFlags) -> anyhow::Result<()> {
     let target = flags.revision.map(Revision).map(Target::Revision).or(flags.time.map(Target::Time));
-    let point = (None, target.unwrap_or(Target::Latest));
+    let point = (flags.incarnation, target.unwrap_or(Target::Latest));
     let work = async |chosen: &Chosen<'_>| prefix::run(chosen, point, &flags.keys, &flags.cluster).await;
     with_archive(&flags.store, None, true, work).await
 }
@@ -63,7 +64,10 @@ async fn with_archive<T>(
     let done = chosen.first.showing_progress(work, |progress| remark(&progress.to_string())).await;
     done.map_err(|error| match error.downcast_ref() {
         Some(ArchiveError::TooNew(_) | ArchiveError::TooOld(_)) => {
-            anyhow!("{error}; `tailwater archive list` shows what each incarnation has, and --incarnation chooses one")
+            anyhow!(
+                "{error}; `tailwater archive list` shows what each incarnation has, and the `archive` commands choose \
+                 one with --incarnation"
+            )
         }
         _ => error,
     })
@@ -74,10 +78,7 @@ async fn dispatch(chosen: &Chosen<'_>, command: &ArchiveCommand) -> anyhow::Resu
         ArchiveCommand::List { write_out } if write_out == "json" => show::list_as_json(chosen).await,
         ArchiveCommand::List { .. } => show::list(chosen).await,
         ArchiveCommand::Check => check::run(chosen).await,
-        ArchiveCommand::History(flags) => {
-            let (_, archive) = chosen.holding(&KeyRange::Key(flags.key.clone().into())).remove(0);
-            show::history(&archive?, flags).await
-        }
+        ArchiveCommand::History(flags) => history::run(chosen, flags).await,
         ArchiveCommand::Diff(flags) => show::diff(chosen, flags).await,
         ArchiveCommand::Restore(flags) => restore::run(chosen, flags).await,
         ArchiveCommand::Base => chosen.each(maintain::base).await,

@@ -34,8 +34,8 @@ pub(crate) struct StoreFlags {
 pub(crate) struct ArchivingFlags {
     #[command(flatten)]
     pub(crate) store: StoreFlags,
-    /// How far back the archive can restore; 0 keeps everything
-    #[arg(long, default_value = "168h", value_parser = duration::parse)]
+    /// How far back the archive can restore, such as 36h or 30d; 0 keeps everything
+    #[arg(long, default_value = "168h", value_parser = age)]
     pub(crate) archive_retention: Duration,
     /// Delete the oldest history while the archive is larger than this; 0 sets no limit
     #[arg(long, default_value = "0", value_parser = size::parse::<u64>)]
@@ -99,8 +99,8 @@ pub(crate) enum ArchiveCommand {
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("limit").required(true).multiple(true).args(["keep", "keep_bytes", "keep_latest"]))]
 pub(crate) struct PruneFlags {
-    /// Keep this much history before the end of the archive, such as 24h
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    /// Keep this much history before the end of the archive, such as 36h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = age)]
     pub(crate) keep: Option<Duration>,
     /// Delete the oldest history while the last incarnation is larger than this
     #[arg(long, value_name = "SIZE", value_parser = size::parse::<u64>)]
@@ -111,6 +111,17 @@ pub(crate) struct PruneFlags {
     /// Only show what would be deleted
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+/// Parses a duration that may begin with whole days, which Go's syntax lacks.
+fn age(text: &str) -> Result<Duration, String> {
+    let in_hours = match text.split_once('d') {
+        Some((days, rest)) => days.parse::<u32>().ok().map(|days| format!("{}h{rest}", 24 * u64::from(days))),
+        None => Some(text.to_owned()),
+    };
+    in_hours
+        .and_then(|text| duration::parse(&text).ok())
+        .ok_or_else(|| format!("{text:?} is not a duration; give a number with a unit, such as 90m, 36h or 7d"))
 }
 
 fn history_id(text: &str) -> Result<u64, &'static str> {
@@ -174,7 +185,7 @@ pub(crate) struct PointFlags {
     /// In a cluster of several cells: leave out this one; may be repeated
     #[arg(long, value_name = "CELL")]
     pub(crate) without: Vec<String>,
-    /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; "auto" goes above all that the clock can tell too
+    /// Raise the revision by at least this amount, and above every revision in the archive, so that clients don't mistake old data for new; "auto" takes the amount from the clock
     #[arg(long, default_value = "0", value_parser = Bump::parse)]
     pub(crate) bump_revision: Bump,
     #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]
@@ -190,4 +201,19 @@ pub(crate) struct PointFlags {
 
 pub(super) fn revision() -> clap::builder::RangedI64ValueParser {
     clap::value_parser!(i64).range(1..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_may_begin_with_whole_days() {
+        for (text, hours) in [("7d", 168), ("1d12h", 36), ("36h", 36), ("0", 0)] {
+            assert_eq!(age(text), Ok(Duration::from_secs(hours * 3600)));
+        }
+        for text in ["d", "7", "7days", "1d2", "1h2d", "1.5d", "-1d"] {
+            assert!(age(text).is_err(), "{text}");
+        }
+    }
 }

@@ -287,7 +287,7 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept
     assert_eq!(ask(&second, "get key"), "key\nkept\n");
     let mut first = archived.server;
     first.signal("CONT");
-    first.wait_for("another cluster was restored from this one's archive");
+    first.wait_for("another cluster has taken over this one's archive");
     assert!(ask(&first, "alarm list").contains("CORRUPT"));
 
     // The operator keeps the first cluster, and restarts it before it has taken the archive back.

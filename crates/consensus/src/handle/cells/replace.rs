@@ -154,8 +154,8 @@ fn next_table(request: &RepairRequest, survey: &Survey) -> Result<(Table, Vec<Sl
         } else if known.cluster_id != *cluster_id || !peer_urls.iter().any(|url| known.peer_urls.contains(url)) {
             let urls = known.peer_urls.join(",");
             return Err(refused(format!(
-                "the cell {name} still serves at {urls}; stop it first, if it must go. If this is a copy of that \
-                 cluster, restore its cells with --layout instead"
+                "the cell {name} still serves at {urls}. To make a copy of that cluster, restore its cells with \
+                 `tailwater snapshot restore --layout`. To replace the cell, stop it first"
             )));
         }
     }

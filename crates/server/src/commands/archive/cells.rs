@@ -1,7 +1,7 @@
 //! Chooses the archives that a command reads, in a cluster that may have several cells.
 
 use anyhow::{Context as _, ensure};
-use tailwater_archive::{Archive, ArchiveError, CellArchives, Point, Replayed, Sink, Target};
+use tailwater_archive::{Archive, ArchiveError, CellArchives, Point, Replayed, Sink, Stretch, Target};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot, StorageError};
 
 use super::{remark, say};
@@ -19,6 +19,14 @@ pub(super) struct Chosen<'a> {
     pub(super) table: Option<CellTable>,
 }
 
+/// A cell that was removed from the cluster. Its keys have vanished without deletes.
+pub(super) struct Removed {
+    pub(super) name: String,
+    /// The first revision without the cell.
+    pub(super) revision: Revision,
+    pub(super) archive: Archive,
+}
+
 impl<'a> Chosen<'a> {
     /// `named` is the archive that `--archive` names.
     pub(super) async fn new(
@@ -29,12 +37,7 @@ impl<'a> Chosen<'a> {
     ) -> anyhow::Result<Self> {
         let table = named.table().await?;
         let Some(name) = cell else {
-            return Ok(Self {
-                store,
-                cell,
-                first: named,
-                table: table.filter(|it| it.message().part == it[Slot::HOME].name),
-            });
+            return Ok(Self { store, cell, first: named, table: table.filter(is_of_home) });
         };
         // The last table may lack a cell that an earlier revision has.
         let unknown = table.as_ref().and_then(|table| table.named(name).err());
@@ -53,6 +56,22 @@ impl<'a> Chosen<'a> {
         let (key, range_end) = range.to_etcd();
         let open = |slot| if slot == Slot::HOME { Ok(self.first.clone()) } else { open(self.store, &table[slot].name) };
         table.owners(&key, &range_end).iter().map(|slot| (Some(&*table[slot].name), open(slot))).collect()
+    }
+
+    /// Returns the cells that held keys of `range` until they were removed, as far as their archives still tell.
+    pub(super) async fn removed(&self, range: &KeyRange) -> Result<Vec<Removed>, ArchiveError> {
+        let table = self.first.last_table().await?.filter(|it| self.cell.is_none() && is_of_home(it));
+        let (mut removed, (key, range_end)) = (Vec::new(), range.to_etcd());
+        for (slot, cell) in table.iter().flat_map(|it| it.cells()).enumerate().filter(|(_, cell)| cell.is_removed) {
+            // Its folder may have been deleted since.
+            let Ok(archive) = open(self.store, &cell.name) else { continue };
+            // The home's table no longer has its ranges.
+            let its = archive.table().await?;
+            if its.is_some_and(|its| its.owners(&key, &range_end).iter().any(|owner| owner == Slot(slot))) {
+                removed.push(Removed { name: cell.name.clone(), revision: Revision(cell.since), archive });
+            }
+        }
+        Ok(removed)
     }
 
     /// Runs a command for each archive, under a heading. A failure doesn't stop the others.
@@ -100,9 +119,34 @@ impl<'a> Chosen<'a> {
     }
 }
 
+/// Returns the lowest revision at which any of these archives ends, if all of them can restore it. Empty ones don't count.
+pub(super) fn shared_end(archives: &[Vec<Stretch>]) -> Option<Revision> {
+    let end = archives.iter().filter_map(|stretches| Some(stretches.last()?.last.revision)).min()?;
+    let has_end = |stretch: &Stretch| (stretch.first.revision..=stretch.last.revision).contains(&end);
+    archives.iter().all(|stretches| stretches.is_empty() || stretches.iter().any(has_end)).then_some(end)
+}
+
+fn is_of_home(table: &CellTable) -> bool {
+    table.message().part == table[Slot::HOME].name
+}
+
 fn open(home: &StoreFlags, name: &str) -> Result<Archive, ArchiveError> {
     // The name may come from the archive, and becomes a part of a path.
     crate::flags::cell_name(name).map_err(|reason| ArchiveError::Refused(reason.into()))?;
     let archive = format!("{}/{}", home.archive.trim_end_matches('/'), CellTable::archive_folder(name));
     Ok(open_archive(&StoreFlags { archive, ..home.clone() }, false).map_err(ArchiveError::Refused)?.patient())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_share_the_lowest_end_only_while_all_archives_have_it() {
+        let point = |revision| Point { revision: Revision(revision), clock_ms: 0 };
+        let stretch = |first, last| Stretch { first: point(first), last: point(last), bases: 1, segments: 1, bytes: 1 };
+        assert_eq!(shared_end(&[vec![stretch(1, 9), stretch(20, 30)], vec![stretch(2, 5)], vec![]]), Some(Revision(5)));
+        assert_eq!(shared_end(&[vec![stretch(6, 9)], vec![stretch(2, 5)]]), None);
+        assert_eq!(shared_end(&[]), None);
+    }
 }

@@ -7,11 +7,10 @@ use tailwater_archive::{Archive, Retention};
 use tailwater_model::{KeyRange, Revision};
 use tailwater_text::size;
 
+use super::cells::shared_end;
 use super::{Chosen, remark, say};
 use crate::flags::PruneFlags;
 
-/// Lies above all revisions.
-const ALL: Revision = Revision(i64::MAX);
 const NOTHING: &str =
     "Nothing to delete. Only history before a whole base can go; `tailwater archive base` makes a new one.";
 
@@ -26,32 +25,32 @@ pub(super) async fn hand_over(archive: &Archive, history: u64) -> anyhow::Result
 }
 
 pub(super) async fn prune(chosen: &Chosen<'_>, flags: &PruneFlags) -> anyhow::Result<()> {
-    // The revision at which the first archive ends is the last that all cells share.
-    let mut shared = ALL;
-    if chosen.table.is_some() {
-        for archive in chosen.holding(&KeyRange::all()).into_iter().filter_map(|(_, archive)| archive.ok()) {
-            shared = shared.min(archive.end_revision().await?.unwrap_or(ALL));
-        }
-    }
-    chosen.each(async |archive| prune_one(archive, flags, shared).await).await
-}
-
-async fn prune_one(archive: &Archive, flags: &PruneFlags, shared: Revision) -> anyhow::Result<()> {
     // To the flags of `serve`, 0 means "keep everything".
     ensure!(
         flags.keep != Some(Duration::ZERO) && flags.keep_bytes != Some(0),
         "the limit must be above 0; --keep-latest keeps as little as possible"
     );
+    let mut archives = Vec::new();
+    if chosen.table.is_some() {
+        for archive in chosen.holding(&KeyRange::all()).into_iter().filter_map(|(_, archive)| archive.ok()) {
+            archives.push(archive.summary().await?.into_iter().flat_map(|life| life.stretches).collect());
+        }
+    }
+    let shared = shared_end(&archives);
+    chosen.each(async |archive| prune_one(archive, flags, shared).await).await
+}
+
+async fn prune_one(archive: &Archive, flags: &PruneFlags, shared: Option<Revision>) -> anyhow::Result<()> {
     let age = flags.keep.or(flags.keep_latest.then_some(Duration::ZERO));
     let retention = Retention { age, bytes: flags.keep_bytes };
-    let mut expiry = archive.plan_expiry(retention).await?;
-    if expiry.as_ref().is_some_and(|expiry| expiry.beginning().1.revision > shared) {
-        remark(&format!(
-            "Keeping revision {shared}, the last that all cells share. With --cell, this archive is pruned by itself."
-        ));
-        expiry = archive.plan_expiry_keeping(retention, shared).await?;
+    let Some(mut expiry) = archive.plan_expiry(retention).await? else { return say(NOTHING) };
+    if let Some(shared) = shared.filter(|shared| expiry.beginning().1.revision > *shared) {
+        remark(&format!("Keeping revision {shared}, the last that all cells share. Add --cell to prune past it."));
+        match archive.plan_expiry_keeping(retention, Some(shared)).await? {
+            Some(smaller) if smaller.earlier_lives() > 0 || smaller.bytes() > 0 => expiry = smaller,
+            _ => return say("Nothing to delete before that revision."),
+        }
     }
-    let Some(expiry) = expiry else { return say(NOTHING) };
     if !flags.dry_run {
         archive.expire(&expiry).await.context("some of the old history may be gone; run the command again")?;
     }

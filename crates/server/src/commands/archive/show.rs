@@ -1,16 +1,17 @@
-//! `tailwater archive list|history|diff`.
+//! `tailwater archive list|diff`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use tailwater_archive::{Archive, Change, LifeSummary, Point, Stretch, format_time};
-use tailwater_model::{EventKind, KeyRange, Revision};
+use tailwater_archive::{Archive, LifeSummary, Point, Stretch, format_time};
+use tailwater_model::{KeyRange, Revision};
 use tailwater_text::size;
 
-use super::{Chosen, escaped, say, say_difference, with_prefix};
-use crate::flags::{DiffFlags, HistoryFlags};
+use super::cells::{Removed, shared_end};
+use super::{Chosen, remark, say, say_difference, with_prefix};
+use crate::flags::DiffFlags;
 
 pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
     let mut all = Vec::new();
@@ -24,33 +25,30 @@ pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
 }
 
 pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
-    let ends = RefCell::new(Vec::new());
-    let kept = RefCell::new(Vec::new());
+    let archives = RefCell::new(Vec::<Vec<Stretch>>::new());
     let list = async |archive: &Archive| {
         let lives = archive.summary().await?;
-        ends.borrow_mut().push(
-            lives.iter().flat_map(|life| &life.stretches).next_back().map(|it| (it.last.revision, it.last.clock_ms)),
-        );
-        let stretches = lives.iter().flat_map(|life| &life.stretches);
-        kept.borrow_mut().push(stretches.map(|it| it.first.revision..=it.last.revision).collect::<Vec<_>>());
-        list_lives(&lives)
+        list_lives(&lives)?;
+        archives.borrow_mut().push(lives.into_iter().flat_map(|life| life.stretches).collect());
+        Ok(())
     };
     chosen.each(list).await?;
-    let ends = ends.take();
-    let (Some(Some(first)), Some(Some(last)), Some(_)) = (ends.iter().min(), ends.iter().max(), &chosen.table) else {
+    let archives = archives.take();
+    let ends = archives.iter().map(|stretches| stretches.last().map(|it| (it.last.revision, it.last.clock_ms)));
+    let (Some(Some(first)), Some(Some(last)), Some(_)) = (ends.clone().min(), ends.max(), &chosen.table) else {
         return Ok(());
     };
     let seconds = last.1.saturating_sub(first.1) / 1000;
     if first.0 < last.0 && seconds > 2 * Archive::HEARTBEAT.as_secs() {
-        super::remark(&format!(
+        remark(&format!(
             "Warning: one cell's archive ends {seconds} s before another's, which reaches revision {}.",
             last.0
         ));
     }
-    if !kept.take().iter().all(|stretches| stretches.iter().any(|stretch| stretch.contains(&first.0))) {
-        return say(&format!("One cell ends at revision {}, which another lacks. Restore each with --cell.", first.0));
-    }
-    say(&format!("All cells reach revision {}.", first.0))
+    say(&match shared_end(&archives) {
+        Some(revision) => format!("All cells reach revision {revision}."),
+        None => format!("One cell ends at revision {}, which another lacks. Restore each with --cell.", first.0),
+    })
 }
 
 fn list_lives(lives: &[LifeSummary]) -> anyhow::Result<()> {
@@ -87,32 +85,6 @@ fn time(clock_ms: u64) -> Option<String> {
     (clock_ms > 0).then(|| format_time(clock_ms))
 }
 
-pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::Result<()> {
-    let (from, to) = (Revision(flags.from.unwrap_or(0)), Revision(flags.to.unwrap_or(i64::MAX)));
-    ensure!(from <= to, "--from must not be above --to");
-    let (mut printed, mut is_found) = (Ok(()), false);
-    let each = |Change { event, clock_ms }: Change| {
-        let what = match event.kind() {
-            EventKind::Delete => "delete".to_owned(),
-            EventKind::Put if flags.values => format!("put  {}", escaped(event.value())),
-            EventKind::Put => format!("put  {}", size::decimal(event.value().len() as u64)),
-        };
-        let time = time(clock_ms).unwrap_or_else(|| "earlier".into());
-        is_found = true;
-        if printed.is_ok() {
-            printed = say(&format!("{:>12}  {time:<24}  {what}", event.revision().0));
-        }
-    };
-    let gaps = archive.history(flags.life, flags.key.clone().into(), (from, to), each).await?;
-    gaps.iter().for_each(|after| tracing::warn!(%after, "the archive has a gap, so versions may be missing"));
-    ensure!(
-        is_found,
-        "the archive has no version of {} in the incarnation that was read; --incarnation chooses another, and --cell a removed cell",
-        escaped(flags.key.as_bytes())
-    );
-    printed
-}
-
 pub(super) async fn diff(chosen: &Chosen<'_>, flags: &DiffFlags) -> anyhow::Result<()> {
     ensure!(flags.from <= flags.to, "give the earlier revision first");
     let revisions = (Revision(flags.from), Revision(flags.to));
@@ -120,6 +92,14 @@ pub(super) async fn diff(chosen: &Chosen<'_>, flags: &DiffFlags) -> anyhow::Resu
     ensure!(flags.life.is_none() || chosen.table.is_none(), "each cell has its own incarnations, so add --cell");
     for (_, archive) in chosen.holding(&range) {
         keys.extend(archive?.difference(flags.life, &range, revisions).await?);
+    }
+    for Removed { name, revision, .. } in chosen.removed(&range).await? {
+        if revisions.0 < revision {
+            remark(&format!(
+                "Warning: this leaves out the cell {name}, which was removed with its keys at revision {revision}. \
+                 --cell={name} shows its changes before that."
+            ));
+        }
     }
     keys.iter().try_for_each(|(key, difference)| say_difference(key, *difference))
 }

@@ -1,7 +1,5 @@
 //! One archive of several cells.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use tailwater_testkit::wait_until;
 
 use super::{Cell, assemble, assert_refused, replace};
@@ -9,10 +7,26 @@ use crate::support::command;
 
 const SHORT_CLOCK: &str = "--unsafe-archive-heartbeat=1s";
 
+/// Makes a put, and returns its revision.
+fn revision_of_put(home: &Cell, words: &str) -> i64 {
+    let answer: serde_json::Value = serde_json::from_str(&home.ok(&format!("put {words} -w json"))).unwrap();
+    answer["header"]["revision"].as_i64().unwrap()
+}
+
+/// Makes a put, and returns its time once the archive of its cell has it.
+fn time_of_put(home: &Cell, archive: &str, key: &str, value: &str) -> String {
+    let (revision, mut time) = (revision_of_put(home, &format!("{key} {value}")), None);
+    wait_until("the archive has it", || {
+        let line = command(&format!("archive history {key} --from={revision} {archive}")).unwrap_or_default();
+        time = line.trim_start().strip_prefix(&format!("{revision} ")).map(|rest| rest.trim_start()[..24].to_owned());
+        time.is_some()
+    });
+    time.unwrap()
+}
+
 /// Makes a put, and returns its revision once the archives of all cells have it.
 fn put(home: &Cell, archive: &str, words: &str) -> i64 {
-    let answer: serde_json::Value = serde_json::from_str(&home.ok(&format!("put {words} -w json"))).unwrap();
-    let revision = answer["header"]["revision"].as_i64().unwrap();
+    let revision = revision_of_put(home, words);
     let reached = |listed: String| listed.split_once("All cells reach revision ")?.1.strip_suffix(".\n")?.parse().ok();
     wait_until("all archives have it", || {
         command(&format!("archive list {archive}")).ok().and_then(reached) >= Some(revision)
@@ -94,6 +108,8 @@ fn a_dead_cell_is_left_out_or_replaced_from_its_own_end() {
     assert_refused(command(&format!("{restore} {}", one.member_flags())), "the archive of the cell b ends");
     one.restore(&format!("{restore} --without=b"));
     assert_eq!(one.all(), "a 2");
+    command(&format!("{restore} --without=b --snapshot={}", one.path("part"))).unwrap();
+    one.refuses(&format!("restore --prefix=b --snapshot={}", one.path("part")), "saved without the cell b");
 
     let mut new = Cell::started(&format!("{} --restore-from-archive", cell.flags));
     home.ok(&replace("b", &new));
@@ -112,11 +128,12 @@ fn a_cell_that_was_away_holds_no_time_back_and_keeps_its_last_revision_in_all_ar
     let run = |words: &str| command(&format!("archive {words} {archive}"));
     cell.kill();
     home.ok("put a 2");
-    home.ok("put a 3");
-    std::thread::sleep(Duration::from_millis(300));
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap();
-    let point = format!("--time={} {archive}", tailwater_archive::format_time(now));
-    std::thread::sleep(Duration::from_millis(300));
+    let (written, mut time) = (time_of_put(&home, &archive, "a", "3"), String::new());
+    wait_until("the leader's clock moves on", || {
+        time = time_of_put(&home, &archive, "c", "0");
+        time > written
+    });
+    let point = format!("--time={time} {archive}");
     home.ok("del a");
     let all = format!("archive restore {point} --snapshot={}", home.path("all"));
     wait_until("the cell is named", || command(&all).unwrap_err().contains("cell b: "));
@@ -128,5 +145,25 @@ fn a_cell_that_was_away_holds_no_time_back_and_keeps_its_last_revision_in_all_ar
     home.says("put b 1", "OK");
     put(&home, &archive, "b 2");
     home.ok(&format!("restore {point} --prefix=a --prefix=b"));
-    assert_eq!(home.all(), "a 3 b 0");
+    assert_eq!(home.all(), "a 3 b 0 c 0");
+}
+
+#[test]
+fn a_removed_cell_is_restored_from_the_end_of_its_archive_and_keeps_its_history() {
+    let (home, mut cell, archive) = archived();
+    let run = |words: &str| command(&format!("archive {words} {archive}"));
+    cell.kill();
+    let revision = revision_of_put(&home, "a 2");
+    // The second put comes after the first was archived, so its time is later than the end of the cell's archive.
+    time_of_put(&home, &archive, "a", "3");
+    let time = time_of_put(&home, &archive, "a", "4");
+    home.ok("cells remove b --accept-loss");
+    time_of_put(&home, &archive, "b", "1");
+    let history = run("history b --values").unwrap();
+    let changes: Vec<_> = history.lines().map(|line| line[40..].to_owned()).collect();
+    assert_eq!(changes, ["put  0", "removed with the cell b", "put  1"]);
+    home.ok(&format!("restore --time={time} --prefix=b {archive}"));
+    assert_eq!(home.all(), "a 4 b 0");
+    home.ok(&format!("restore --revision={revision} --prefix=a --prefix=b {archive}"));
+    assert_eq!(home.all(), "a 2 b 0");
 }

@@ -1,0 +1,90 @@
+//! `tailwater archive history`.
+
+use anyhow::{Context as _, ensure};
+use tailwater_archive::{Archive, ArchiveError, Change, format_time};
+use tailwater_model::{EventKind, KeyRange, Revision};
+use tailwater_text::size;
+
+use super::cells::Removed;
+use super::{Chosen, escaped, say};
+use crate::flags::HistoryFlags;
+
+pub(super) async fn run(chosen: &Chosen<'_>, flags: &HistoryFlags) -> anyhow::Result<()> {
+    let (from, to) = (Revision(flags.from.unwrap_or(0)), Revision(flags.to.unwrap_or(i64::MAX)));
+    ensure!(from <= to, "--from must not be above --to");
+    let range = KeyRange::Key(flags.key.clone().into());
+    let mut earlier = Vec::new();
+    for cell in chosen.removed(&range).await?.iter().filter(|cell| from < cell.revision) {
+        earlier.extend(of_removed(cell, flags, (from, to)).await.with_context(|| format!("cell {}", cell.name))?);
+    }
+    earlier.sort();
+    let mut earlier = earlier.into_iter().peekable();
+    let (mut printed, mut is_found) = (Ok(()), false);
+    let mut print = |(revision, text): (Revision, String)| {
+        is_found = true;
+        if printed.is_ok() {
+            printed = say(&format!("{:>12}  {text}", revision.0));
+        }
+    };
+    let (_, archive) = chosen.holding(&range).remove(0);
+    let each = |change: Change| {
+        let line = line(&change, flags);
+        std::iter::from_fn(|| earlier.next_if(|before| before.0 < line.0)).for_each(&mut print);
+        print(line);
+    };
+    read(&archive?, flags.life, flags, (from, to), each).await?;
+    earlier.for_each(print);
+    ensure!(
+        is_found,
+        "the archive has no version of {} in the incarnation that was read; --incarnation chooses another, and --cell \
+         another cell",
+        escaped(flags.key.as_bytes())
+    );
+    printed
+}
+
+/// Returns the lines for the versions in a removed cell, and one for the removal if the key was lost in it.
+async fn of_removed(
+    cell: &Removed,
+    flags: &HistoryFlags,
+    revisions: (Revision, Revision),
+) -> Result<Vec<(Revision, String)>, ArchiveError> {
+    let (mut lines, mut exists) = (Vec::new(), false);
+    let each = |change: Change| {
+        exists = change.event.kind() == EventKind::Put;
+        lines.push(line(&change, flags));
+    };
+    read(&cell.archive, None, flags, revisions, each).await?;
+    if exists && cell.revision <= revisions.1 {
+        lines.push((cell.revision, columns("unknown", &format!("removed with the cell {}", cell.name))));
+    }
+    Ok(lines)
+}
+
+/// Passes the versions in one archive to `each`, and warns of gaps.
+async fn read(
+    archive: &Archive,
+    life: Option<u64>,
+    flags: &HistoryFlags,
+    revisions: (Revision, Revision),
+    each: impl FnMut(Change),
+) -> Result<(), ArchiveError> {
+    let gaps = archive.history(life, flags.key.clone().into(), revisions, each).await?;
+    gaps.iter().for_each(|after| tracing::warn!(%after, "the archive has a gap, so versions may be missing"));
+    Ok(())
+}
+
+/// Returns the revision of a change, and the rest of its line.
+fn line(Change { event, clock_ms }: &Change, flags: &HistoryFlags) -> (Revision, String) {
+    let what = match event.kind() {
+        EventKind::Delete => "delete".to_owned(),
+        EventKind::Put if flags.values => format!("put  {}", escaped(event.value())),
+        EventKind::Put => format!("put  {}", size::decimal(event.value().len() as u64)),
+    };
+    let time = if *clock_ms > 0 { format_time(*clock_ms) } else { "earlier".into() };
+    (event.revision(), columns(&time, &what))
+}
+
+fn columns(time: &str, what: &str) -> String {
+    format!("{time:<24}  {what}")
+}
