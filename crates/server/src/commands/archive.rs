@@ -64,10 +64,7 @@ async fn with_archive<T>(
     let done = chosen.first.showing_progress(work, |progress| remark(&progress.to_string())).await;
     done.map_err(|error| match error.downcast_ref() {
         Some(ArchiveError::TooNew(_) | ArchiveError::TooOld(_)) => {
-            anyhow!(
-                "{error}; `tailwater archive list` shows what each incarnation has, and the `archive` commands choose \
-                 one with --incarnation"
-            )
+            anyhow!("{error}; `tailwater archive list` shows what each incarnation has, and --incarnation chooses one")
         }
         _ => error,
     })
