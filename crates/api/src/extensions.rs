@@ -86,9 +86,10 @@ impl crate::cells::Detached {
                 "was rolled back or forced to be a new cluster, and may lack writes; start it on its newest disks, or \
                  accept the loss with `tailwater cells replace`"
             ),
-            Self::Replaced => {
-                because!("was replaced or removed; stop it, or read its keys after `tailwater cells leave`")
-            }
+            Self::Replaced => because!(
+                "was replaced or removed; stop these members, and start those that took their place if they are down. \
+                 To read its keys instead, run `tailwater cells leave`"
+            ),
             Self::Removed => because!(
                 "was stopped by `tailwater cells remove`; repeat that if it was interrupted. `tailwater cells leave` \
                  makes it a separate cluster"

@@ -2,10 +2,15 @@
 //! addresses are omitted unless the caller may read keys.
 
 use serde::{Deserialize, Serialize};
-use tailwater_api::cells::{Cell, ConsultResponse};
+use tailwater_api::cells::{Cell, ConsultResponse, Detached, Table};
 use tailwater_ctl::without_controls;
 use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
 use tailwater_transport::{ClusterReport, NodeReport, TurnedAway};
+
+/// The state of a cell that serves no keys, and the kind of its nodes' problem.
+pub(crate) const DETACHED: &str = "detached";
+/// How many replicas are named for a cell whose members have no client URLs.
+const REPLICA_URLS_MAX: usize = 3;
 
 /// A node, the nodes that follow it, and its view of the cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +27,9 @@ pub(crate) struct Status {
     /// The cells, if there are several. The home comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cells: Vec<CellStatus>,
+    /// In a restored cell that waits for its place: the cells of its backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) restored_cells: Vec<CellStatus>,
 }
 
 /// One of several cells.
@@ -42,6 +50,9 @@ pub(crate) struct CellStatus {
     /// Those of its members. Empty if the cell hasn't answered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) client_urls: Vec<String>,
+    /// The client URLs of a few of its fanouts, if `client_urls` is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replica_urls: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) peer_urls: Vec<String>,
 }
@@ -186,6 +197,19 @@ impl CellStatus {
         cells.iter().enumerate().filter(|(_, cell)| !cell.is_removed).map(describe).collect()
     }
 
+    /// Describes the cells of a backup, for the cluster that was restored as one of them. The others may have other IDs
+    /// and URLs by now.
+    fn of_backup(table: &Table, cluster_id: u64) -> Vec<Self> {
+        let describe = |cell: &Cell| {
+            let named = Self { cluster_id: String::new(), peer_urls: Vec::new(), ..cell.into() };
+            if cell.name != table.part {
+                return named;
+            }
+            Self { cluster_id: hex(cluster_id), state: DETACHED.into(), revision: table.restored_at, ..named }
+        };
+        table.cells.iter().filter(|cell| !cell.is_removed).map(describe).collect()
+    }
+
     /// Whether the cell works as a part of the cluster, even if it has an alarm.
     pub(crate) fn serves(&self) -> bool {
         self.revision > 0 && !matches!(&*self.state, "no leader" | "link down")
@@ -220,15 +244,19 @@ impl From<&Cell> for CellStatus {
 impl Status {
     /// Describes a node that routes to `cells`, by the table that it uses.
     pub(crate) fn with_cells(description: ClusterReport, cells: Option<&tailwater_gateway::Cells>) -> Self {
-        match cells.and_then(|cells| Some(CellStatus::of_all(cells.table()?.cells(), &cells.told()))) {
-            Some(cells) => Self { cells, ..ClusterReport { cells: None, ..description }.into() },
-            None => description.into(),
+        let Some((router, table)) = cells.and_then(|cells| Some((cells, cells.table()?))) else {
+            return description.into();
+        };
+        let mut cells = CellStatus::of_all(table.cells(), &router.told());
+        for cell in cells.iter_mut().filter(|cell| cell.client_urls.is_empty() && cell.revision > 0) {
+            cell.replica_urls = router.replica_urls(&cell.name, REPLICA_URLS_MAX);
         }
+        Self { cells, ..ClusterReport { cells: None, ..description }.into() }
     }
 
     /// Removes keys and client addresses, for callers that may not read keys.
     pub(crate) fn without_keys(mut self) -> Self {
-        self.cells.iter_mut().for_each(|cell| cell.ranges.clear());
+        self.cells.iter_mut().chain(&mut self.restored_cells).for_each(|cell| cell.ranges.clear());
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
@@ -254,13 +282,17 @@ impl Range {
 
 impl From<ClusterReport> for Status {
     fn from(mut description: ClusterReport) -> Self {
+        let mut restored_cells = Vec::new();
         if let Some(table) = description.cells.take_if(|table| table.is_detached()) {
+            if table.message().detached() == Detached::Restored {
+                restored_cells = CellStatus::of_backup(table.message(), description.node.cluster_id);
+            }
             let detail = table.message().detached().refusal().unwrap_or_default().replacen(
                 "tailwater: a cell is detached and",
                 "it",
                 1,
             );
-            let (kind, summary) = ("detached".into(), format!("the cell {} is detached", table.message().part));
+            let (kind, summary) = (DETACHED.into(), format!("the cell {} is detached", table.message().part));
             description.node.problems.push(tailwater_api::tail::Problem { kind, summary, detail });
             description.node.ready = false;
         }
@@ -272,6 +304,7 @@ impl From<ClusterReport> for Status {
             term: description.term.0,
             turned_away: description.turned_away.into_iter().map(Away::from).collect(),
             cells: description.cells.map(|table| CellStatus::of_all(table.cells(), &[])).unwrap_or_default(),
+            restored_cells,
         }
     }
 }

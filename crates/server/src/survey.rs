@@ -15,10 +15,11 @@ use crate::status::{Away, CellStatus, MemberStatus, Node, Status};
 
 mod answers;
 mod apart;
+mod cells;
 mod command;
 mod table;
 
-pub(crate) use command::run;
+pub(crate) use command::{outdated_fanouts, run, silent_members};
 pub(crate) use table::render_cells;
 
 /// How long a node waits for a member on a client's behalf.
@@ -259,7 +260,8 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
     }
     errors.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
     let mut survey = compose(&answers.by_id, lately, errors);
-    survey.warnings.extend(answers.warnings.into_iter().chain(survey.unaudited()));
+    let found = [survey.unaudited(), survey.outdated_fanouts(), survey.orphaned_gateways()];
+    survey.warnings.extend(answers.warnings.into_iter().chain(found.into_iter().flatten()));
     survey
 }
 
@@ -352,8 +354,7 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     }
     let taking_part = nodes.values().filter(|surveyed| !surveyed.stands_aside);
     let revision = taking_part.map(|surveyed| surveyed.node.revision).max().unwrap_or(0);
-    let known = |cells: &&Vec<CellStatus>| (cells.len(), cells.iter().filter(|cell| !cell.state.is_empty()).count());
-    let cells = answers.values().map(|status| &status.cells).max_by_key(known).cloned().unwrap_or_default();
+    let cells = cells::merge(answers);
     let stride = stride(!cells.is_empty());
     for (id, surveyed) in &mut nodes {
         surveyed.is_member = members.contains_key(id.as_str());

@@ -236,6 +236,18 @@ impl Cells {
         self.shared.told.lock().clone()
     }
 
+    /// Returns the client URLs of some replicas of another cell, the ready ones first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replica_urls(&self, name: &str, count_max: usize) -> Vec<String> {
+        let others = self.shared.others.borrow();
+        let Some((_, forwarder)) = others.iter().find(|(cell, _)| cell.name == name) else { return Vec::new() };
+        let mut replicas: Vec<_> =
+            forwarder.shared.replicas.read().iter().map(|replica| (!replica.is_ready(), replica.key().1)).collect();
+        replicas.sort();
+        replicas.into_iter().take(count_max).map(|(_, url)| url).collect()
+    }
+
     /// Returns the table that this node routes by.
     #[must_use]
     pub fn table(&self) -> Option<Arc<CellTable>> {

@@ -5,6 +5,7 @@ mod checks;
 pub(crate) mod layout;
 mod overrides;
 mod repair;
+mod show;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -18,9 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use self::repair::Repair;
 use super::connection::{self, Connection, Purpose};
-use super::endpoints::{AskError, Endpoints};
+use super::endpoints::Endpoints;
 use crate::flags::{AddFlags, CellsCommand, CellsFlags, refuse};
-use crate::status::{CellStatus, json};
+use crate::status::CellStatus;
 use crate::survey::render_cells;
 
 /// What a restore says of one cell among several.
@@ -62,7 +63,7 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
         }
         CellsCommand::Add(flags) => add(flags).await,
         CellsCommand::Show { write_out, cluster } => {
-            show(&mut connect(&connection::open(cluster, Purpose::Read).await?).impatient(), write_out).await
+            show::run(&connection::open(cluster, Purpose::Read).await?, write_out).await
         }
         CellsCommand::Replace { names, cell, accept_loss, repair } => {
             let repair = Repair::open(repair).await?;
@@ -160,34 +161,6 @@ async fn await_cells(
             _ => sleep(POLL_INTERVAL).await,
         }
     }
-}
-
-async fn show(cluster: &mut Endpoints, form: &str) -> anyhow::Result<String> {
-    let shown = match ask(cluster, None).await {
-        Err(error) if AskError::refusal(&error).is_some_and(|text| text.contains(tailwater_api::errors::DETACHED)) => {
-            let Ok(own) = repair::own_cell(cluster).await else { return Err(error) };
-            return Err(error.context(format!("asked a node of the cell {}", own.name)));
-        }
-        shown => shown?,
-    };
-    let (table, cells) = (shown.table.as_ref().context(NO_TABLE)?, statuses(&shown));
-    Ok(match form {
-        "json" => json(&cells) + "\n",
-        "layout" => layout::render(table),
-        "endpoints" => {
-            for (cell, _) in table
-                .cells
-                .iter()
-                .zip(&shown.cells)
-                .filter(|(cell, told)| !cell.is_removed && told.client_urls.is_empty())
-            {
-                tailwater_ctl::complain(&format!("warning: the cell {} didn't name its members", cell.name));
-            }
-            let urls: Vec<_> = shown.cells.iter().flat_map(|told| told.client_urls.clone()).collect();
-            format!("{}\n", tailwater_ctl::without_controls(&urls.join(","), &[]))
-        }
-        _ => render_cells(&cells),
-    })
 }
 
 fn statuses(shown: &SteerResponse) -> Vec<CellStatus> {

@@ -96,11 +96,15 @@ impl GatewayNode {
             true => self.host.tell_ready(None),
             false => tracing::warn!("no replica is known that answers reads; calls are refused"),
         };
-        let cluster = Arc::new(Mutex::new(None));
+        let cluster = Arc::new(Mutex::new(None::<ClusterReport>));
         let cells = Cells::over(&self.forwarder, found.cluster_id);
         self.front.show(cells.clone());
         let was_lost = AtomicBool::new(false);
-        let hear = |described: ClusterReport| {
+        let hear = |described: Option<ClusterReport>| {
+            let Some(described) = described else {
+                cluster.lock().iter_mut().for_each(|known| known.leader = None);
+                return;
+            };
             let is_lost = !cells.try_follow(described.cells.clone()) && cells.table().is_some();
             let is_cut_off = is_lost && cells.told().iter().flatten().all(|told| told.revision == 0);
             let only = described.cells.as_ref().filter(|_| cells.table().is_none());

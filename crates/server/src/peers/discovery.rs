@@ -27,13 +27,13 @@ const ROUND: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the replica list of `forwarder` up to date, starting from `upstream`. The forwarder's connections run on
-/// `clients`. After each round in which any node responds, `on_answer` receives the description from the node with the
-/// newest term.
+/// `clients`. After each round, `on_answer` receives the description from the node with the newest term, or `None` if
+/// no node has responded.
 pub(crate) async fn keep(
     forwarder: &Forwarder,
     (upstream, cluster_id): (&Upstream, u64),
     clients: &Handle,
-    on_answer: impl Fn(ClusterReport),
+    on_answer: impl Fn(Option<ClusterReport>),
     on_change: impl Fn(bool),
 ) {
     // By default, a silent node then doesn't delay the next round.
@@ -47,10 +47,11 @@ pub(crate) async fn keep(
         rounds.tick().await;
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
-            seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
+            on_answer(seen.newest.take().map(|(_, described)| described));
             forwarder.probe_and_update(seen.replicas(&mut stale_rounds), clients).await;
             forwarder.set_leader(leader.map(|leader| leader.0));
         } else {
+            on_answer(None);
             // The known replicas may still be serving on their client URLs.
             forwarder.probe_again(clients);
         }

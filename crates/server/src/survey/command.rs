@@ -9,7 +9,7 @@ use tailwater_tls::{ClientTls, with_scheme};
 use tailwater_transport::{FetchError, LinkConfig, fetch_text};
 use tokio::time::Instant;
 
-use super::{Asking, Door, Survey, Surveyed, ask_all, table};
+use super::{Asking, Door, Survey, Surveyed, ask_all, cells, table};
 use crate::commands::connection::{self, Connection, Purpose};
 use crate::flags::{StatusFlags, refuse};
 use crate::status::{self, CellStatus};
@@ -17,6 +17,8 @@ use crate::status::{self, CellStatus};
 /// Timeouts per node and in total.
 const PATIENCE: Duration = Duration::from_secs(3);
 const PATIENCE_IN_ALL: Duration = Duration::from_secs(60);
+/// How long another command waits for a survey that only adds to its output.
+const PATIENCE_FOR_HINTS: Duration = Duration::from_secs(2);
 /// Maximum number of nodes to query. Larger clusters must be surveyed in parts.
 const NODES_MAX: usize = 4096;
 /// A learner has a state of its own.
@@ -46,7 +48,7 @@ async fn wait(flags: &StatusFlags) -> anyhow::Result<(Survey, Asking)> {
     let began = Instant::now();
     let mut connection = connection::open(&flags.cluster, Purpose::Look).await?;
     loop {
-        let asking = asking(flags, &connection);
+        let asking = asking(&flags.replica_server_names, &connection);
         let surveyed = survey(&connection, &asking).await;
         if flags.wait.is_none_or(|wait| began.elapsed() >= wait)
             || surveyed.as_ref().is_ok_and(|it| it.unready().is_none())
@@ -61,11 +63,11 @@ async fn wait(flags: &StatusFlags) -> anyhow::Result<(Survey, Asking)> {
     }
 }
 
-fn asking(flags: &StatusFlags, connection: &Connection) -> Asking {
+fn asking(server_names: &[String], connection: &Connection) -> Asking {
     // Any node with an endpoint's name might have answered there.
     let hosts = connection.urls().into_iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
     let names = hosts.filter(|host| host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('['));
-    let names = names.chain(flags.replica_server_names.clone()).collect();
+    let names = names.chain(server_names.iter().cloned()).collect();
     let link = LinkConfig::for_client_urls(ClientTls::new(connection.tls()).with_server_names(names));
     Asking {
         clients: link.clone(),
@@ -126,30 +128,37 @@ fn is_refusal(answer: &Result<String, FetchError>) -> bool {
 
 /// Surveys the cells that `survey` isn't about, and returns them with their names.
 async fn other_cells(survey: &Survey, asking: &Asking) -> Vec<(String, Survey)> {
-    let is_other = |cell: &&CellStatus| {
-        !survey.nodes.iter().any(|it| it.node.peer_urls.iter().any(|url| cell.peer_urls.contains(url)))
-    };
-    let ask_cell = async |cell: &CellStatus| {
-        let clients: Vec<_> = cell.client_urls.iter().map(|url| vec![Door::Client(url.clone())]).collect();
-        let peers = cell.peer_urls.iter().map(|url| vec![Door::Peer(url.clone())]).collect();
-        (cell.name.clone(), ask(if clients.is_empty() { peers } else { clients }, asking).await)
-    };
-    // Nodes of earlier releases don't name the cells' URLs.
-    let others = survey.cells.iter().filter(|cell| !cell.peer_urls.is_empty()).filter(is_other);
-    join_all(others.map(ask_cell)).await
+    let ask_cell = async |cell: &CellStatus| (cell.name.clone(), ask(cells::doors(cell), asking).await);
+    join_all(survey.other_cells().map(ask_cell)).await
+}
+
+/// Returns the names of the members of `cell` that don't answer, if any of its nodes does.
+pub(crate) async fn silent_members(connection: &Connection, cell: &CellStatus) -> Vec<String> {
+    let nodes = ask_briefly(cells::doors(cell), connection).await.nodes;
+    let silent = nodes.into_iter().filter(|it| it.is_member && !it.answered).map(|it| it.node);
+    // A member that has never started has no name yet.
+    silent.map(|node| if node.name.is_empty() { node.peer_urls.join(",") } else { node.name }).collect()
+}
+
+/// Returns a warning for each cell with fanouts that wouldn't notice a repair. Only a running cell knows its fanouts.
+pub(crate) async fn outdated_fanouts(connection: &Connection) -> Vec<String> {
+    let own = ask_briefly(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), connection).await;
+    let others = join_all(own.other_cells().map(|cell| ask_briefly(cells::doors(cell), connection))).await;
+    [&own].into_iter().chain(&others).filter_map(Survey::outdated_fanouts).collect()
+}
+
+async fn ask_briefly(doors: Vec<Vec<Door>>, connection: &Connection) -> Survey {
+    ask_all(doors, None, Vec::new(), &Asking { patience_in_all: PATIENCE_FOR_HINTS, ..asking(&[], connection) }).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::ClusterFlags;
 
     #[tokio::test]
     async fn endpoints_that_do_not_answer_are_named() {
         let connection = Connection::new(&["--endpoints=127.0.0.1:1".into()], false).expect("a URL");
-        let cluster = ClusterFlags::default();
-        let flags = StatusFlags { replica_server_names: Vec::new(), wait: None, write_out: String::new(), cluster };
-        let error = survey(&connection, &asking(&flags, &connection)).await.expect_err("nobody is there").to_string();
+        let error = survey(&connection, &asking(&[], &connection)).await.expect_err("nobody is there").to_string();
         assert!(error.starts_with("no endpoint answers; http://127.0.0.1:1: "), "{error}");
     }
 }

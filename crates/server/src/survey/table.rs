@@ -86,6 +86,7 @@ pub(super) fn render_with_cells(survey: &Survey, others: &[(String, Survey)]) ->
     for (name, cell) in others {
         out.push('\n');
         put_line(&mut out, &format!("cell {name}"));
+        cell.warnings.iter().for_each(|warning| put_line(&mut out, warning));
         put_furthest(&mut out, cell);
         if !cell.nodes.is_empty() {
             put_nodes(&mut out, cell);
@@ -152,10 +153,15 @@ fn put_furthest(out: &mut String, survey: &Survey) {
 pub(crate) fn render_cells(cells: &[CellStatus]) -> String {
     let mut rows = vec![["CELL", "CLUSTER", "STATE", "REVISION", "DISK", "KEYS"].map(str::to_owned).to_vec()];
     for (slot, cell) in cells.iter().enumerate() {
-        let keys = if slot == 0 { "all others".to_owned() } else { cell.keys() };
+        let keys = match slot {
+            0 => "all others".to_owned(),
+            _ if cell.ranges.is_empty() => "hidden".to_owned(),
+            _ => cell.keys(),
+        };
+        let cluster_id = if cell.cluster_id.is_empty() { "-" } else { &cell.cluster_id };
         let told = [cell.state.clone(), cell.revision.to_string(), size::binary(cell.disk_bytes)];
         let told = told.map(|text| if text.is_empty() || text.starts_with('0') { "-".to_owned() } else { text });
-        rows.push([cell.name.clone(), cell.cluster_id.clone()].into_iter().chain(told).chain([keys]).collect());
+        rows.push([cell.name.clone(), cluster_id.to_owned()].into_iter().chain(told).chain([keys]).collect());
     }
     let mut out = String::new();
     put_columns(&mut out, &rows);

@@ -208,3 +208,39 @@ fn cycle_in_stale_responses_omits_no_node() {
     let ring = BTreeMap::from([alone("a", &["b", "a"]), alone("b", &["a", "b"])]);
     assert_eq!(compose(&ring, Vec::new(), Vec::new()).nodes.len(), 2);
 }
+
+fn cell(name: &str, cluster_id: &str, state: &str) -> CellStatus {
+    CellStatus { name: name.into(), cluster_id: cluster_id.into(), state: state.into(), ..Default::default() }
+}
+
+#[test]
+fn the_keys_of_cells_come_from_any_node_that_shows_them() {
+    let mut answers = answers();
+    answers.get_mut("b").expect("a leaf").cells = vec![cell("home", "7", "ready"), cell("x", "8", "ready")];
+    let shown = |answers: &_| render_cells(&compose(answers, Vec::new(), Vec::new()).cells);
+    assert!(shown(&answers).ends_with("ready  -         -     hidden\n"), "{}", shown(&answers));
+    let ranges = vec![crate::status::Range::new(b"x", b"y")];
+    answers.get_mut("1").expect("a member").cells =
+        vec![cell("home", "7", ""), CellStatus { ranges, ..cell("x", "8", "") }];
+    assert!(shown(&answers).ends_with("ready  -         -     x*\n"), "{}", shown(&answers));
+}
+
+#[test]
+fn fanouts_that_would_miss_a_repair_are_named_only_with_several_cells() {
+    let mut answers = answers();
+    for (id, version) in [("1", "0.1.0"), ("a", "0.2.0"), ("b", "0.1.0")] {
+        answers.get_mut(id).expect("it answered").node.version = version.into();
+    }
+    let mut survey = compose(&answers, Vec::new(), Vec::new());
+    assert_eq!(survey.outdated_fanouts(), None);
+    survey.cells = vec![cell("home", "7", "ready"), cell("x", "8", "ready")];
+    assert!(survey.outdated_fanouts().expect("a warning").starts_with("nb: "));
+}
+
+#[test]
+fn a_cell_without_client_urls_is_surveyed_through_its_fanouts() {
+    let mut cell = CellStatus { peer_urls: vec!["http://p".into()], ..cell("x", "8", "ready") };
+    assert_eq!(cells::doors(&cell), [[Door::Peer("http://p".into())]]);
+    cell.replica_urls = vec!["http://f".into()];
+    assert_eq!(cells::doors(&cell), [[Door::Client("http://f".into())]]);
+}

@@ -13,7 +13,7 @@ use tailwater_api::write::{self as pb, command::Command, write_request, write_re
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
 use tailwater_model::fair::Flow;
-use tailwater_model::{LeaseId, MemberId, Position, Stages, StorageError};
+use tailwater_model::{LeaseId, MemberId, Position, Stages};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -440,8 +440,12 @@ impl Inner {
                 Next::Again(ProposeError::NoLeader)
             }
             Failed::UnknownRequest => {
-                let text = "the leader is of an older version and does not know this request";
-                Next::Done(Err(StorageError::Inconsistent(text.into()).into()))
+                let member = self.greeter.directory().members().into_iter().find(|member| member.id == leader);
+                let name = member.map(|member| member.name).filter(|name| !name.is_empty());
+                let name = name.unwrap_or_else(|| format!("{:x}", leader.0));
+                let text = format!("the leader, {name}, runs an earlier release that lacks this request; upgrade it");
+                // Clients get the text of this refusal as it is.
+                Next::Done(Err(ApplyError::TableRefused(text).into()))
             }
             Failed::Error(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
             // `Stopped` refers to the leader, not to this node.

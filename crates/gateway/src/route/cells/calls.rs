@@ -368,8 +368,17 @@ impl Call<'_> {
             return Err(refused("a snapshot needs at least one cell".to_owned()));
         }
         for (slot, told) in client.node().patient(true).consult_in_reach(all, &Default::default()).await {
-            let hint = format!("`tailwater snapshot save --without {}` saves the other cells", table[slot].name);
-            told.map_err(|fault| Fault::Other(Code::Unavailable, format!("{}; {hint}", fault.status().1)))?;
+            let hint = match all.sole() {
+                Some(_) => String::new(),
+                None => format!("; `tailwater snapshot save --without {}` saves the other cells", table[slot].name),
+            };
+            told.map_err(|fault| {
+                let text = fault.status().1;
+                // etcdctl keeps repeating a call that is UNAVAILABLE, but a detached cell needs an operator.
+                let code =
+                    if text.starts_with(errors::DETACHED) { Code::FailedPrecondition } else { Code::Unavailable };
+                Fault::Other(code, format!("{text}{hint}"))
+            })?;
         }
         let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
         client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;

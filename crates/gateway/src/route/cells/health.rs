@@ -29,9 +29,7 @@ impl Client {
 
 fn absent_members(told: &ConsultResponse) -> String {
     let absent = told.links.as_ref().map(|links| links.absent.join(", ")).filter(|names| !names.is_empty());
-    absent
-        .map(|names| format!("these members take no part: {names}; see `tailwater status` at that cell"))
-        .unwrap_or_default()
+    absent.map(|names| format!("these members take no part: {names}; see `tailwater status`")).unwrap_or_default()
 }
 
 /// Returns a cell's state and what to do about it. Anyone may see both, so they name no URL.

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures_util::future::join_all;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, repair_request::Action};
 use tailwater_ctl::without_controls;
 use tailwater_tls::ClientTls;
@@ -14,7 +15,7 @@ use crate::commands::connection::{self, Connection, Purpose};
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::flags::{ClusterFlags, ConnectFlags, RepairFlags};
 use crate::status::{CellStatus, Status};
-use crate::survey::render_cells;
+use crate::survey::{outdated_fanouts, render_cells};
 
 pub(super) const REPAIR: &str = "/tailwater.cells.v1.Repairs/Repair";
 const UPGRADE: &str = "all nodes must run a release that has this command";
@@ -49,14 +50,19 @@ async fn identify(connection: &Connection) -> anyhow::Result<Cell> {
         Err(error) if AskError::is_about_login(&error) => error,
         identified => return identified,
     };
+    let Some(Status { node, members, .. }) = status_pages(connection).await.into_iter().next() else {
+        return Err(refused);
+    };
+    let peer_urls = members.into_iter().flat_map(|member| member.peer_urls).collect();
+    Ok(Cell { cluster_id: u64::from_str_radix(&node.cluster_id, 16)?, peer_urls, ..Cell::default() })
+}
+
+/// Returns the status of each endpoint that answers.
+pub(super) async fn status_pages(connection: &Connection) -> Vec<Status> {
     let link = LinkConfig::for_client_urls(ClientTls::new(connection.tls()));
-    for url in connection.urls() {
-        let Ok(page) = fetch_text(&url, "/status", STATUS_TIMEOUT, &link).await else { continue };
-        let Status { node, members, .. } = serde_json::from_str(&page)?;
-        let peer_urls = members.into_iter().flat_map(|member| member.peer_urls).collect();
-        return Ok(Cell { cluster_id: u64::from_str_radix(&node.cluster_id, 16)?, peer_urls, ..Cell::default() });
-    }
-    Err(refused)
+    let fetch =
+        async |url: String| serde_json::from_str(&fetch_text(&url, "/status", STATUS_TIMEOUT, &link).await.ok()?).ok();
+    join_all(connection.urls().into_iter().map(fetch)).await.into_iter().flatten().collect()
 }
 
 impl Repair {
@@ -79,9 +85,12 @@ impl Repair {
         let mut cluster = Endpoints::new(&self.connection, UPGRADE);
         let mut request =
             RepairRequest { action: action.into(), cells, accept_loss, dry_run: true, ..Default::default() };
-        let RepairResponse { plan, is_lossy, .. } = cluster.ask(REPAIR, &request).await?;
+        let RepairResponse { mut plan, is_lossy, .. } = cluster.ask(REPAIR, &request).await?;
         if plan.is_empty() {
             return Ok("Nothing to do.\n".into());
+        }
+        if matches!(action, Action::Replace | Action::Remove | Action::Upgrade) {
+            plan.extend(outdated_fanouts(&self.connection).await.iter().map(|text| format!("Warning: {text}.")));
         }
         plan.iter().try_for_each(|line| writeln!(std::io::stdout(), "{}", without_controls(line, &[])))?;
         if self.dry_run {

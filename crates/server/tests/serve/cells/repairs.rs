@@ -1,10 +1,10 @@
 //! Cells that are emptied, restored, rolled back, moved and lost.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{Cell, assemble, assert_refused, replace, two_cells};
-use crate::support::{command, get};
+use crate::support::{command, get, request, tailwater};
 
 #[test]
 fn an_emptied_cell_is_detached_until_it_is_replaced() {
@@ -17,6 +17,9 @@ fn an_emptied_cell_is_detached_until_it_is_replaced() {
     assert!(cell.ok("status").contains("the cell b is detached"));
     assert_eq!([get(cell.port, "/readyz").status, get(cell.port, "/livez").status], [503, 200]);
     home.refuses("put b 2", "tailwater cells replace");
+    // FAILED_PRECONDITION, which etcdctl doesn't retry.
+    let refusal = request(home.port, "POST", "/v3/maintenance/snapshot", "").body;
+    assert!(refusal.contains(r#""code":9"#), "{refusal}");
     cell.refuses("put b 2", "tailwater cells replace");
     home.refuses(&format!("cells add b --prefix=b --cell={}", cell.url()), "tailwater cells replace");
     cell.refuses(&replace("b", &cell), "give --endpoints a gateway or a cell that serves");
@@ -48,6 +51,8 @@ fn a_home_that_is_restored_alone_is_replaced_and_the_other_cell_loses_nothing() 
     new.restore(&format!("{restore} --cell=home"));
     gateway.ok(&replace("home", &new));
     assert_eq!(gateway.all(), "a 1 b 2");
+    gateway.says("status", "leader none");
+    gateway.says("status", "change --upstream");
     assert!(gateway.ok(&format!("lease timetolive {lease}")).contains("TTL(600s)"));
     assert!(gateway.ok("member list").contains(&new.peer));
     gateway.ok(&format!("lease revoke {lease}"));
@@ -84,6 +89,8 @@ fn a_lost_cell_is_left_out_of_a_snapshot_and_replaced_and_detaches_when_it_retur
     home.refuses(&replace("b", &new), "still serves");
     cell.kill();
     home.refuses(&format!("snapshot save {}", home.path("all")), "--without b");
+    command(&format!("snapshot export {} {}", cell.path("data"), cell.path("own"))).unwrap();
+    home.refuses(&format!("restore --prefix=a --snapshot={}", cell.path("own")), "saved without the cell home");
     let restore = home.save("--without=b");
     assert_refused(command(&format!("{restore} --cell=b --data-dir={}", new.path("b"))), "saved without the cell b");
     std::fs::write(new.path("layout"), home.ok("cells show -w layout")).unwrap();
@@ -97,7 +104,7 @@ fn a_lost_cell_is_left_out_of_a_snapshot_and_replaced_and_detaches_when_it_retur
     home.ok("put b 2");
 
     cell.start();
-    cell.refuses("cells show", "was replaced");
+    cell.refuses("cells show", "start those that took their place");
     cell.ok("cells leave");
     assert_eq!([home.all(), cell.all()], ["a 1 b 2", "b 1"]);
 }
@@ -209,6 +216,9 @@ fn the_parts_of_a_split_serve_only_together() {
     whole.ok("put c 1");
     cell.restore(&restore("layout", "b"));
     assert_refused(assemble(&[&home, &cell]), "restore all from one snapshot");
+    let both = format!("--endpoints={},{}", home.url(), cell.url());
+    let shown = tailwater(&["cells", "show", &both]).stdout(Stdio::piped()).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&shown.stdout).matches(" detached ").count(), 2, "{shown:?}");
     home.restore(&restore("layout", "home"));
     assemble(&[&cell, &home]).unwrap();
     assert_eq!(assemble(&[&home, &cell]).unwrap(), "Nothing to do.\n");

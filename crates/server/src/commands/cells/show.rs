@@ -1,0 +1,69 @@
+//! `tailwater cells show`.
+
+use std::io::Write as _;
+
+use anyhow::Context as _;
+use tailwater_api::errors::DETACHED;
+
+use super::{NO_TABLE, ask, connect, layout, repair, statuses};
+use crate::commands::connection::Connection;
+use crate::commands::endpoints::AskError;
+use crate::status::{CellStatus, Status, json};
+use crate::survey::{render_cells, silent_members};
+
+/// Returns the text to print.
+pub(super) async fn run(connection: &Connection, form: &str) -> anyhow::Result<String> {
+    let mut cluster = connect(connection).impatient();
+    let shown = match ask(&mut cluster, None).await {
+        Err(error) if AskError::refusal(&error).is_some_and(|text| text.contains(DETACHED)) => {
+            let known = known_cells(repair::status_pages(connection).await);
+            if !known.is_empty() && !matches!(form, "json" | "layout" | "endpoints") {
+                std::io::stdout().write_all(render_cells(&known).as_bytes())?;
+            }
+            let Ok(own) = repair::own_cell(&mut cluster).await else { return Err(error) };
+            return Err(error.context(format!("asked a node of the cell {}", own.name)));
+        }
+        shown => shown?,
+    };
+    let (table, mut cells) = (shown.table.as_ref().context(NO_TABLE)?, statuses(&shown));
+    Ok(match form {
+        "json" => json(&cells) + "\n",
+        "layout" => layout::render(table),
+        "endpoints" => {
+            for (cell, _) in table
+                .cells
+                .iter()
+                .zip(&shown.cells)
+                .filter(|(cell, told)| !cell.is_removed && told.client_urls.is_empty())
+            {
+                tailwater_ctl::complain(&format!("warning: the cell {} didn't name its members", cell.name));
+            }
+            let urls: Vec<_> = shown.cells.iter().flat_map(|told| told.client_urls.clone()).collect();
+            format!("{}\n", tailwater_ctl::without_controls(&urls.join(","), &[]))
+        }
+        _ => {
+            // In the other cells, the leader names such members.
+            for cell in cells.iter_mut().filter(|cell| cell.state == "no leader") {
+                let names = silent_members(connection, cell).await.join(", ");
+                if !names.is_empty() {
+                    cell.problem = format!("these members don't answer: {names}; see `tailwater status`");
+                }
+            }
+            render_cells(&cells)
+        }
+    })
+}
+
+/// Returns what the endpoints know while no cell serves. A gateway knows all cells. A restored cell knows the names and
+/// keys of the others, but not where they run now.
+fn known_cells(pages: Vec<Status>) -> Vec<CellStatus> {
+    let mut known = Vec::<CellStatus>::new();
+    for cell in pages.into_iter().flat_map(|page| page.cells.into_iter().chain(page.restored_cells)) {
+        match known.iter_mut().find(|it| it.name == cell.name) {
+            Some(it) if it.revision == 0 && !cell.state.is_empty() => *it = cell,
+            Some(_) => {}
+            None => known.push(cell),
+        }
+    }
+    known
+}
