@@ -30,8 +30,8 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 /// Flags shared by all workloads.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Common {
-    /// Client URLs, http or https; connections are assigned to them round-robin.
-    #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379", global = true)]
+    /// Client URLs, http or https; connections are assigned to them round-robin [default: 127.0.0.1:2379]
+    #[arg(long, value_delimiter = ',', global = true)]
     endpoints: Vec<String>,
     /// Total number of connections, shared by all clients.
     #[arg(long, default_value_t = 1, global = true)]
@@ -69,6 +69,15 @@ pub struct Arguments {
     workload: Workload,
     #[command(flatten)]
     common: Common,
+}
+
+impl Arguments {
+    /// Whether `--endpoints` was given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_endpoints(&self) -> bool {
+        !self.common.endpoints.is_empty()
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -110,7 +119,10 @@ enum Workload {
 /// Fails if the endpoint is unreachable or returns an invalid response. If any request or validation check failed,
 /// prints the report and then returns an error.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
-pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
+pub async fn run(mut arguments: Arguments) -> anyhow::Result<()> {
+    if !arguments.has_endpoints() {
+        arguments.common.endpoints.push("http://127.0.0.1:2379".to_owned());
+    }
     let json = arguments.common.json;
     let report = measure(arguments).await?;
     if json {

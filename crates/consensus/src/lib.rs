@@ -47,6 +47,7 @@ pub use parts::Parts;
 pub use peers::{NoPeers, PeerTransport};
 pub use plane::Reply;
 pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
+pub use recovery::restored::bootstrap_restored;
 pub use replica::CatchUp;
 pub use replica::core::CLOCK_STEP_MS;
 pub use start::{SourceReady, assemble, assemble_at};

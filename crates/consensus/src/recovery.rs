@@ -3,7 +3,9 @@
 //! * `log_end`: checks that the log and the state fit together.
 //! * `force_new_cluster`: continues with this member alone.
 //! * `offline`: reads the data of a member that isn't running.
+//! * `restored`: bootstraps a cell from its only restored member.
 
 pub(crate) mod force_new_cluster;
 pub(crate) mod log_end;
 pub(crate) mod offline;
+pub(crate) mod restored;

@@ -75,6 +75,12 @@ impl Connection {
         self.settings.user.as_ref()
     }
 
+    /// The command timeout, if one was given.
+    #[must_use]
+    pub fn command_timeout(&self) -> Option<Duration> {
+        self.has_command_timeout.then_some(self.settings.command_timeout)
+    }
+
     /// Configures a client. Each of its calls may take `timeout`, unless a command timeout was given.
     #[must_use]
     pub fn builder(&self, timeout: Duration) -> Builder {

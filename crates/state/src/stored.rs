@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::DecodeError;
+use tailwater_api::cells::Table;
 use tailwater_eventlog::{EventLog, KeyIndex, LogState};
 use tailwater_model::{Alarm, AuthFacts, LeaseId, Member, MemberId, StorageError};
 
@@ -53,6 +54,15 @@ impl StoredState {
             cluster_version: machine.cluster_version().to_owned(),
             auth: machine.auth_facts(),
         })
+    }
+
+    /// If the rows are those of one cell among several, returns the table with all other cells left out.
+    ///
+    /// # Errors
+    /// Fails if a row can't be decoded.
+    #[doc(hidden)]
+    pub fn table_of(state: LogState, rows: &[(Bytes, Bytes)]) -> Result<Option<Table>, StorageError> {
+        Ok(Machine::load(KeyIndex::default(), state, rows.iter().cloned())?.table_of_own_keys())
     }
 }
 

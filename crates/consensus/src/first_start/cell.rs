@@ -3,7 +3,7 @@
 
 use tailwater_model::{Member, MemberId};
 
-use super::core::Step;
+use super::core::{Step, Waits};
 use super::{Beginning, Founder, GroupView, Identity};
 
 /// This member's settings, from its flags.
@@ -24,10 +24,11 @@ pub(super) type Witness = (Vec<Founder>, GroupView);
 
 /// Decides the next step from the reports of running members. Also returns whether the step is final regardless of
 /// further reports. Returns `None` if it is too early to decide. `disk` is the number of this data directory.
+/// `have_all_answered` says whether every other member has responded, even with an empty directory.
 ///
 /// If this member has started before, a quorum stored a log entry about that start. The leader therefore has the entry,
 /// and any set of `voters - quorum + 1` voters includes at least one that has it.
-pub(super) fn judge(witnesses: &[Witness], own: &Own, disk: u64) -> Option<(Step, bool)> {
+pub(super) fn judge(witnesses: &[Witness], own: &Own, disk: u64, have_all_answered: bool) -> Option<(Step, bool)> {
     let leads = |group: &GroupView| group.leader == Some(group.id);
     let leading = witnesses.iter().filter(|(_, group)| leads(group)).max_by_key(|(_, one)| one.term);
     let newest = leading.or_else(|| witnesses.iter().max_by_key(|(_, one)| one.applied));
@@ -59,6 +60,12 @@ pub(super) fn judge(witnesses: &[Witness], own: &Own, disk: u64) -> Option<(Step
     let has_published = !this.client_urls.is_empty() || own.client_urls.is_empty() && !this.name.is_empty();
     if has_founded || has_published {
         return Some((Step::Refuse(replace(this, group, own)), is_certain));
+    }
+    let is_only_one_started = group.members.iter().all(|member| member.id == group.id || member.name.is_empty());
+    if is_only_one_started && !is_certain {
+        // The witness was restored alone. Only the disk of another member could hold a later state.
+        let waits = format!("{} was restored alone, and the others join once all of them run: start them", group.name);
+        return Some(if have_all_answered { begin() } else { (Step::Wait(Waits::Operator(waits)), true) });
     }
     // Without a report from the leader or enough voters, an unreachable member might know of an earlier start.
     is_certain.then(begin)

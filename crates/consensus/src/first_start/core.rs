@@ -222,7 +222,10 @@ impl FirstStart {
                 |(node, running): &&(&Node, &Running)| running.is_caught_up.unwrap_or_else(|| has_settled(node));
             let witness = |(_, running): &(&Node, &'_ Running)| (running.founders.clone(), running.group.clone());
             let witnesses: Vec<_> = with_history.iter().filter(can_tell).map(witness).collect();
-            return cell::judge(&witnesses, &self.own, self.told.disk).unwrap_or((Step::Wait(Waits::Others), true));
+            let have_all_answered = witnesses.len() == with_history.len()
+                && self.nodes.values().all(|node| !matches!(node.word, Word::Silent(_)));
+            let step = cell::judge(&witnesses, &self.own, self.told.disk, have_all_answered);
+            return step.unwrap_or((Step::Wait(Waits::Others), true));
         }
         if !self.founding.joins {
             return self.found_with_others();

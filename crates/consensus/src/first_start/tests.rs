@@ -214,6 +214,20 @@ fn a_member_does_not_join_on_the_word_of_a_minority() {
     assert!(matches!(core.next(10 * SETTLING), Step::Begin(_)));
 }
 
+/// The silent member might have gone on with this member's lost disk.
+#[test]
+fn members_join_one_that_was_restored_alone_once_all_have_answered() {
+    for joins in [false, true] {
+        let mut core = core(2, joins, Told::default());
+        let unstarted = |slot| Member { name: String::new(), ..member(slot, false) };
+        hear(&mut core, 0, running(0, None, vec![member(0, false), unstarted(1), unstarted(2)]), START);
+        let step = core.next(10 * SETTLING);
+        assert!(matches!(step, Step::Wait(Waits::Operator(reason)) if reason.starts_with("a was restored alone")));
+        core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())), START);
+        assert!(matches!(core.next(10 * SETTLING), Step::Begin(beginning) if !beginning.founds));
+    }
+}
+
 #[test]
 fn a_stranger_is_told_to_be_added_first() {
     let mut core = core(2, true, Told::default());

@@ -140,7 +140,7 @@ pub(crate) fn replay(
     Ok(())
 }
 
-fn start_error(error: MachineError) -> StartError {
+pub(super) fn start_error(error: MachineError) -> StartError {
     match error {
         MachineError::Storage(error) => StartError::Storage(error),
         error => StartError::RaftLog(error.to_string()),

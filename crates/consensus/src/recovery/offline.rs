@@ -97,7 +97,7 @@ fn read_log(data_dir: &Path) -> Result<FoundLog, StartError> {
     FoundLog::read(Arc::new(disk), RaftLogConfig { accepts_damage: true, ..Default::default() }).map_err(raft_log_error)
 }
 
-fn open_state(data_dir: &Path) -> Result<(EventLog, KeyIndex), StartError> {
+pub(super) fn open_state(data_dir: &Path) -> Result<(EventLog, KeyIndex), StartError> {
     let (memtable_bytes, block_cache_bytes) = (STORE_MEMORY_BYTES, STORE_MEMORY_BYTES);
     Ok(EventLog::open(&EventLogConfig { path: data_dir.join("state"), memtable_bytes, block_cache_bytes })?)
 }

@@ -85,6 +85,15 @@ impl Snapshots {
     /// # Errors
     /// Fails if too many snapshots are in progress.
     pub fn open(&self) -> Result<SnapshotPieces, Fault> {
+        self.open_with(None)
+    }
+
+    /// Like [`Snapshots::open`], for a store that has the keys of the cells in `table` that aren't left out.
+    ///
+    /// # Errors
+    /// See [`Snapshots::open`].
+    #[doc(hidden)]
+    pub fn open_with(&self, table: Option<Table>) -> Result<SnapshotPieces, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =
             slot.map_err(|_| Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()))?;
@@ -93,7 +102,7 @@ impl Snapshots {
             let _slot = slot;
             let mut attempts = 1;
             loop {
-                match Planned::of_store(&log) {
+                match Planned::of_store(&log, table.clone()) {
                     Err(Ended::Moved(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
                     planned => return thread.send(&planned?),
                 }
@@ -165,10 +174,14 @@ trait Rows {
     /// Passes each row to `each`, in order. Every call yields the same rows.
     fn each(&self, each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended>;
 
-    /// Returns the table, if the rows come from several cells.
-    fn table(&self) -> Option<Table> {
-        None
-    }
+    /// Returns the table, if the rows come from a cluster of several cells. It says which of them are left out.
+    fn table(&self) -> Option<Table>;
+}
+
+/// The history of one store.
+struct Store {
+    backup: Backup,
+    table: Option<Table>,
 }
 
 /// A snapshot after its first pass, which computes the sizes.
@@ -181,15 +194,17 @@ struct Planned<R> {
     plan: SnapshotPlan,
 }
 
-impl Planned<Backup> {
-    fn of_store(log: &EventLog) -> Result<Self, Ended> {
+impl Planned<Store> {
+    fn of_store(log: &EventLog, table: Option<Table>) -> Result<Self, Ended> {
         let backup = log.backup(&BackupConfig::default())?;
         let numbers = *backup.numbers();
         let stored = StoredState::from_rows(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
         let (facts, leases) = facts(&stored, &numbers);
         check_names(&facts.auth).map_err(Ended::Failed)?;
         let quotas = quotas_in(backup.state().iter().map(|(key, value)| (key, value)));
-        Self::new(backup, numbers.revision.0, facts, leases, quotas.map_err(|error| Ended::Failed(unknown(error)))?)
+        let quotas = quotas.map_err(|error| Ended::Failed(unknown(error)))?;
+        let own = StoredState::table_of(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
+        Self::new(Store { backup, table: table.or(own) }, numbers.revision.0, facts, leases, quotas)
     }
 }
 
@@ -227,9 +242,13 @@ impl<R: Rows> Planned<R> {
     }
 }
 
-impl Rows for Backup {
+impl Rows for Store {
+    fn table(&self) -> Option<Table> {
+        self.table.clone()
+    }
+
     fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
-        let mut events = self.events().map_err(CopyError::from)?;
+        let mut events = self.backup.events().map_err(CopyError::from)?;
         while let Some(event) = events.next()? {
             let at = RowRevision { main: event.revision().0, sub: i64::from(event.sub()) };
             match event.kind() {

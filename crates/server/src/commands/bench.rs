@@ -17,6 +17,9 @@ pub(crate) struct BenchFlags {
 
 #[cfg(feature = "bench")]
 async fn load(flags: BenchFlags) -> anyhow::Result<()> {
+    if !flags.has_endpoints() {
+        super::connection::check_variables_name_default()?;
+    }
     tailwater_bench::run_load(flags).await
 }
 

@@ -1,11 +1,18 @@
 //! `--bump-revision=auto`.
 //!
 //! The new revision is the time in microseconds since 1970. A cluster's revision grows more slowly than that, so it lies
-//! above those of all earlier restores, without a record of them.
+//! above those of all earlier restores, without a record of them. It differs from run to run, so only one member
+//! is restored, and the others copy its state.
+
+use std::path::Path;
 
 use anyhow::ensure;
+use tailwater_consensus::bootstrap_restored;
+use tailwater_consensus::first_start::Founding;
 use tailwater_model::Revision;
 
+use super::print::remark;
+use crate::flags::Bump;
 use crate::node::archiving::now_ms;
 
 /// Clients may have seen revisions that no backup has. This is far more than those.
@@ -19,6 +26,18 @@ const REVISION_MAX: u64 = (1 << 53) - 1_000_000_000_000_000;
 /// Fails if the result would be too high.
 pub(super) fn automatic(restored: Revision, highest: Revision) -> anyhow::Result<u64> {
     at(now_ms(), restored.0.unsigned_abs(), highest.0.unsigned_abs())
+}
+
+/// With `auto`, makes the restored directory the one from which all other members copy their state.
+///
+/// # Errors
+/// Fails if the directory can't be written.
+pub(super) fn prepare_for_others(bump: Bump, data_dir: &Path, founding: &Founding) -> anyhow::Result<()> {
+    if bump == Bump::Auto && founding.members.len() > 1 {
+        bootstrap_restored(data_dir, founding)?;
+        remark("Restore no other member. Start the others with empty data directories.");
+    }
+    Ok(())
 }
 
 fn at(now_ms: u64, restored: u64, highest: u64) -> anyhow::Result<u64> {

@@ -99,6 +99,12 @@ pub(crate) fn with_variables(flags: &ClusterFlags, purpose: Purpose) -> anyhow::
     Connection::new(&flags.arguments(), true).map_err(anyhow::Error::msg)
 }
 
+/// Fails if a variable names another cluster than the one at the default endpoint.
+#[cfg(feature = "bench")]
+pub(super) fn check_variables_name_default() -> anyhow::Result<()> {
+    default_endpoint(variable).map(drop)
+}
+
 /// Fails if the endpoints that answer belong to different clusters. A client would use any of them.
 pub(crate) async fn check_one_cluster(connection: &Connection) -> anyhow::Result<()> {
     let ask = async |url: String| {

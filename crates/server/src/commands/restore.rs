@@ -15,6 +15,7 @@ use tailwater_snapshot::{Change, Shape};
 
 pub(super) use self::put_back::PutBack;
 use super::print::remark;
+use super::snapshot::UNKNOWN_TTL;
 use crate::flags::PutBackFlags;
 use crate::telemetry::{self, LogConfig};
 
@@ -52,7 +53,7 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
     }
     let put_back = PutBack::connect(&flags.keys, &flags.cluster).await?;
     let earlier = match (&flags.snapshot, flags.revision) {
-        (Some(path), revision) => of_snapshot(path, revision, &put_back.scope)?,
+        (Some(path), revision) => of_snapshot(path, revision, &put_back.scope, flags.keys.missing)?,
         (None, Some(revision)) => of_history(&put_back, revision).await?,
         (None, None) => bail!("--time needs --archive"),
     };
@@ -70,13 +71,14 @@ async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Ear
     Ok(Earlier { name: format!("revision {revision}"), keys, ttls: BTreeMap::new() })
 }
 
-fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope) -> anyhow::Result<Earlier> {
+fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: bool) -> anyhow::Result<Earlier> {
     let (reader, name) = super::snapshot::open(path, false)?;
     if let Some(table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
-        // Those keys would be deleted.
         let owners = scope.spans().iter().flat_map(|span| table.split(span)).map(|(slot, _)| &table[slot]);
         if let Some(cell) = owners.into_iter().find(|cell| cell.is_left_out) {
-            bail!("{name} was saved without the cell {}, which holds some of these keys", cell.name);
+            let lack = format!("{name} was saved without the cell {}, which holds some of these keys", cell.name);
+            ensure!(only_creates, "{lack}. They would be deleted; choose other keys, or add --missing");
+            remark(&format!("Warning: {lack}."));
         }
     }
     let shape = Shape::of(&reader, &reader.facts()?)?;
@@ -103,8 +105,7 @@ fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope) -> anyhow::Res
     let mut ttls = BTreeMap::new();
     let mut leases = reader.leases()?;
     while let Some(lease) = leases.next()? {
-        // Our snapshots give the shortest TTL to a lease whose own they don't know.
-        if lease.ttl > 1 {
+        if lease.ttl > UNKNOWN_TTL {
             ttls.insert(lease.id, lease.ttl);
         }
     }

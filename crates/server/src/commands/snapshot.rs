@@ -13,6 +13,9 @@ mod status;
 
 pub(super) use self::restore::open;
 
+/// Our snapshots give this TTL to a lease whose own they don't know.
+pub(super) const UNKNOWN_TTL: i64 = 1;
+
 /// Runs a snapshot subcommand.
 pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
     telemetry::start_log(&LogConfig::default());

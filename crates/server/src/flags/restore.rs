@@ -47,7 +47,10 @@ pub(crate) struct PutBackFlags {
     /// With --archive: take the keys as they were just before this time, such as 2026-01-02T03:04:05Z
     #[arg(long, requires = "archive", conflicts_with = "revision", value_parser = tailwater_archive::parse_time)]
     pub(crate) time: Option<u64>,
-    #[command(flatten, next_help_heading = "The archive")]
+    /// With --archive: the incarnation to read, as `archive list` numbers them [default: the last that began early enough]
+    #[arg(long, requires = "archive", value_name = "NUMBER")]
+    pub(crate) incarnation: Option<u64>,
+    #[command(flatten, next_help_heading = "The archive, which no variable may choose here")]
     pub(crate) store: StoreFlags,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,
@@ -62,9 +65,12 @@ impl PutBackFlags {
         let connect = &mut self.cluster.connect;
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let needs_file = connect.cert.is_some() || is_set("ETCDCTL_CERT");
-        (connect.key, self.keys.single) =
-            connect.key.drain(..).partition(|key| needs_file && Path::new(key).try_exists().unwrap_or(true));
-        ensure!(connect.key.len() <= 1, "several --key name a file, and only the key of --cert may");
+        let is_file = |path: &Path| path.try_exists().unwrap_or(true) && !path.is_dir();
+        (connect.key, self.keys.single) = connect.key.drain(..).partition(|key| needs_file && is_file(Path::new(key)));
+        ensure!(
+            connect.key.len() <= 1,
+            "several --key name a file, and only the key of --cert may; use --prefix for the other"
+        );
         ensure!(
             connect.cert.is_none() || connect.key.len() == 1 || is_set("ETCDCTL_KEY"),
             "--cert needs a --key that names a file"

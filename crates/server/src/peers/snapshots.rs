@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb::SnapshotResponse;
 use tailwater_api::origin::is_unanswered;
 use tailwater_consensus::plane::{Plane, Request};
@@ -40,8 +41,8 @@ pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
 ///
 /// # Errors
 /// Fails if its thread can't be started.
-pub(crate) fn of_store(log: EventLog) -> anyhow::Result<SnapshotMessages> {
-    Snapshots::new(log).open().map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
+pub(crate) fn of_store(log: EventLog, table: Option<Table>) -> anyhow::Result<SnapshotMessages> {
+    Snapshots::new(log).open_with(table).map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
 }
 
 /// Fetches snapshots from the other nodes in the directory.

@@ -40,6 +40,9 @@ fn only_the_chosen_keys_go_back() {
     assert_eq!(all(&server), "/a/1 old /a/2 new /a/3 new /b old");
     restore("--prefix=/a/ --prefix=/a --prefix=/c/ --key=/a/1");
     assert_eq!(all(&server), "/a/1 old /a/2 old /b old /c/1 old");
+    let mistyped = server.command("restore --revision=6 --key=/bb --prefix=/d/ --missing").unwrap_err();
+    assert!(mistyped.contains("no key begins with /d/ at revision 6"), "{mistyped}");
+    assert_eq!(all(&server), "/a/1 old /a/2 old /b old /c/1 old");
     assert!(server.command("restore --revision=99 --key=/b").unwrap_err().contains("future revision"));
     server.command("compact 8").unwrap();
     assert!(server.command("restore --revision=6 --key=/bb").unwrap_err().contains("--snapshot"));
@@ -65,31 +68,29 @@ fn an_ended_lease_is_granted_again_only_if_its_ttl_is_known() {
 }
 
 #[test]
-fn members_are_restored_above_the_clock_with_the_amount_of_the_first() {
+fn one_member_is_restored_above_the_clock_and_the_others_start_empty() {
     let (origin, mut cluster) = (Server::start(&[]), Cluster::new());
     let file = cluster.data(9).display().to_string();
     run_all(&origin, &format!("put /key 1, snapshot save {file}"));
     let urls =
         cluster.peer_urls.iter().enumerate().flat_map(|(at, urls)| urls.iter().map(move |url| format!("m{at}={url}")));
     let initial = urls.collect::<Vec<_>>().join(",");
-    let restore = |at: usize, bump: &str| {
-        command(&format!(
-            "snapshot restore {file} {bump} --name=m{at} --data-dir={} --initial-advertise-peer-urls={} \
-             --initial-cluster={initial}",
-            cluster.data(at).display(),
-            cluster.peer_urls[at].join(",")
-        ))
-    };
-    let said = restore(0, "--bump-revision=auto");
-    let amount = said.as_ref().unwrap().split_once("needs ").unwrap().1.trim_end_matches(['.', '\n']);
-    restore(1, amount).unwrap();
-    // A minority may start empty.
+    let said = command(&format!(
+        "snapshot restore {file} --bump-revision=auto --name=m0 --data-dir={} --initial-advertise-peer-urls={} \
+         --initial-cluster={initial}",
+        cluster.data(0).display(),
+        cluster.peer_urls[0].join(",")
+    ));
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
     members.iter_mut().for_each(Server::wait_ready);
     let revision = members[2].revision_of("get /key");
     assert!(said.unwrap().contains(&format!("raised to {revision}.")) && (1 << 50..1 << 53).contains(&revision));
     assert_eq!(all(&members[2]), "/key 1");
     assert!(members[0].command("get /key --rev=2").unwrap_err().contains("compacted"));
+    // The others are voters with all the data.
+    let [restored, second, _third] = members;
+    drop(restored);
+    tailwater_testkit::wait_until("the others take a write", || second.command("put /key 2").is_ok());
 }
 
 #[test]
@@ -105,4 +106,19 @@ fn endpoints_of_two_clusters_and_a_file_that_is_being_saved_are_refused() {
     assert!(one.command(&save).unwrap_err().contains("another command"));
     drop(part);
     one.command(&save).unwrap();
+}
+
+#[test]
+fn deletes_make_room_in_a_quota_and_a_refused_restore_leaves_no_lease() {
+    let (server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let lease = server.command("lease grant 600").unwrap().split(' ').nth(1).unwrap().to_owned();
+    let file = folder.path().join("backup").display().to_string();
+    run_all(&server, &format!("put /a 1, put /b 1 --lease={lease}, snapshot save {file}, lease revoke {lease}"));
+    run_all(&server, "del /a, put /z 1, quota set --prefix=/ --keys=1");
+    server.command("restore --revision=2 --prefix=/").unwrap();
+    assert_eq!(all(&server), "/a 1");
+    assert!(server.command("restore --revision=3 --key=/b").unwrap_err().contains("no key can be restored"));
+    let refusal = server.command(&format!("restore --snapshot={file} --prefix=/")).unwrap_err();
+    assert!(refusal.contains("make room in the quota"), "{refusal}");
+    assert!(server.command("lease list").unwrap().contains("found 0 leases"));
 }

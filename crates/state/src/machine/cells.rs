@@ -60,6 +60,18 @@ impl Machine {
         self.cells.membership.as_ref().map(|cells| &cells.table)
     }
 
+    /// Returns the table for a snapshot of this store, if other cells have keys that it lacks.
+    pub(crate) fn table_of_own_keys(&self) -> Option<Table> {
+        let table = self.table().filter(|table| table.has_several())?;
+        // A restored cell isn't in its table yet.
+        let own = table.slot_of(self.cluster_id).or_else(|| table.named(&table.message().part).ok());
+        let mut shown = Table { detached: 0, part: String::new(), restored_at: 0, ..table.without_secret() };
+        for (slot, cell) in shown.cells.iter_mut().enumerate() {
+            cell.is_left_out = !cell.is_removed && own != Some(Slot(slot));
+        }
+        Some(shown)
+    }
+
     /// Whether this cell grants and expires leases, and keeps users. Otherwise it has copies of the home's.
     pub(super) fn is_home(&self) -> bool {
         self.cells.membership.as_ref().is_none_or(|cells| cells.slot == Some(Slot::HOME))

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Point, Replayed, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{KeyRange, Revision};
 
 use super::{Chosen, escaped, prefix, remark, say};
-use crate::commands::bump::automatic;
+use crate::commands::bump::{automatic, prepare_for_others};
 use crate::commands::cells::AWAITS_PLACE;
 use crate::data_dir::{self, DataDir};
 use crate::flags::{Bump, PointFlags};
@@ -47,16 +48,13 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
             }
             None => bump(archive, Revision(replayed.mark.revision), asked).await?,
         };
-        if flags.bump_revision == Bump::Auto && flags.snapshot.is_none() {
-            remark(&format!("Any other member needs --bump-revision={bump}."));
-        }
         let revision = replayed.finish(bump)?;
         let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };
         anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
     };
     if let Some(file) = &flags.snapshot {
         let (scratch, restored) = build(file).await?;
-        save(&scratch.path().join("state"), file).await?;
+        save(&scratch.path().join("state"), file, table_without(archive, &flags.without)).await?;
         return say(&format!("{restored} to the snapshot {}", file.display()));
     }
     let config = flags.member.config()?;
@@ -64,7 +62,10 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(path))?;
     DataDir::check_vacant(path)?;
     let (scratch, restored) = build(&path.join("state")).await?;
-    DataDir::found(path, founding, || Ok(data_dir::move_contents(scratch.path(), path)?))?;
+    DataDir::found(path, founding, || {
+        data_dir::move_contents(scratch.path(), path)?;
+        prepare_for_others(flags.bump_revision, path, founding)
+    })?;
     say(&format!("{restored} to {}", path.display()))
 }
 
@@ -91,8 +92,18 @@ pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
     format!("{} of incarnation {}", Point::from(replayed.mark), replayed.life)
 }
 
-async fn save(state: &Path, file: &Path) -> anyhow::Result<()> {
+/// Returns the table that says which cells a snapshot lacks, if it lacks any.
+fn table_without(archive: &Chosen<'_>, without: &[String]) -> Option<Table> {
+    let mut table = archive.table.as_ref().filter(|_| !without.is_empty())?.without_secret();
+    table.part.clear();
+    for cell in &mut table.cells {
+        cell.is_left_out = without.contains(&cell.name);
+    }
+    Some(table)
+}
+
+async fn save(state: &Path, file: &Path, table: Option<Table>) -> anyhow::Result<()> {
     let (memtable_bytes, block_cache_bytes) = (STORE_MEMORY_BYTES, STORE_MEMORY_BYTES);
     let (log, _) = EventLog::open(&EventLogConfig { path: state.to_owned(), memtable_bytes, block_cache_bytes })?;
-    Ok(tailwater_client::store_snapshot(snapshots::of_store(log)?, file).await.map(drop)?)
+    Ok(tailwater_client::store_snapshot(snapshots::of_store(log, table)?, file).await.map(drop)?)
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tailwater_api::mvccpb::KeyValue;
@@ -14,6 +14,7 @@ use tailwater_archive::Difference;
 use tailwater_client::{Client, Error, api};
 use tailwater_ctl::complain;
 use tailwater_model::{KeyRange, Scope};
+use tonic::Code;
 
 use super::{Earlier, Version};
 use crate::commands::connection::{self, Purpose};
@@ -119,11 +120,16 @@ impl<'a> PutBack<'a> {
     /// Prints what would change. On a terminal, also shows the cluster and the counts.
     pub(in crate::commands) async fn preview(&self, earlier: Earlier) -> anyhow::Result<Plan> {
         let Earlier { name, keys, ttls } = earlier;
-        let was_empty = keys.is_empty();
+        if self.flags.missing
+            && let Some(absent) = self.first_absent(&keys)
+        {
+            bail!("{absent} at {name}; nothing was written");
+        }
+        let chosen = keys.len();
         let repairs = self.compare(keys).await.context("cannot read the cluster")?;
-        if was_empty && repairs.is_empty() {
-            let now = if self.flags.missing { "" } else { ", neither now nor" };
-            complain(&format!("warning: no key has this prefix or name{now} at that point"));
+        // An earlier run may have deleted the keys as it should, so this isn't an error.
+        if chosen == 0 && repairs.is_empty() {
+            complain("warning: no key has this prefix or name, neither now nor at that point");
         }
         let mut plan = Plan { name, repairs, grants: Vec::new() };
         let left_out = self.find_leases(&mut plan, &ttls).await.context("cannot read the cluster's leases")?;
@@ -138,6 +144,7 @@ impl<'a> PutBack<'a> {
                 "Keys left out (!), because their leases have ended and the TTLs are unknown: {}.",
                 left_out.len()
             ))?;
+            ensure!(left_out.len() < chosen || !plan.repairs.is_empty(), "no key can be restored");
         }
         if question::is_terminal() {
             let prefixes = self.flags.prefix.iter().map(|prefix| format!("Prefix:  {}\n", escaped(prefix.as_bytes())));
@@ -169,6 +176,17 @@ impl<'a> PutBack<'a> {
             overtaken.len()
         );
         Ok(())
+    }
+
+    /// Describes the first prefix or key of the flags that matches none of `keys`. It may be mistyped.
+    fn first_absent(&self, keys: &BTreeMap<Bytes, Version>) -> Option<String> {
+        let first_from = |name: &String| keys.range(Bytes::from(name.clone())..).next().map(|(key, _)| key);
+        let has_prefix = |prefix: &&String| first_from(prefix).is_some_and(|key| key.starts_with(prefix.as_bytes()));
+        if let Some(prefix) = self.flags.prefix.iter().find(|prefix| !has_prefix(prefix)) {
+            return Some(format!("no key begins with {}", escaped(prefix.as_bytes())));
+        }
+        let key = self.flags.single.iter().find(|key| !keys.contains_key(key.as_bytes()))?;
+        Some(format!("there is no key {}", escaped(key.as_bytes())))
     }
 
     /// Returns the writes that turn the cluster's keys into `wanted`.
@@ -204,25 +222,53 @@ impl<'a> PutBack<'a> {
 
     /// Makes the repairs, and returns the keys that clients have written meanwhile.
     async fn apply<'p>(&self, plan: &'p Plan) -> anyhow::Result<Vec<&'p Bytes>> {
-        let unwritable = |key: &Bytes| format!("cannot write {}", escaped(key));
         if let Some(key) = plan.repairs.keys().next() {
             // No key has this revision, so this only checks the user's rights.
             let checked = self.client.compare_and_delete(key.clone(), i64::MAX).await;
             checked.with_context(|| unwritable(key) + ", so nothing was written")?;
         }
         let writing = async {
+            // Deletes come first, to make room in a quota.
+            let mut overtaken = self.write_all(plan.repairs.iter().filter(|(_, repair)| repair.put.is_none())).await?;
             for grant in &plan.grants {
-                self.client.lease_grant(*grant).await?;
+                self.client.lease_grant(*grant).await.context("cannot grant a lease")?;
             }
-            let writes = stream::iter(&plan.repairs)
-                .map(|(key, repair)| async move { self.write(key, repair).await.with_context(|| unwritable(key)) });
-            writes.buffer_unordered(WRITES_MAX).try_filter_map(async |key| Ok(key)).try_collect().await
+            overtaken.extend(self.write_all(plan.repairs.iter().filter(|(_, repair)| repair.put.is_some())).await?);
+            Ok(overtaken)
         };
         let written = tokio::select! {
             written = writing => written,
             Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
         };
-        written.context("the keys may be partly restored; run the command again")
+        let Err(error) = written else { return written };
+        let Some(remedy) = error.downcast_ref().and_then(remedy) else {
+            return Err(error.context("the keys may be partly restored; run the command again"));
+        };
+        if let Err(error) = self.revoke_unused(&plan.grants).await {
+            complain(&format!("warning: leases without keys may be left: {error}"));
+        }
+        Err(error.context(format!("the keys may be partly restored; {remedy}, and run the command again")))
+    }
+
+    /// Revokes those of the granted leases that got no key, because they count towards the user's quota.
+    async fn revoke_unused(&self, grants: &[api::LeaseGrantRequest]) -> Result<(), Error> {
+        for &api::LeaseGrantRequest { id, .. } in grants {
+            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
+            if lease.ttl >= 0 && lease.keys.is_empty() {
+                self.client.lease_revoke(api::LeaseRevokeRequest { id }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that clients have written since they were read.
+    async fn write_all<'p>(
+        &self,
+        repairs: impl Iterator<Item = (&'p Bytes, &'p Repair)>,
+    ) -> anyhow::Result<Vec<&'p Bytes>> {
+        let writes = stream::iter(repairs)
+            .map(|(key, repair)| async move { self.write(key, repair).await.with_context(|| unwritable(key)) });
+        writes.buffer_unordered(WRITES_MAX).try_filter_map(async |key| Ok(key)).try_collect().await
     }
 
     /// Returns the key if a client has written it since it was read.
@@ -235,5 +281,20 @@ impl<'a> PutBack<'a> {
             None => self.client.compare_and_delete(key.clone(), repair.mod_revision).await?,
         };
         Ok(written.is_none().then_some(key))
+    }
+}
+
+fn unwritable(key: &Bytes) -> String {
+    format!("cannot write {}", escaped(key))
+}
+
+/// Returns what must change before a write that the cluster has refused can succeed.
+fn remedy(error: &Error) -> Option<&'static str> {
+    match error.code()? {
+        Code::PermissionDenied => Some("use a user who may write this key and all others on its lease"),
+        Code::ResourceExhausted if error.reason().ends_with("space exceeded") => {
+            Some("make room in the quota or the store (see `tailwater quota list` and `tailwater alarm list`)")
+        }
+        _ => None,
     }
 }

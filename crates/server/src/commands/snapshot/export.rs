@@ -57,7 +57,7 @@ pub(super) fn run(ExportFlags { directory, file }: &ExportFlags) -> anyhow::Resu
 async fn stage(directory: &Path, scratch: &Path) -> anyhow::Result<(Revision, Option<String>)> {
     let (from, to) = (directory.to_owned(), scratch.to_owned());
     let Salvaged { events, damage } = tokio::task::spawn_blocking(move || salvage_copy(&from, &to)).await??;
-    tailwater_client::store_snapshot(snapshots::of_store(events.clone())?, &scratch.join(STAGED)).await?;
+    tailwater_client::store_snapshot(snapshots::of_store(events.clone(), None)?, &scratch.join(STAGED)).await?;
     Ok((events.state().revision, damage))
 }
 

@@ -12,13 +12,14 @@ use tailwater_snapshot::{Limits, Shape, SnapshotReader};
 
 use self::online::Download;
 use crate::commands::archive;
-use crate::commands::bump::automatic;
+use crate::commands::bump::{automatic, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
 use crate::commands::print::say;
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
 use crate::flags::{Bump, RestoreFlags};
 
-/// Creates the data directory. Each founding member is restored from the same file.
+/// Creates the data directory. Each founding member is restored from the same file, unless the revision is raised
+/// automatically.
 ///
 /// # Errors
 /// Fails if the flags conflict, the file is corrupt, or the directory can't be created.
@@ -36,6 +37,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         (Some(file), _) => {
             let (reader, name) = open(file, flags.skip_hash_check)?;
             restoring.bump_revision = bump(flags, &reader)?;
+            warn_of_unknown_ttls(&reader)?;
             tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
             let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
             ensure!(!ranges.iter().any(KeyRange::is_empty), "--range wants a first key that is below the end");
@@ -45,7 +47,11 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
                 Some((table, slot)) => Restoration::begin_cell(&reader, &restoring, table, *slot)?.finish(),
                 None => Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?.finish(),
             };
-            DataDir::found(&config.data_dir, founding, || restore().context(name))?
+            DataDir::found(&config.data_dir, founding, || {
+                let restored = restore().context(name)?;
+                prepare_for_others(flags.bump_revision, &config.data_dir, founding)?;
+                Ok(restored)
+            })?
         }
         (None, _) if founding.members.len() > 1 => bail!(
             "--from makes a cluster of one member, because each copy ends at another revision; add the others with \
@@ -72,10 +78,22 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         "restored snapshot"
     );
     if flags.bump_revision == Bump::Auto {
-        let (revision, amount) = (numbers.revision, restoring.bump_revision);
-        say(&format!(
-            "The revision is raised to {revision}. Any other member needs --bump-revision={amount} --mark-compacted."
-        ))?;
+        say(&format!("The revision is raised to {}.", numbers.revision))?;
+    }
+    Ok(())
+}
+
+fn warn_of_unknown_ttls(reader: &SnapshotReader<File>) -> anyhow::Result<()> {
+    let (mut all, mut leases) = (reader.leases()?, 0_u64);
+    while let Some(lease) = all.next()? {
+        leases += u64::from(lease.ttl <= super::UNKNOWN_TTL);
+    }
+    if leases > 0 {
+        tracing::warn!(
+            leases,
+            "the snapshot lacks the TTLs of these leases, so they and their keys will expire right after the start; to \
+             keep them, restore a member's snapshot, and add this one's keys with `tailwater restore --snapshot`"
+        );
     }
     Ok(())
 }
@@ -110,7 +128,7 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
             tracing::warn!(
                 "this part serves at once, without the other keys; to split into cells, use --cell and --layout"
             );
-        } else if saved.is_some() {
+        } else if saved.iter().flat_map(CellTable::cells).filter(|cell| !cell.is_left_out).count() > 1 {
             tracing::warn!("restoring several cells as one; to restore a single cell or the home, use --cell");
         }
         return Ok(None);

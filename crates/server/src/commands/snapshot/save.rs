@@ -2,14 +2,18 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
+use futures_util::StreamExt as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::SNAPSHOT;
+use tailwater_client::{Client, SnapshotError};
 use tailwater_ctl::{complain, without_controls};
 use tailwater_snapshot::{Limits, Shape, SnapshotReader};
-use tokio::time::timeout;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
@@ -32,6 +36,13 @@ struct Source {
     is_current: bool,
 }
 
+/// A snapshot that has begun.
+struct Download {
+    pieces: Streaming<pb::SnapshotResponse>,
+    /// Its connection sends keepalive pings only as long as it exists.
+    _client: Client,
+}
+
 /// Saves a snapshot from the first endpoint that is current, or else from the first that gives one. The file gets its
 /// final name only when it is complete and durable.
 ///
@@ -41,8 +52,9 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (source, version) = runtime.block_on(async {
         // The command reports its failures by itself.
-        let (source, pieces) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
-        anyhow::Ok((source, tailwater_client::store_snapshot(pieces, &flags.file).await?))
+        let (source, download) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
+        let version = store(download, &source.connection, &flags.file).await?;
+        anyhow::Ok((source, version))
     })?;
     say(&format!("Snapshot saved at {}", flags.file.display()))?;
     // The version comes from the server, so escape control characters.
@@ -67,7 +79,29 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Streaming<pb::SnapshotResponse>)> {
+/// Writes the file, and returns the version of its format. A signal or the command timeout ends the stream, so that no
+/// partial file is left.
+async fn store(mut download: Download, connection: &Connection, file: &Path) -> anyhow::Result<String> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let stop = pin!(async {
+        tokio::select! {
+            _ = interrupt.recv() => "interrupted",
+            _ = terminate.recv() => "terminated",
+            () = sleep(connection.command_timeout().unwrap_or(Duration::MAX)) => "--command-timeout has passed",
+        }
+    });
+    let mut pieces = download.pieces.by_ref().take_until(stop);
+    let stored = tailwater_client::store_snapshot(&mut pieces, file).await;
+    match (stored, pieces.take_result()) {
+        (Err(_), Some(reason)) => bail!("{reason}; nothing was saved"),
+        (Err(error @ SnapshotError::Stream(_)), None) => {
+            bail!("the snapshot from {} broke off, and nothing was saved: {error}", connection.urls().join(","))
+        }
+        (stored, _) => Ok(stored?),
+    }
+}
+
+async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Download)> {
     // Nobody reads which cluster a script has saved.
     let purpose = if question::is_terminal() { Purpose::Read } else { Purpose::Change };
     let connection = connection::open(&flags.cluster, purpose).await?;
@@ -81,14 +115,14 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Streaming<pb::Snapsh
             continue;
         }
         match source.begin(flags).await {
-            Ok(pieces) => return Ok((source, pieces)),
+            Ok(download) => return Ok((source, download)),
             Err(error) => failures.push(error.to_string()),
         }
     }
     others.sort_by_key(|source| std::cmp::Reverse(source.header.map(|header| header.revision)));
     for source in others {
         match source.begin(flags).await {
-            Ok(pieces) => return Ok((source, pieces)),
+            Ok(download) => return Ok((source, download)),
             Err(error) => failures.push(error.to_string()),
         }
     }
@@ -115,7 +149,7 @@ impl Source {
         Ok(Self { connection, header, is_current })
     }
 
-    async fn begin(&self, flags: &SaveFlags) -> anyhow::Result<Streaming<pb::SnapshotResponse>> {
+    async fn begin(&self, flags: &SaveFlags) -> anyhow::Result<Download> {
         let mut builder = self.connection.builder(BEGIN_TIMEOUT);
         for name in &flags.without {
             builder = builder.metadata(tailwater_gateway::WITHOUT_CELL, name.parse()?);
@@ -123,8 +157,11 @@ impl Source {
         if let Some(state) = state(flags) {
             builder = builder.metadata(SNAPSHOT, state.parse()?);
         }
-        let begun = builder.build()?.snapshot(pb::SnapshotRequest {}).await;
-        begun.map_err(|error| anyhow!("{}: {}", self.connection.urls().join(","), connection::reason(&error)))
+        let client = builder.build()?;
+        match client.snapshot(pb::SnapshotRequest {}).await {
+            Ok(pieces) => Ok(Download { pieces, _client: client }),
+            Err(error) => bail!("{}: {}", self.connection.urls().join(","), connection::reason(&error)),
+        }
     }
 }
 
