@@ -50,8 +50,10 @@ pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
 pub use recovery::restored::bootstrap_restored;
 pub use replica::CatchUp;
 pub use replica::core::CLOCK_STEP_MS;
+pub use replica::lease_ends::LeaseEnd;
 pub use start::{SourceReady, assemble, assemble_at};
 pub use status::{ConsensusStatus, LeaseInfo, MirrorView, UpstreamLag};
+pub use tailwater_state::machine::EndedLease;
 
 // Released names of items that have moved or were renamed.
 #[doc(hidden)]

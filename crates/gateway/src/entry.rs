@@ -13,7 +13,7 @@ use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
 use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::Method;
-use crate::wire::origin::{Origin, Via, name_peer, peer_of};
+use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
 use crate::wire::position::POSITION_MIN;
 use crate::wire::status::{Code, Fault};
 use crate::wire::ticket::TICKET;
@@ -58,6 +58,7 @@ impl Gateway {
             (Some(_), _) if is_forwarded => return refusal(&Fault::other_cell()),
             (Some(routes), _) => {
                 name_peer(&mut head.headers, peer);
+                JsonCertificate::pass_on(&mut head);
                 routes.route(method, &head, body).await.unwrap_or_else(|fault| refusal(&fault))
             }
             // Never forward a call that has already been forwarded, because that could cause a loop.

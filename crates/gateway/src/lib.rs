@@ -53,7 +53,7 @@ pub use service::member_tasks::{MemberAsker, maintain};
 pub use service::snapshot::{
     Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore, unconfirmed,
 };
-pub use service::tenants::{AuditLevel, Auditor, CallRecord, Traced};
+pub use service::tenants::{AuditLevel, Auditor, CallRecord, Effect, Operation, Traced};
 pub use wire::batch::{PATH as BATCH_PATH, serve_batch};
 pub use wire::cors::{AccessControl, OverTls};
 pub use wire::identity::PeerIdentity;

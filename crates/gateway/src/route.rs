@@ -41,7 +41,7 @@ use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
 use crate::wire::forwarded::name_client;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::name_peer;
+use crate::wire::origin::{JsonCertificate, name_peer};
 use crate::wire::position::Answered;
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
@@ -333,6 +333,7 @@ impl Forwarder {
     pub(crate) async fn serve(&self, peer: SocketAddr, method: Method, mut head: Parts, body: Body) -> Response<Body> {
         let credentials = Credentials::of(&head);
         name_peer(&mut head.headers, peer);
+        JsonCertificate::pass_on(&mut head);
         crate::wire::headers::take(&mut head.headers, &TICKET);
         name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {

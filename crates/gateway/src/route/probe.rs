@@ -35,6 +35,8 @@ pub(super) struct Probe {
     /// Whether the replica has refused a call as unready, and hasn't said since that it serves. Discovery can't tell that
     /// of a fanout without a peer URL.
     has_refused: AtomicBool,
+    /// The same for a refusal because of its audit log. It stays in use as a last resort, for calls that need no line.
+    audit_fails: AtomicBool,
     /// Whether the last attempt to connect has failed.
     is_closed: AtomicBool,
     /// Counts down from [`SUSPECT_UPDATES`].
@@ -55,6 +57,7 @@ impl Probe {
             is_reachable: AtomicBool::new(false),
             has_lost_a_call: AtomicBool::new(false),
             has_refused: AtomicBool::new(false),
+            audit_fails: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             suspect_updates: AtomicU32::new(0),
             quiet_updates: AtomicU32::new(0),
@@ -69,12 +72,15 @@ impl Probe {
 
     /// Whether other replicas should come first.
     pub(super) fn is_suspect(&self) -> bool {
-        self.suspect_updates.load(Ordering::Relaxed) > 0 || self.has_lost_a_call.load(Ordering::Relaxed)
+        self.suspect_updates.load(Ordering::Relaxed) > 0
+            || self.has_lost_a_call.load(Ordering::Relaxed)
+            || self.audit_fails.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_due(&self) -> bool {
         self.must_connect.load(Ordering::Relaxed)
             || self.has_refused.load(Ordering::Relaxed)
+            || self.audit_fails.load(Ordering::Relaxed)
             || self.quiet_updates.load(Ordering::Relaxed) >= QUIET_UPDATES
     }
 
@@ -110,6 +116,10 @@ impl Probe {
 
     pub(super) fn mark_refused(&self) {
         self.has_refused.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn mark_audit_fails(&self) {
+        self.audit_fails.store(true, Ordering::Relaxed);
     }
 
     /// Notes that an open connection has timed out.
@@ -174,6 +184,7 @@ impl Probe {
         match tokio::time::timeout(CHECK_MAX, check).await.unwrap_or_else(late) {
             Ok(serves) => {
                 self.has_refused.fetch_and(!serves, Ordering::Relaxed);
+                self.audit_fails.fetch_and(!serves, Ordering::Relaxed);
                 self.mark_reachable();
             }
             // The failed connection has named the cause.

@@ -386,6 +386,7 @@ impl Replica {
         let Some(probe) = &self.probe else { return call };
         match &call {
             Ok(call) if call.verdict == Verdict::Unready => probe.mark_refused(),
+            Ok(call) if call.verdict == Verdict::AuditFails => probe.mark_audit_fails(),
             Ok(_) => probe.on_answer(),
             Err(Unanswered::Unsent) => probe.mark_unreachable(),
             Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.mark_lost_call(),

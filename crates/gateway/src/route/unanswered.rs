@@ -62,7 +62,9 @@ impl Retry {
     pub(super) fn after(outcome: Result<Verdict, Unanswered>, is_repeatable: bool) -> Self {
         match outcome {
             Ok(Verdict::BadSignature) => Self::Later,
-            Ok(Verdict::Unready) | Err(Unanswered::Unsent | Unanswered::NoRoom) => Self::Elsewhere,
+            Ok(Verdict::Unready | Verdict::AuditFails) | Err(Unanswered::Unsent | Unanswered::NoRoom) => {
+                Self::Elsewhere
+            }
             Err(Unanswered::NotTaken) => Self::Anywhere,
             _ if !is_repeatable => Self::Nowhere,
             Ok(verdict) if verdict.is_about_the_replica() => Self::Elsewhere,
@@ -85,7 +87,9 @@ mod tests {
             assert_eq!(Retry::after(unknown, false), Retry::Nowhere, "{unknown:?}");
             assert_ne!(Retry::after(unknown, true), Retry::Nowhere, "{unknown:?}");
         }
-        for no_effect in [Ok(Verdict::Unready), Err(Unanswered::Unsent), Err(Unanswered::NotTaken)] {
+        for no_effect in
+            [Ok(Verdict::Unready), Ok(Verdict::AuditFails), Err(Unanswered::Unsent), Err(Unanswered::NotTaken)]
+        {
             assert_ne!(Retry::after(no_effect, false), Retry::Nowhere, "{no_effect:?}");
         }
         assert_eq!(Retry::after(Ok(Verdict::Final), true), Retry::Nowhere);

@@ -74,7 +74,7 @@ impl Gateway {
         if !request.service.is_empty() {
             return Err(Fault::Other(Code::NotFound, "unknown service".into()));
         }
-        Ok(serving_status(*self.serving().borrow()))
+        Ok(serving_status(*self.serving().borrow() && !self.refuses_audited()))
     }
 }
 

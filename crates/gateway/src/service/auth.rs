@@ -17,6 +17,7 @@ use tailwater_consensus::{Auth, AuthError};
 use tailwater_model::{AuthFacts, Stages};
 
 use crate::Gateway;
+use crate::service::tenants::AuditNotes;
 use crate::wire::forwarded::{SIGNATURE, believe_name};
 use crate::wire::identity::{PROXIED, PeerIdentity, TOKEN, token_of};
 use crate::wire::methods::{Access, Method};
@@ -46,6 +47,7 @@ pub(crate) struct Credentials {
     common_name: Option<Arc<str>>,
     pub(crate) origin: Origin,
     pub(crate) stages: Stages,
+    pub(crate) notes: Option<Arc<AuditNotes>>,
 }
 
 impl Credentials {
@@ -59,7 +61,8 @@ impl Credentials {
     pub(crate) fn with_origin(head: &request::Parts, origin: Origin) -> Self {
         let token = token_of(&head.headers).cloned();
         let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
-        Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()), origin, stages: Stages::default() }
+        let common_name = peer.and_then(|peer| peer.common_name.clone());
+        Self { token, common_name, origin, stages: Stages::default(), notes: None }
     }
 
     /// The user that the client's certificate names.
@@ -148,7 +151,11 @@ impl Gateway {
         check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
     ) -> Result<Caller, Fault> {
         let caller = self.identify(view, credentials)?;
-        check(&view.rules, &caller)?;
+        let checked = check(&view.rules, &caller);
+        if let Some(notes) = &credentials.notes {
+            notes.note_check(&caller.user, checked.is_ok());
+        }
+        checked?;
         Ok(caller)
     }
 

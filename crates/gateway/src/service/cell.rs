@@ -79,6 +79,18 @@ impl Gateway {
         }
     }
 
+    /// Returns the refusal of a delete or txn that writes, and touches several cells.
+    pub(crate) fn refusal_over_cells(&self, command: &Command) -> Option<Fault> {
+        let snapshot = self.fanout().peek();
+        let table = snapshot.cells.as_ref()?;
+        let owners = match command {
+            Command::DeleteRange(delete) => table.owners(&delete.key, &delete.range_end),
+            Command::Txn(txn) if crate::service::txn::writes(txn) => table.owners_of_txn(txn),
+            _ => return None,
+        };
+        owners.sole().is_none().then(|| over_two_cells(table, owners))
+    }
+
     /// Like [`Gateway::settle`], before a read of keys. A linearizable read must not show a lower revision than this
     /// node has seen in any cell, and any read needs the revision that it has `named`. Call [`Gateway::check_cell`]
     /// again after the read.
@@ -282,6 +294,13 @@ fn unavailable(reason: &str) -> Fault {
 
 fn new_secret() -> bytes::Bytes {
     rand::random::<[u8; 16]>().to_vec().into()
+}
+
+/// The error for a write that touches the cells `owners`.
+pub(crate) fn over_two_cells(table: &CellTable, owners: Slots) -> Fault {
+    let names: Vec<_> = owners.iter().take(2).map(|slot| &*table[slot].name).collect();
+    let text = format!("tailwater: a write may touch only one cell, and this one touches {}", names.join(" and "));
+    Fault::Other(Code::FailedPrecondition, text)
 }
 
 /// The answer to a client that calls `Cells.Consult`.

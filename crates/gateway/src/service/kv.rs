@@ -38,6 +38,9 @@ impl Gateway {
         checks::delete_range(&request)?;
         let request_bytes = request.encoded_len();
         let command = Command::DeleteRange(request);
+        if let Some(refusal) = self.refusal_over_cells(&command) {
+            return Box::pin(self.authorize_command(credentials, &command)).await.and(Err(refusal));
+        }
         let lists = self.admit_lists(credentials, &command).await?;
         match self.propose(credentials, request_bytes, command).await? {
             Applied::DeleteRange(mut response) => {
@@ -56,6 +59,9 @@ impl Gateway {
         }
         let request_bytes = request.encoded_len();
         let command = Command::Txn(request);
+        if let Some(refusal) = self.refusal_over_cells(&command) {
+            return Box::pin(self.authorize_command(credentials, &command)).await.and(Err(refusal));
+        }
         let lists = self.admit_lists(credentials, &command).await?;
         match self.propose(credentials, request_bytes, command).await? {
             Applied::Txn(mut response) => {

@@ -25,11 +25,11 @@ use crate::wire::call::{CLIENT_VERSION, Decoded, HAS_LEADER, Input, decode, mark
 use crate::wire::headers;
 use crate::wire::marks::VOUCHED;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{Origin, Via};
+use crate::wire::origin::{JsonCertificate, Origin, Via};
 use crate::wire::position::{POSITION_MIN, Place};
 use crate::wire::status::{Code, Fault};
 use crate::wire::ticket;
-use crate::wire::verdict::UNREADY;
+use crate::wire::verdict::{FOR_AUDIT, UNREADY};
 
 impl Gateway {
     /// Serves a call that a node has routed here. Among several cells it has a ticket.
@@ -85,12 +85,14 @@ impl Gateway {
                 response
             }
             Err(fault) => {
-                observation.end(Some(fault.clone()));
                 let mut response = refusal(&fault);
                 // This lets even a write go to another node, so it is only said of a call that hasn't begun.
                 if unready.is_some() {
                     response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+                } else if observation.is_refused_for_audit() {
+                    response.headers_mut().insert(UNREADY, HeaderValue::from_static(FOR_AUDIT));
                 }
+                observation.end(Some(fault));
                 response
             }
         }
@@ -128,8 +130,9 @@ impl Gateway {
         self.admit(method, credentials).await?;
         let (message, mut request) = match input {
             Input::Unread(body) if method == Method::Watch => {
+                observation.opens_watch()?;
                 let peer = head.extensions.get::<SocketAddr>().copied();
-                let call = WatchCall::open(self.clone(), credentials.clone(), body, requires_leader, peer);
+                let call = WatchCall::open(self.clone(), observation.credentials.clone(), body, requires_leader, peer);
                 return Ok(Answer::Stream(Box::new(call.sent_with(headers))));
             }
             Input::Unread(body) if method == Method::LeaseKeepAlive => {
@@ -245,6 +248,9 @@ impl Gateway {
 /// Returns the head for the calls that an election or a lock makes on its client's behalf.
 fn on_behalf(head: &Parts, origin: Origin) -> Parts {
     let mut head = head.clone();
+    if let Some(certificate) = JsonCertificate::of(&head, origin) {
+        head.extensions.insert(certificate);
+    }
     head.extensions.insert(origin);
     head.extensions.remove::<Traced>();
     head

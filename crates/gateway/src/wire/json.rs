@@ -2,7 +2,7 @@
 //!
 //! Each request is translated into a gRPC call with the caller's token and served like any other. Messages are
 //! converted using their descriptors. Responses are written only as fast as the client reads them ([`answer`]). Streams
-//! have one JSON value per line in both directions. As in etcd, a certificate's common name is not passed on to the
+//! have one JSON value per line in both directions. As in etcd, a certificate's common name never authenticates the
 //! call.
 
 use std::net::SocketAddr;
@@ -16,7 +16,9 @@ use tailwater_fanout::TextMemory;
 
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, call_of, with_prefix};
+use crate::wire::identity::PeerIdentity;
 use crate::wire::methods::{Kind, Method};
+use crate::wire::origin::JsonCertificate;
 use crate::wire::status::{Code, Fault};
 
 mod answer;
@@ -88,6 +90,9 @@ async fn answer_to(
     copy_metadata(&head, grpc_call.headers_mut());
     if let Some(peer) = head.extensions.get::<SocketAddr>() {
         grpc_call.extensions_mut().insert(*peer);
+    }
+    if let Some(name) = head.extensions.get::<PeerIdentity>().and_then(|peer| peer.common_name.clone()) {
+        grpc_call.extensions_mut().insert(JsonCertificate(name));
     }
     let answers = Answers::of(call(grpc_call).await);
     match method.kind() {

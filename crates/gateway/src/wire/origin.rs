@@ -2,15 +2,18 @@
 //! the proof of [`NameKey`](crate::wire::forwarded::NameKey).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use tailwater_model::fair::Flow;
 
 use crate::wire::headers;
 
-/// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls.
+/// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls. A second value is the
+/// [`JsonCertificate`] in base64: nodes of every release replace all values of this header, so no client can claim one.
 pub(crate) const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
 
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +29,29 @@ pub(crate) enum Via {
     Forwarded,
     /// A node asks for itself.
     Node,
+}
+
+/// As an extension of a JSON call, the name in its client's certificate. It is only for the audit log, and must never
+/// authenticate the call, because browsers send certificates unasked.
+#[derive(Clone)]
+pub(crate) struct JsonCertificate(pub(crate) Arc<str>);
+
+impl JsonCertificate {
+    pub(crate) fn of(head: &Parts, origin: Origin) -> Option<Self> {
+        let forwarded = || {
+            let text = head.headers.get_all(REMOTE).iter().nth(1).filter(|_| origin.via == Via::Forwarded)?;
+            Some(Self(String::from_utf8(BASE64.decode(text).ok()?).ok()?.into()))
+        };
+        head.extensions.get().cloned().or_else(forwarded)
+    }
+
+    /// Adds the name, if there is one, to headers that have been through [`name_peer`].
+    pub(crate) fn pass_on(head: &mut Parts) {
+        if let Some(Self(name)) = head.extensions.get() {
+            let text = HeaderValue::try_from(BASE64.encode(&**name)).expect("base64 is a header's value");
+            head.headers.append(REMOTE, text);
+        }
+    }
 }
 
 impl Default for Origin {

@@ -255,6 +255,11 @@ impl Fault {
         Self::all().into_iter().find(|known| known.status() == (code, &text)).unwrap_or(Self::Other(code, text))
     }
 
+    /// Returns the error of etcd's that has this text.
+    pub(crate) fn with_text(text: &str) -> Option<Self> {
+        Self::all().into_iter().find(|known| known.status().1 == text)
+    }
+
     /// The error for a method that this version does not serve.
     #[must_use]
     pub fn unserved(service: &str, method: &str) -> Self {

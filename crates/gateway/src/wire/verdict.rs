@@ -12,6 +12,8 @@ use crate::wire::status::Code;
 
 /// Marks the refusal of a node that is not ready.
 pub(crate) const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
+/// The value of [`UNREADY`] if the node refuses only the calls that need a line in its audit log.
+pub(crate) const FOR_AUDIT: &str = "audit";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -21,6 +23,8 @@ pub(crate) enum Verdict {
     Unimplemented,
     /// The node is not ready. The call had no effect.
     Unready,
+    /// The node can't write its audit log, but still serves calls that need no line. The call had no effect.
+    AuditFails,
     /// The node has restarted, and the caller will soon learn its new secret. The call had no effect.
     BadSignature,
     /// The call was routed by another table than the cell's. It had no effect.
@@ -46,6 +50,7 @@ impl Verdict {
         }
         let Some(Err(fault)) = status_of(all) else { return Self::Final };
         match fault.status() {
+            _ if headers::find(all, &UNREADY).is_some_and(|why| why == FOR_AUDIT) => Self::AuditFails,
             _ if headers::has(all, &UNREADY) => Self::Unready,
             (Code::Unimplemented, _) => Self::Unimplemented,
             (Code::Unavailable, BAD_SIGNATURE) => Self::BadSignature,
@@ -58,7 +63,7 @@ impl Verdict {
 
     /// Whether another replica may answer what this one has refused.
     pub(crate) fn is_about_the_replica(self) -> bool {
-        matches!(self, Self::Unready | Self::BadSignature | Self::OtherCell | Self::Elsewhere)
+        matches!(self, Self::Unready | Self::AuditFails | Self::BadSignature | Self::OtherCell | Self::Elsewhere)
     }
 }
 

@@ -87,6 +87,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_archive_written_bytes_total", "Bytes that this node has written to the archive"),
     ("tailwater_audit_failing", "Whether the audit log can't be written, 0 or 1"),
     ("tailwater_audit_lost_lines_total", "Lines of the audit log that were dropped"),
+    ("tailwater_audit_omitted_lines_total", "Reads and failed calls that got no line, because their share was used up"),
     ("tailwater_cell_revision", "The revision that a cell has last told this node"),
     ("tailwater_cell_up", "Whether a cell answers this node and has a leader, 0 or 1"),
     ("tailwater_commands_per_entry", "Commands in one raft entry"),

@@ -1,23 +1,30 @@
 //! The audit log: one JSON line for each audited call. Calls only add their line to a queue, which a thread writes out.
 
+mod line;
+mod share;
 mod writer;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
-use serde_json::{Map, Value, json};
-use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Code};
-use tailwater_model::{KeyRange, readable};
+use serde_json::Value;
+use tailwater_consensus::{EndedLease, LeaseEnd};
+use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Effect};
+use tailwater_model::KeyRange;
 
+use self::share::Share;
 use super::rotation::Settings;
 use super::timestamp;
 use crate::config::roles::Roles;
 use crate::flags::Flags;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Longer keys are cut.
-const KEY_BYTES_MAX: usize = 1024;
+const OLD_FILES: usize = 10;
+/// Stands for the size of the old files, if the node deletes none for their size.
+const KEPT_BYTES: u64 = 1000 << 20;
+/// These names mean the standard output.
+const STDOUT: [&str; 3] = ["stdout", "/dev/stdout", "-"];
 
 #[derive(Debug)]
 pub(crate) struct AuditLog {
@@ -28,6 +35,10 @@ pub(crate) struct AuditLog {
     level: AuditLevel,
     prefixes: Vec<KeyRange>,
     refuses: bool,
+    /// The share of reads. `None` if they can push nothing out.
+    reads: Option<Mutex<Share>>,
+    /// The share of denied and failed calls, which anybody can make.
+    failures: Mutex<Share>,
     queue: Mutex<Queue>,
     changed: Condvar,
 }
@@ -71,23 +82,59 @@ impl AuditLog {
                 "--audit-log: that is where the ordinary log goes; name a file of its own, or \"stdout\"".into()
             );
         }
-        let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json);
+        let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json, OLD_FILES)
+            .map_err(|error| format!("--audit-rotation-config-json: {error}"))?;
+        let kept_bytes = rotation.kept_bytes().filter(|_| !STDOUT.contains(&&*audit.audit_log));
         Ok(Some(Arc::new(Self {
             path: audit.audit_log.clone(),
-            rotation: rotation.map_err(|error| format!("--audit-rotation-config-json: {error}"))?,
+            rotation,
             node: flags.name.as_str().into(),
             level,
-            prefixes: audit.audit_prefix.iter().map(|prefix| KeyRange::prefixed(prefix.clone().into())).collect(),
+            prefixes: audit.prefixes().into_iter().map(|prefix| KeyRange::prefixed(prefix.into())).collect(),
             refuses: audit.audit_on_failure.as_deref() == Some("refuse"),
+            reads: kept_bytes.map(|bytes| Share::new("reads", bytes / 4).into()),
+            failures: Share::new("failures", kept_bytes.unwrap_or(KEPT_BYTES) / 8).into(),
             queue: Mutex::default(),
             changed: Condvar::new(),
         })))
     }
 
-    /// Queues a line with the fields of an object. If the queue is full, it is lost unless it `must_stay`.
-    fn push(&self, fields: &Value, must_stay: bool) {
-        let head = format!(r#"{{"time":"{}","node":{},"seq":"#, timestamp(SystemTime::now()), self.node);
-        let (fields, mut queue) = (fields.to_string(), self.queue.lock());
+    /// Whether calls that need a line are refused now.
+    pub(crate) fn refuses_calls(&self) -> bool {
+        self.refuses && {
+            let queue = self.queue.lock();
+            queue.is_failing || queue.lines.len() >= QUEUE_BYTES_MAX
+        }
+    }
+
+    /// Names the keys that a lease has taken with it. For a lease without keys, only the expiry has no other line.
+    pub(crate) fn write_lease_end(&self, lease: &EndedLease, cause: &LeaseEnd) {
+        let is_wanted = match lease.keys.is_empty() {
+            true => *cause == LeaseEnd::Expired,
+            false => lease.keys.iter().any(|key| self.is_audited(&KeyRange::Key(key.clone()))),
+        };
+        if is_wanted && self.level >= AuditLevel::Writes {
+            let keys: Vec<_> = lease.keys.iter().collect();
+            line::of_lease_end(lease.id, &keys, lease.revision, cause).for_each(|line| self.push(&line, false));
+        }
+    }
+
+    fn is_audited(&self, keys: &KeyRange) -> bool {
+        self.prefixes.is_empty()
+            || self.prefixes.iter().any(|it| it.contains(keys.start()) || keys.contains(it.start()))
+    }
+
+    /// Says how many calls got no line, if it is time for that or `is_last`.
+    fn report_omitted(&self, is_last: bool) {
+        for share in self.reads.iter().chain([&self.failures]) {
+            let report = share.lock().take_report(Instant::now(), is_last);
+            report.iter().for_each(|report| self.push(&report.to_string(), is_last));
+        }
+    }
+
+    /// Queues a line with the fields of a JSON object. If the queue is full, it is lost unless it `must_stay`.
+    fn push(&self, fields: &str, must_stay: bool) {
+        let mut queue = self.queue.lock();
         queue.seq += 1;
         if queue.lines.len() >= QUEUE_BYTES_MAX && !must_stay {
             queue.lost += 1;
@@ -96,7 +143,9 @@ impl AuditLog {
         if queue.lines.is_empty() {
             self.changed.notify_one();
         }
-        for part in [&head, &queue.seq.to_string(), ",", &fields[1..], "\n"] {
+        // The lock keeps the times in the order of the numbers.
+        let head = format!(r#"{{"time":"{}","node":{},"seq":{},"#, timestamp(SystemTime::now()), self.node, queue.seq);
+        for part in [&head, &fields[1..], "\n"] {
             queue.lines.extend_from_slice(part.as_bytes());
         }
     }
@@ -109,68 +158,26 @@ impl Auditor for AuditLog {
 
     /// A call that names no key may still delete some, by revoking their lease.
     fn wants(&self, call: &CallRecord) -> bool {
-        let meets =
-            |keys: &KeyRange| self.prefixes.iter().any(|it| it.contains(keys.start()) || keys.contains(it.start()));
         let read = call.compared.iter().filter(|_| self.level == AuditLevel::All);
-        self.prefixes.is_empty() || call.keys.is_empty() || call.keys.iter().chain(read).any(meets)
+        call.keys.is_empty() || call.keys.iter().chain(read).any(|keys| self.is_audited(keys))
     }
 
     fn is_blocked(&self) -> bool {
-        self.refuses && {
-            let queue = self.queue.lock();
-            queue.is_failing || queue.lines.len() >= QUEUE_BYTES_MAX
-        }
+        self.refuses_calls()
     }
 
     fn write(&self, call: &CallRecord) {
-        let mut request = Map::new();
-        for (name, value) in &call.fields {
-            let earlier = request.get(name).and_then(Value::as_str).map(|earlier| format!("{earlier},"));
-            request.insert(name.clone(), (earlier.unwrap_or_default() + value).into());
+        let line = line::of_call(call, |keys| self.is_audited(keys));
+        let share = match call.effect() {
+            Effect::Change => None,
+            Effect::Read => self.reads.as_ref(),
+            Effect::Failure => Some(&self.failures),
+        };
+        let client = || if call.client().is_empty() { call.remote.ip().to_string() } else { call.client().to_owned() };
+        if share.is_some_and(|share| !share.lock().admit(&client(), line.len(), Instant::now())) {
+            return metrics::counter!(writer::OMITTED).increment(1);
         }
-        let trace_id = call.traceparent.as_ref().and_then(|header| header.to_str().ok()?.get(3..35));
-        let fields = json!({
-            "user": readable(call.user.as_bytes()),
-            "certificate": readable(call.certificate.as_bytes()),
-            "remote": call.remote.to_string(),
-            "method": call.method.rsplit('.').next(),
-            "keys": ranges(&call.keys),
-            "compared": ranges(&call.compared),
-            "request": (!request.is_empty()).then_some(request),
-            "outcome": outcome(call),
-            "code": call.code(),
-            "revision": (call.revision != 0).then_some(call.revision),
-            "trace_id": trace_id,
-        });
         // A call that was let in has been promised its line.
-        self.push(&without_empty(fields), self.refuses && !call.is_denied());
-    }
-}
-
-fn ranges(ranges: &[KeyRange]) -> Option<Value> {
-    let range = |range: &KeyRange| {
-        let ends = <[_; 2]>::from(range.to_etcd());
-        let is_cut = ends.iter().any(|key| key.len() > KEY_BYTES_MAX).then_some(true);
-        let [key, end] = ends.map(|key| readable(&key[..key.len().min(KEY_BYTES_MAX)]));
-        without_empty(json!({ "key": key, "range_end": end, "is_cut": is_cut }))
-    };
-    (!ranges.is_empty()).then(|| ranges.iter().map(range).collect())
-}
-
-fn without_empty(mut fields: Value) -> Value {
-    fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null() && *value != ""));
-    fields
-}
-
-fn outcome(call: &CallRecord) -> &'static str {
-    match call.fault.as_ref().map(|fault| fault.status().0) {
-        None => "ok",
-        _ if call.is_denied() => "denied",
-        Some(Code::Canceled | Code::DeadlineExceeded | Code::Unavailable | Code::Unknown | Code::Internal)
-            if call.level < Some(AuditLevel::All) =>
-        {
-            "unknown"
-        }
-        _ => "failed",
+        self.push(&line, self.refuses && !call.is_denied());
     }
 }

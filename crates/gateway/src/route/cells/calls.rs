@@ -26,11 +26,13 @@ use tailwater_model::{Slot, Slots};
 
 use super::client::RETRY_PAUSE;
 use super::reply::{reply, streaming};
-use super::{Client, Routes, txn};
+use super::{Client, Routes};
 use crate::Gateway;
 use crate::route::{call_headers, headers, wanted, watch};
 use crate::service::auth::Credentials;
+use crate::service::cell::over_two_cells;
 use crate::service::snapshot::{self, Asked};
+use crate::service::txn;
 use crate::wire::answers::{Answers, status_of};
 use crate::wire::call::{Decoded, Input, decode, with_prefix};
 use crate::wire::checks;
@@ -133,7 +135,7 @@ impl Call<'_> {
             DeleteRange => {
                 let request: pb::DeleteRangeRequest = self.request()?;
                 checks::delete_range(&request)?;
-                self.send(self.sole(self.routes.table.owners(&request.key, &request.range_end))?).await
+                self.write(self.routes.table.owners(&request.key, &request.range_end), Decoded::Nothing).await
             }
             Compact => {
                 self.client()?.admit(self.request::<pb::CompactionRequest>()?.revision).await;
@@ -212,7 +214,7 @@ impl Call<'_> {
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<Response<Body>, Fault> {
-        self.admit(crate::service::txn::named_revision(&request)).await?;
+        self.admit(txn::named_revision(&request)).await?;
         let owners = self.routes.table.owners_of_txn(&request);
         if owners == Slots::default() {
             return self.send(self.routes.own.unwrap_or_default()).await;
@@ -220,17 +222,16 @@ impl Call<'_> {
         if owners.sole().is_none() && !txn::writes(&request) {
             return Box::pin(self.client()?.read_txn(owners, &request)).await;
         }
-        self.send_decoded(self.sole(owners)?, Decoded::Txn(request)).await
+        self.write(owners, Decoded::Txn(request)).await
     }
 
-    /// Returns the one cell that a write touches.
-    fn sole(&self, owners: Slots) -> Result<Slot, Fault> {
-        owners.sole().ok_or_else(|| {
-            let names: Vec<_> = owners.iter().take(2).map(|slot| self.routes.name(slot)).collect();
-            let text =
-                format!("tailwater: a write may touch only one cell, and this one touches {}", names.join(" and "));
-            Fault::Other(Code::FailedPrecondition, text)
-        })
+    /// Sends a write to the one cell that it touches. If there are several, a replica refuses it, because only that can
+    /// check the client's rights and audit the call.
+    async fn write(&self, owners: Slots, request: Decoded) -> Result<Response<Body>, Fault> {
+        let sole = owners.sole();
+        let answer = self.send_decoded(sole.or(self.routes.own).unwrap_or_default(), request).await;
+        // A replica of an earlier release only says that the keys aren't its own.
+        if sole.is_none() && is_misrouted(&answer) { Err(over_two_cells(&self.routes.table, owners)) } else { answer }
     }
 
     /// Sends a change to the home, and has the other cells hear of it.

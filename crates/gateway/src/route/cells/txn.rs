@@ -13,7 +13,7 @@ use tailwater_model::{Revision, Slots};
 use super::Client;
 use super::list::List;
 use super::reply::Held;
-use crate::service::txn::{check_revision, holds_for, is_read_only, is_serializable, operations};
+use crate::service::txn::{check_revision, holds_for, is_read_only, is_serializable};
 use crate::wire::methods::Method;
 use crate::wire::status::Fault;
 
@@ -51,15 +51,6 @@ struct Reading<'a> {
     held: Held,
     /// The header of the last answer from a cell.
     header: Option<pb::ResponseHeader>,
-}
-
-/// Whether any branch of a txn, however deep, puts or deletes.
-pub(super) fn writes(txn: &pb::TxnRequest) -> bool {
-    operations(txn).any(|op| match &op.request {
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
-        Some(Request::RequestTxn(inner)) => writes(inner),
-        Some(Request::RequestRange(_)) | None => false,
-    })
 }
 
 impl Client {

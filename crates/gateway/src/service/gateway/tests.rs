@@ -65,14 +65,20 @@ fn config() -> GatewayConfig {
 
 /// Creates a gateway with this write plane and a fanout at position 10. The directory must outlive the gateway.
 pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDir) {
+    let (gateway, _, dir) = gateway_with_tail(plane).await;
+    (gateway, dir)
+}
+
+/// Like [`gateway`], with the tail that its fanout follows.
+pub(crate) async fn gateway_with_tail(plane: Arc<dyn Plane>) -> (Gateway, Tail, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let (log, _) = EventLog::open(&log).unwrap();
     let begin = Cursor { history: HistoryId(1), revision: Revision(1), position: Position(10), ..Cursor::default() };
     let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, Vec::new());
-    let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail)));
+    let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail.clone())));
     fanout.ready().await;
-    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), dir)
+    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
 }
 
 #[tokio::test]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::CallRecord;
 use crate::Gateway;
 use crate::wire::methods::{Audited, Method};
@@ -35,6 +37,42 @@ pub trait Auditor: Send + Sync {
     fn write(&self, call: &CallRecord);
 }
 
+/// What a call's line needs from the call's steps. Only a node with an audit log keeps these notes.
+#[derive(Debug, Default)]
+pub(crate) struct AuditNotes {
+    /// The name in the certificate of a JSON call. It authenticates nobody.
+    pub(super) certificate: Option<Arc<str>>,
+    /// The last user that was recognized, and whether the last check of rights has passed.
+    checked: Mutex<(String, bool)>,
+}
+
+impl AuditNotes {
+    pub(super) fn new(certificate: Option<Arc<str>>) -> Self {
+        Self { certificate, checked: Mutex::default() }
+    }
+
+    /// Notes a check of rights. A node may learn of the user only during the call, and the call may end its own login.
+    #[cold]
+    pub(crate) fn note_check(&self, user: &str, has_passed: bool) {
+        self.note_user(user);
+        self.checked.lock().1 = has_passed;
+    }
+
+    pub(super) fn note_user(&self, user: &str) {
+        if !user.is_empty() {
+            user.clone_into(&mut self.checked.lock().0);
+        }
+    }
+
+    pub(super) fn user(&self) -> Option<String> {
+        Some(self.checked.lock().0.clone()).filter(|user| !user.is_empty())
+    }
+
+    pub(super) fn is_authorized(&self) -> bool {
+        self.checked.lock().1
+    }
+}
+
 impl AuditLevel {
     /// The lowest level at which a call may be audited. Keepalives and health checks have none.
     pub(super) fn of(method: Method, request_bytes: usize) -> Option<Self> {
@@ -58,7 +96,12 @@ impl Gateway {
     pub(crate) fn unfit(&self) -> Option<&'static str> {
         self.unready()
             .or_else(|| crate::service::cell::detached(&self.fanout().peek()))
-            .or_else(|| self.tenants().auditor.get()?.is_blocked().then_some(BLOCKED))
+            .or_else(|| self.refuses_audited().then_some(BLOCKED))
+    }
+
+    /// Whether this node now refuses the calls that should get a line.
+    pub(crate) fn refuses_audited(&self) -> bool {
+        self.tenants().auditor.get().is_some_and(|auditor| auditor.is_blocked())
     }
 
     pub(super) fn is_audited(&self, level: Option<AuditLevel>) -> bool {

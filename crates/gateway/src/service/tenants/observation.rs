@@ -2,6 +2,7 @@
 //!
 //! Most calls are small, quick and not sampled. They only keep a reference to their request, and are never described.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,13 +10,13 @@ use http::HeaderValue;
 use http::request::Parts;
 use tailwater_model::Stage;
 
-use super::{AuditLevel, CallRecord, Traced};
+use super::{AuditLevel, AuditNotes, CallRecord, Traced};
 use crate::Gateway;
 use crate::metrics::Meter;
 use crate::service::auth::Credentials;
 use crate::service::body::Answer;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{Origin, Via};
+use crate::wire::origin::{JsonCertificate, Origin, Via};
 use crate::wire::status::{Code, Fault};
 
 /// Larger requests and responses are always counted for `top`. A long response is counted in steps of this size.
@@ -45,8 +46,10 @@ pub(crate) struct Observation {
 struct Wanted {
     traced: Option<Traced>,
     traceparent: Option<HeaderValue>,
-    /// As of the call's start, because the call may end its own login.
-    user: Option<String>,
+    /// Whether the request has arrived, and its method is audited.
+    is_audited: bool,
+    /// Whether the call didn't run, because it couldn't get its line.
+    is_refused: bool,
 }
 
 impl Observation {
@@ -59,10 +62,11 @@ impl Observation {
             Box::new(Wanted {
                 traced: traced.cloned(),
                 traceparent: head.headers.get("traceparent").cloned(),
-                user: None,
+                is_audited: false,
+                is_refused: false,
             })
         });
-        Box::write(
+        let mut observation = Box::write(
             Box::new_uninit(),
             Self {
                 gateway,
@@ -78,7 +82,12 @@ impl Observation {
                 record: None,
                 is_ended: false,
             },
-        )
+        );
+        if observation.wanted.is_some() && observation.gateway.tenants().auditor.get().is_some() {
+            let certificate = JsonCertificate::of(head, origin).map(|certificate| certificate.0);
+            observation.credentials.notes = Some(Arc::new(AuditNotes::new(certificate)));
+        }
+        observation
     }
 
     /// # Errors
@@ -91,13 +100,42 @@ impl Observation {
         self.request = request;
         match &mut self.wanted {
             Some(wanted) if self.gateway.is_audited(AuditLevel::of(self.method, self.request.len())) => {
-                wanted.user = Some(self.gateway.user_of(&self.credentials));
-                // A call that is refused here must not add to the lines that wait.
-                let checked = self.gateway.check_audit(|| self.describe(None));
-                checked.inspect_err(|_| self.record = Some(Box::new(self.describe(None))))
+                wanted.is_audited = true;
+                // A lock may wait for longer than its token is valid.
+                self.credentials
+                    .notes
+                    .iter()
+                    .for_each(|notes| notes.note_user(&self.gateway.user_of(&self.credentials)));
+                self.check_audit(None)
             }
             _ => Ok(()),
         }
+    }
+
+    /// # Errors
+    /// Fails if a gateway should open this stream of watchers at another node, because they couldn't get their lines.
+    pub(crate) fn opens_watch(&mut self) -> Result<(), Fault> {
+        if self.credentials.origin.via == Via::Forwarded { self.check_audit(Some(AuditLevel::All)) } else { Ok(()) }
+    }
+
+    /// Whether the call has failed before it began, because the audit log can't take its line.
+    pub(crate) fn is_refused_for_audit(&self) -> bool {
+        self.wanted.as_ref().is_some_and(|wanted| wanted.is_refused)
+    }
+
+    /// `level` takes the place of the call's own.
+    fn check_audit(&mut self, level: Option<AuditLevel>) -> Result<(), Fault> {
+        let checked = self.gateway.check_audit(|| {
+            let mut call = self.describe(None);
+            call.level = level.or(call.level);
+            call
+        });
+        if checked.is_err() {
+            // A call that is refused here must not add to the lines that wait.
+            self.record = Some(Box::new(self.describe(None)));
+            self.wanted.iter_mut().for_each(|wanted| wanted.is_refused = true);
+        }
+        checked
     }
 
     pub(crate) fn request(&self) -> &Bytes {
@@ -108,7 +146,7 @@ impl Observation {
     #[inline]
     pub(crate) fn answered(&mut self, answer: Answer) -> Answer {
         self.answered = Some(Instant::now());
-        let is_wanted = self.wanted.as_ref().is_some_and(|wanted| wanted.user.is_some() || wanted.traced.is_some());
+        let is_wanted = self.wanted.as_ref().is_some_and(|wanted| wanted.is_audited || wanted.traced.is_some());
         if is_wanted || self.request.len() > KEPT_BYTES_MAX {
             self.conclude(Some(answer.start()), None);
         }
@@ -120,7 +158,9 @@ impl Observation {
         let (messages, payload_bytes) = self.sent.push(piece);
         self.sent_bytes += payload_bytes;
         self.gateway.calls().sent(self.method, messages, payload_bytes);
-        if self.sent_bytes - self.counted_bytes > SMALL_BYTES_MAX as u64 && self.method.kind() != Kind::Unary {
+        let is_due = self.sent_bytes - self.counted_bytes > SMALL_BYTES_MAX as u64 && self.method.kind() != Kind::Unary;
+        // A gateway's shared watch is no client.
+        if is_due && self.credentials.origin.via != Via::Node {
             let bytes = self.sent_bytes - std::mem::replace(&mut self.counted_bytes, self.sent_bytes);
             let record = self.record.take().unwrap_or_else(|| Box::new(self.describe(None)));
             self.gateway.tenants().activity.add(self.record.insert(record), 0, bytes);
@@ -167,7 +207,7 @@ impl Observation {
     fn conclude(&mut self, response: Option<Bytes>, fault: Option<Fault>) {
         let mut call = CallRecord { fault, ..self.describe(response) };
         // Any other call has failed before it could run.
-        if call.is_denied() || self.wanted.as_ref().is_some_and(|wanted| wanted.user.is_some()) {
+        if call.is_denied() || self.wanted.as_ref().is_some_and(|wanted| wanted.is_audited) {
             self.gateway.audit(&call);
         }
         call.shorten();
@@ -176,7 +216,8 @@ impl Observation {
 
     fn describe(&self, response: Option<Bytes>) -> CallRecord {
         let Self { method, credentials, request, wanted, .. } = self;
-        let user = wanted.as_ref().and_then(|it| it.user.clone()).unwrap_or_else(|| self.gateway.user_of(credentials));
+        let noted = credentials.notes.as_ref().and_then(|notes| notes.user());
+        let user = noted.unwrap_or_else(|| self.gateway.user_of(credentials));
         let mut call = CallRecord::new(*method, credentials, user, request.len());
         call.traceparent = wanted.as_ref().and_then(|wanted| wanted.traceparent.clone());
         call.read(*method, request.clone(), response);
@@ -189,5 +230,59 @@ impl Drop for Observation {
         if !self.is_ended {
             self.end(Some(Fault::Other(Code::Canceled, "context canceled".into())));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use tailwater_model::{AuthFacts, Fact, Frame, Position, Revision};
+
+    use super::*;
+    use crate::service::gateway::tests::{Confirms, gateway_with_tail};
+    use crate::{Auditor, PeerIdentity};
+
+    #[derive(Default)]
+    struct Users(Mutex<Vec<String>>);
+
+    impl Auditor for Users {
+        fn level(&self) -> AuditLevel {
+            AuditLevel::Writes
+        }
+
+        fn wants(&self, _: &CallRecord) -> bool {
+            true
+        }
+
+        fn is_blocked(&self) -> bool {
+            false
+        }
+
+        fn write(&self, call: &CallRecord) {
+            self.0.lock().push(call.user.clone());
+        }
+    }
+
+    /// A node that is behind learns of the user only when it checks the call's rights.
+    #[tokio::test]
+    async fn a_line_has_the_user_that_was_known_only_during_the_call() {
+        let (gateway, tail, _dir) = gateway_with_tail(Arc::new(Confirms(Arc::default()))).await;
+        let users = Arc::new(Users::default());
+        gateway.audit_with(users.clone());
+        let set_auth = async |enabled, position| {
+            let facts = vec![Fact::Auth(AuthFacts { enabled, ..AuthFacts::default() })];
+            tail.publish(vec![Arc::new(Frame { position, revision: Revision(1), facts, ..Frame::default() })]);
+            gateway.reach(position).await.expect("the fanout follows");
+        };
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        head.extensions.insert(PeerIdentity { common_name: Some("u".into()) });
+        let mut call = Observation::start(gateway.clone(), Method::Put, &head, Origin::default());
+        call.received(Bytes::new()).expect("the log works");
+        set_auth(true, Position(11)).await;
+        gateway.authorize(&call.credentials, |_, _| Ok(())).await.expect("nothing is checked");
+        set_auth(false, Position(12)).await;
+        call.answered(Answer::Done);
+        assert_eq!(*users.0.lock(), ["u"]);
+        gateway.fanout().stop();
     }
 }

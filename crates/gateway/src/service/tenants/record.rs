@@ -8,14 +8,13 @@ use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
-use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tailwater_model::{KeyRange, readable};
 
 use super::AuditLevel;
 use crate::service::auth::Credentials;
 use crate::wire::methods::Method;
-use crate::wire::status::{Code, Fault, code_name};
+use crate::wire::status::{Fault, code_name};
 
 /// The fields of requests that are shown, besides numbers and flags. Any other text may be a secret.
 const SHOWN_TEXTS: [&str; 11] =
@@ -40,8 +39,12 @@ pub struct CallRecord {
     pub user: String,
     /// The common name of the client's certificate; empty if there is none.
     pub certificate: String,
+    /// The same for a JSON call, where the certificate authenticates nobody. Only a node with an audit log knows it.
+    pub json_certificate: Option<Arc<str>>,
     /// The keys that were read or written. For a txn whose branch is unknown, those of both.
     pub keys: Vec<KeyRange>,
+    /// For a txn, what it does to each of `keys`. Empty for other calls.
+    pub operations: Vec<Operation>,
     /// The keys that a txn has only compared, beside those that it writes.
     pub compared: Vec<KeyRange>,
     /// Other fields of the request, as readable text.
@@ -58,6 +61,19 @@ pub struct CallRecord {
     pub stages: Vec<(&'static str, Duration)>,
     /// The `traceparent` header, if the node has an audit log.
     pub traceparent: Option<HeaderValue>,
+    /// Whether the client's rights were found to be enough. Only a node with an audit log knows that.
+    pub is_authorized: bool,
+}
+
+/// What a txn does to a key or range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// It gets or compares it.
+    Read,
+    /// It puts it.
+    Put,
+    /// It deletes it.
+    Delete,
 }
 
 /// As an extension of a request, this gets the description when the call ends.
@@ -79,7 +95,9 @@ impl CallRecord {
             remote: (by.origin.ip(), by.origin.peer.port()).into(),
             user,
             certificate: by.common_name().unwrap_or_default().to_owned(),
+            json_certificate: by.notes.as_ref().and_then(|notes| notes.certificate.clone()),
             keys: Vec::new(),
+            operations: Vec::new(),
             compared: Vec::new(),
             fields: Vec::new(),
             fault: None,
@@ -88,6 +106,7 @@ impl CallRecord {
             response_bytes: 0,
             stages: Vec::new(),
             traceparent: None,
+            is_authorized: by.notes.as_ref().is_some_and(|notes| notes.is_authorized()),
         }
     }
 
@@ -101,28 +120,6 @@ impl CallRecord {
     #[must_use]
     pub fn code(&self) -> &'static str {
         code_name(self.fault.as_ref().map_or(0, |fault| fault.status().0 as i32))
-    }
-
-    /// Whether the client's credentials or rights weren't enough.
-    #[must_use]
-    pub fn is_denied(&self) -> bool {
-        self.fault.as_ref().is_some_and(|fault| {
-            let is_unknown = matches!(fault, Fault::NoPasswordUser | Fault::AuthOldRevision);
-            is_unknown
-                || matches!(
-                    fault.status(),
-                    (Code::PermissionDenied | Code::Unauthenticated, _) | (_, errors::USER_EMPTY | errors::AUTH_FAILED)
-                )
-        })
-    }
-
-    /// Whether the call was denied, or has met a limit.
-    pub(super) fn is_refused(&self) -> bool {
-        let is_limit = |fault: &Fault| {
-            matches!(fault, Fault::TooManyRequests | Fault::RequestTooLarge)
-                || fault.status().0 == Code::ResourceExhausted
-        };
-        self.is_denied() || self.fault.as_ref().is_some_and(is_limit)
     }
 
     /// Whether the call has read a range of keys.
@@ -159,7 +156,6 @@ impl CallRecord {
                 self.level = if crate::service::txn::is_read_only(&txn) { Some(AuditLevel::All) } else { self.level };
                 self.fields.extend(response.as_ref().map(|it| ("succeeded".into(), it.succeeded.to_string())));
                 self.add_keys(Request::RequestTxn(txn), response.as_ref());
-                self.keys.dedup();
             }
             // Most nodes never need the descriptors.
             _ if self.level.is_none() || request.is_empty() => {}
@@ -185,20 +181,22 @@ impl CallRecord {
     pub(super) fn shorten(&mut self) {
         let cut = |key: Bytes| Bytes::copy_from_slice(&key[..key.len().min(TEXT_BYTES_MAX)]);
         let first = self.keys.first().map(KeyRange::to_etcd);
-        self.compared.clear();
+        (self.compared, self.operations) = Default::default();
         self.keys = first.map(|(key, end)| KeyRange::from_etcd(cut(key), cut(end))).into_iter().collect();
     }
 
     fn add_keys(&mut self, request: Request, response: Option<&pb::TxnResponse>) {
         let txn = match request {
-            Request::RequestRange(range) => return self.keys.push(KeyRange::from_etcd(range.key, range.range_end)),
+            Request::RequestRange(range) => {
+                return self.add_key(KeyRange::from_etcd(range.key, range.range_end), Operation::Read);
+            }
             Request::RequestPut(put) => {
                 let has_lease = put.lease != 0 && self.fields.len() < FIELDS_MAX;
                 self.fields.extend(has_lease.then(|| ("lease".into(), format!("{:x}", put.lease))));
-                return self.keys.push(KeyRange::Key(put.key));
+                return self.add_key(KeyRange::Key(put.key), Operation::Put);
             }
             Request::RequestDeleteRange(delete) => {
-                return self.keys.push(KeyRange::from_etcd(delete.key, delete.range_end));
+                return self.add_key(KeyRange::from_etcd(delete.key, delete.range_end), Operation::Delete);
             }
             Request::RequestTxn(txn) => txn,
         };
@@ -214,9 +212,21 @@ impl CallRecord {
         // A comparison reads its key, and may be all that a txn does.
         let compared = txn.compare.into_iter().map(|it| KeyRange::from_etcd(it.key, it.range_end));
         if self.level == Some(AuditLevel::All) || self.keys.is_empty() {
-            self.keys.extend(compared);
+            compared.for_each(|range| self.add_key(range, Operation::Read));
         } else {
             self.compared.extend(compared.filter(|range| self.keys.first() != Some(range)));
+        }
+    }
+
+    /// A read of the key before or after it adds nothing to another operation.
+    fn add_key(&mut self, range: KeyRange, operation: Operation) {
+        match self.operations.last_mut().filter(|_| self.keys.last() == Some(&range)) {
+            Some(last) if *last == Operation::Read => *last = operation,
+            Some(last) if operation == *last || operation == Operation::Read => {}
+            _ => {
+                self.keys.push(range);
+                self.operations.extend((self.method == Method::Txn.path()).then_some(operation));
+            }
         }
     }
 

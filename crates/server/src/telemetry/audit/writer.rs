@@ -1,8 +1,8 @@
 //! The thread that writes the audit log. After an error it keeps its lines, and tries again.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,14 @@ use anyhow::{Context as _, ensure};
 use metrics::{counter, gauge};
 use serde_json::json;
 
-use super::AuditLog;
+use super::{AuditLog, STDOUT};
 use crate::problems::Problems;
-use crate::telemetry::rotation::Rotated;
+use crate::telemetry::rotation::{Rotated, open_log};
 
 /// Lines that were dropped because the queue was full.
 pub(super) const LOST: &str = "tailwater_audit_lost_lines_total";
+/// Reads and failed calls that got no line, because their share was used up.
+pub(super) const OMITTED: &str = "tailwater_audit_omitted_lines_total";
 /// Whether the audit log can't be written, 0 or 1.
 const FAILING: &str = "tailwater_audit_failing";
 /// The time between syncs, and between attempts after an error.
@@ -32,6 +34,8 @@ pub(crate) struct Writing(Arc<AuditLog>, mpsc::Receiver<()>);
 struct Writer {
     /// `None` for the standard output.
     file: Option<Arc<Rotated>>,
+    /// The same file, locked so that no other node uses it.
+    locked: Option<File>,
     unwritten: Vec<u8>,
     /// When the oldest write that isn't synced was made.
     unsynced: Option<Instant>,
@@ -44,7 +48,8 @@ impl AuditLog {
     /// Fails if the file can't be opened.
     pub(crate) fn start(self: &Arc<Self>, problems: Problems) -> anyhow::Result<Writing> {
         let mut writer = Writer::open(self).with_context(|| format!("--audit-log={}", self.path))?;
-        self.push(&json!({ "method": "Audit/Start", "level": format!("{:?}", self.level).to_lowercase() }), true);
+        let start = json!({ "method": "Audit/Start", "level": format!("{:?}", self.level).to_lowercase() });
+        self.push(&start.to_string(), true);
         let (log, (ended, end)) = (self.clone(), mpsc::sync_channel(0));
         std::thread::Builder::new().name("audit".into()).spawn(move || {
             while writer.step(&log, &problems) {}
@@ -56,7 +61,8 @@ impl AuditLog {
 
 impl Drop for Writing {
     fn drop(&mut self) {
-        self.0.push(&json!({ "method": "Audit/Stop" }), true);
+        self.0.report_omitted(true);
+        self.0.push(r#"{"method":"Audit/Stop"}"#, true);
         self.0.queue.lock().is_stopping = true;
         self.0.changed.notify_one();
         if self.1.recv_timeout(STOP_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -67,13 +73,14 @@ impl Drop for Writing {
 
 impl Writer {
     fn open(log: &AuditLog) -> anyhow::Result<Self> {
-        let mut writer = Self { file: None, unwritten: Vec::new(), unsynced: None };
-        if ["stdout", "/dev/stdout", "-"].contains(&&*log.path) {
+        let mut writer = Self { file: None, locked: None, unwritten: Vec::new(), unsynced: None };
+        if STDOUT.contains(&&*log.path) {
             return Ok(writer);
         }
         // Rotation would rename a link or a device.
         let is_other = fs::symlink_metadata(&log.path).is_ok_and(|found| !found.is_file());
         ensure!(!is_other, "this is no regular file; name one, or \"stdout\"");
+        ensure!(writer.lock(&log.path)?, "another node writes this file; give each node a file of its own");
         writer.file = Some(Rotated::open(log.path.as_ref(), log.rotation.clone())?);
         // A crash may have left half a line.
         let (file, mut last) = (File::open(&log.path)?, *b"\n");
@@ -82,8 +89,23 @@ impl Writer {
         Ok(writer)
     }
 
+    /// Locks the file that now has this path. Returns `false` if another process has locked it.
+    fn lock(&mut self, path: &str) -> io::Result<bool> {
+        if let Some(locked) = &self.locked
+            && locked.metadata()?.ino() == fs::metadata(path)?.ino()
+        {
+            return Ok(true);
+        }
+        let file = open_log(path.as_ref())?;
+        // Some file systems have no locks.
+        let is_free = !matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        self.locked = is_free.then_some(file);
+        Ok(is_free)
+    }
+
     /// Returns whether to go on.
     fn step(&mut self, log: &AuditLog, problems: &Problems) -> bool {
+        log.report_omitted(false);
         let mut queue = log.queue.lock();
         if self.unwritten.is_empty() {
             if queue.lines.is_empty() && !queue.is_stopping {
@@ -95,6 +117,10 @@ impl Writer {
         drop(queue);
         let error = self.write(is_last).err().map(|error| format!("{}: {error}", log.path));
         let is_failing = error.is_some();
+        if self.file.is_some() && !is_failing {
+            // The file may be a new one. A missing lock is no reason to stop writing.
+            self.lock(&log.path).ok();
+        }
         let was_failing = std::mem::replace(&mut log.queue.lock().is_failing, is_failing);
         match &error {
             _ if was_failing == is_failing => {}
@@ -104,6 +130,7 @@ impl Writer {
         problems.set("audit-log", PROBLEM, error);
         gauge!(FAILING).set(u8::from(is_failing));
         counter!(LOST).absolute(lost);
+        counter!(OMITTED).increment(0);
         std::thread::sleep(if is_failing { INTERVAL } else { PAUSE });
         is_failing || !is_last
     }

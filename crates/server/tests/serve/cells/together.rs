@@ -21,6 +21,10 @@ fn with_auth_repairs_need_root_and_a_new_home_gets_the_newest_users() {
     (home.login, cell.login) = ("--user=late:secret".into(), String::new());
     home.refuses("cells remove b", "permission denied");
     cell.refuses("get b", "user name is empty");
+    // Only a client with the rights learns that a write touches two cells.
+    home.refuses("del a c", "permission denied");
+    cell.login = "--user=root:secret".into();
+    cell.refuses("del a c", "touches home and b");
 }
 
 #[test]

@@ -49,6 +49,7 @@ async fn lines_say_who_did_what_and_hold_no_secret() {
             && !text.contains(&token)
             && all.iter().zip(1..).all(|(line, seq)| line["seq"] == seq)
     );
+    assert!(all.is_sorted_by_key(|line| line["time"].as_str()));
     let of_client = all.iter().filter(|line| line["remote"].as_str().is_some_and(|it| it.starts_with("127.0.0.7:")));
     let seen: Vec<_> =
         of_client.map(|line| json!(["user", "method", "keys", "outcome", "revision"].map(|it| &line[it]))).collect();
@@ -66,6 +67,7 @@ async fn lines_say_who_did_what_and_hold_no_secret() {
         json!({"method": "Audit/Start", "seq": 1}),
         json!({"method": "Auth/UserGrantRole", "request": {"user": "u", "role": "r"}}),
         json!({"method": "Auth/Authenticate", "outcome": "denied", "user": null, "request": {"name": "u"}}),
+        json!({"method": "KV/Txn", "ops": ["put"]}),
         json!({"method": "Auth/AuthDisable", "user": "root"}),
         json!({"method": "Audit/Stop", "seq": all.len()}),
     ] {
@@ -89,6 +91,9 @@ async fn a_log_that_cannot_be_written_keeps_its_lines_or_refuses_calls() {
         let is_served = server.kv().await.put(put("during", "v")).await.is_ok();
         assert_eq!([is_served, !server.command("get during").unwrap().is_empty()], [mode == "continue"; 2]);
         assert_eq!(get(server.port, "/readyz").status == 200, is_served);
+        assert_eq!(server.command("status").unwrap().contains("not ready"), !is_served);
+        let status: Value = serde_json::from_str(&get(server.port, "/status").body).unwrap();
+        assert_eq!(status["node"]["ready"], is_served);
         fs::create_dir(&folder).unwrap();
         server.wait_for("the audit log is written again");
         run_all(&server, "put after v");
@@ -118,6 +123,96 @@ async fn compared_keys_leases_and_rights_are_named_and_so_is_a_node_without_a_lo
     let text = fs::read_to_string(&file).unwrap();
     for part in [r#""compared":[{"key":"/s/1"}]"#, r#""lease":"1f""#, r#""is_cut":true"#, r#""perm.permType":"READ""#] {
         assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn floods_are_bounded_and_changes_are_complete() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("audit");
+    let (flag, rotation) = (format!("--audit-log={}", path.display()), r#"{"maxsize":1,"maxbackups":1}"#);
+    let rotation = format!("--audit-rotation-config-json={rotation}");
+    let mut member = Server::start(&[&flag, &rotation, "--audit-level=all", CHEAP_HASHES]);
+    let (token, mut kv) = (add_tenant(&member).await, member.kv().await);
+    let keys = || (0..100).map(|number| format!("/a/{number:0200}"));
+    let write = |key: String| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(&key, ""))) };
+    let writes = pb::TxnRequest { success: keys().map(write).collect(), ..Default::default() };
+    let reads = pb::TxnRequest { success: keys().map(|key| read_op(prefix(&key))).collect(), ..Default::default() };
+    for _ in 0..40 {
+        kv.txn(writes.clone()).await.unwrap_err();
+        kv.txn(by(&token, reads.clone())).await.unwrap();
+    }
+    kv.txn(by(&token, writes)).await.unwrap();
+    let mut second = crate::support::tailwater(&[]);
+    second.args(crate::support::serve_flags(free_port(), &folder.path().join("data"))).arg(&flag);
+    assert!(crate::support::outcome(second).1.contains("another node writes this file"));
+    member.signal("TERM");
+    member.wait();
+
+    let all = lines(&path);
+    let txns: Vec<_> = all.iter().filter(|line| line["method"] == "KV/Txn").collect();
+    let (change, others) = txns.split_last().unwrap();
+    assert_eq!(change["keys"], keys().map(|key| json!({ "key": key })).collect::<Value>());
+    assert_eq!((&change["ops"], &change["omitted"]), (&json!(vec!["put"; 100]), &Value::Null));
+    for (outcome, kind, client) in [("denied", "failures", "127.0.0.1"), ("ok", "reads", "u")] {
+        let written: Vec<_> = others.iter().filter(|line| line["outcome"] == outcome).collect();
+        for line in &written {
+            let named = line["keys"].as_array().unwrap().len();
+            assert!(line.to_string().len() < 6000 && line["omitted"]["keys"] == 100 - named, "{line}");
+        }
+        let reports = all.iter().filter(|line| line["kind"] == kind);
+        let omitted: u64 = reports.map(|line| line["clients"][client].as_u64().unwrap()).sum();
+        assert!(omitted > 0 && written.len() as u64 + omitted == 40, "{kind}: {} and {omitted}", written.len());
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_a_lease_names_its_keys_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("audit");
+    let mut member = Server::start(&[&format!("--audit-log={}", path.display()), "--audit-level=writes"]);
+    let mut leases = pb::lease_client::LeaseClient::new(member.channel().await);
+    leases.lease_grant(pb::LeaseGrantRequest { id: 0x1f, ttl: 600 }).await.unwrap();
+    run_all(&member, "put a v --lease=1f; put b v --lease=1f; lease revoke 1f");
+    let mut kv = member.kv().await;
+    until("a short lease has a key", async || {
+        leases.lease_grant(pb::LeaseGrantRequest { id: 0x2f, ttl: 1 }).await.ok();
+        kv.put(pb::PutRequest { lease: 0x2f, ..put("c", "") }).await.is_ok()
+    })
+    .await;
+    until("it has expired", async || member.command("get c").unwrap().is_empty()).await;
+    until("that has a line", async || fs::read_to_string(&path).unwrap().contains(r#""revision":6"#)).await;
+    // The next start replays the raft log.
+    member.signal("KILL");
+    member.wait();
+    let mut again = member.again(folder.path().join("log"));
+    again.wait_ready();
+    again.signal("TERM");
+    again.wait();
+    let ends = lines(&path).into_iter().filter(|line| line["method"] == "Audit/LeaseEnd" && !line["keys"].is_null());
+    let ends: Vec<_> = ends.map(|it| json!([it["cause"], it["request"]["ID"], it["keys"], it["revision"]])).collect();
+    let revoked = json!(["revoked", "1f", [{"key": "a"}, {"key": "b"}], 4]);
+    assert_eq!(ends, [revoked, json!(["expired", "2f", [{"key": "c"}], 6])]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_goes_around_a_node_that_refuses_calls() {
+    let folder = tempfile::tempdir().unwrap();
+    let flag = format!("--audit-log={}", folder.path().join("audit").display());
+    let member = Server::start(&[&flag, "--audit-level=writes", "--audit-on-failure=refuse"]);
+    let upstream = member.arguments[4].replace("listen-peer-urls", "upstream");
+    let gateway = Server::start_bare(&["--roles=gateway", &upstream]);
+    until("the folder is gone", async || fs::remove_dir_all(&folder).is_ok()).await;
+    until("the member notices", async || member.find_metric("tailwater_audit_failing") == Some(1.0)).await;
+    // The only replica still serves the calls that need no line.
+    let mut kv = gateway.kv().await;
+    assert!(kv.put(put("k", "v")).await.unwrap_err().message().contains("audit log"));
+    kv.range(prefix("k")).await.unwrap();
+    let _fanout = Server::start_bare(&["--roles=fanout,gateway", &upstream]);
+    let ready = r#"tailwater_gateway_replicas{state="ready"}"#;
+    until("the gateway knows the fanout", async || gateway.find_metric(ready) == Some(2.0)).await;
+    for _ in 0..20 {
+        kv.put(put("k", "v")).await.unwrap();
     }
 }
 

@@ -1,0 +1,42 @@
+//! Reports the leases that end, with their keys. No call names those keys, so an audit log would otherwise miss them.
+//!
+//! Only the process that has appended an entry as leader reports it. So no lease is reported by two members, or again
+//! when a restart replays the raft log.
+
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_state::machine::EndedLease;
+
+use crate::Consensus;
+
+pub(crate) type Listener = Box<dyn Fn(&EndedLease, &LeaseEnd) + Send + Sync>;
+
+/// Why a lease has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseEnd {
+    /// It wasn't renewed in time.
+    Expired,
+    /// This user has revoked it. The name is empty without auth.
+    Revoked(String),
+    /// It has ended in the home cell, or in the etcd that this cell mirrors.
+    Elsewhere,
+}
+
+impl LeaseEnd {
+    /// The cause of any end that this command brings.
+    pub(super) fn of(command: Option<&Command>, caller: Option<&Caller>) -> Self {
+        match command {
+            Some(Command::LeaseExpire(_)) => Self::Expired,
+            Some(Command::LeaseRevoke(_)) => Self::Revoked(caller.map(|it| it.user.clone()).unwrap_or_default()),
+            _ => Self::Elsewhere,
+        }
+    }
+}
+
+impl Consensus {
+    /// Has the apply thread call `listener` for each lease that this member ends as leader. It must not block. Only the
+    /// first listener counts.
+    pub fn on_lease_end(&self, listener: impl Fn(&EndedLease, &LeaseEnd) + Send + Sync + 'static) {
+        self.shared.lease_ends.get_or_init(|| Box::new(listener));
+    }
+}

@@ -1,0 +1,128 @@
+//! The fields of a line. It names all keys that were written. Other keys and arguments have a limit.
+
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+use tailwater_consensus::LeaseEnd;
+use tailwater_gateway::{CallRecord, Effect, Operation};
+use tailwater_model::{KeyRange, LeaseId, Revision, readable};
+
+/// Longer keys are cut.
+const KEY_BYTES_MAX: usize = 1024;
+/// The room for the keys that weren't written, and again for the arguments of a call that has changed nothing.
+const UNWRITTEN_BYTES_MAX: usize = 4 << 10;
+/// What the punctuation and the operation add to a key.
+const ENTRY_BYTES: usize = 20;
+/// A lease with more keys gets several lines.
+const LEASE_KEYS_MAX: usize = 1000;
+
+/// The bytes that a part of a line has left.
+struct Room(usize);
+
+impl Room {
+    /// Returns `None` if the line is full. The last value may exceed the room, so that the first always fits.
+    fn take(&mut self, value: impl FnOnce() -> Value) -> Option<Value> {
+        let value = (self.0 > 0).then(value)?;
+        self.0 = self.0.saturating_sub(value.to_string().len() + ENTRY_BYTES);
+        Some(value)
+    }
+}
+
+/// Describes a call. The keys that `is_audited` get room first, so that others can't hide them.
+pub(super) fn of_call(call: &CallRecord, is_audited: impl Fn(&KeyRange) -> bool) -> String {
+    let is_change = call.effect() == Effect::Change;
+    let all: Vec<_> = call.keys.iter().chain(&call.compared).collect();
+    let is_written = |at| is_change && at < call.keys.len() && call.operations.get(at) != Some(&Operation::Read);
+    let (mut room, mut shown) = (Room(UNWRITTEN_BYTES_MAX), vec![None; all.len()]);
+    let (first, second): (Vec<_>, Vec<_>) = (0..all.len()).partition(|at| is_audited(all[*at]));
+    for at in first.into_iter().chain(second) {
+        shown[at] = if is_written(at) { Some(range(all[at])) } else { room.take(|| range(all[at])) };
+    }
+    let (keys, compared) = shown.split_at(call.keys.len());
+    let operations = call.operations.iter().zip(keys).filter(|(_, key)| key.is_some());
+    let operations: Vec<_> = operations.map(|(operation, _)| name(*operation)).collect();
+    let (request, fields_omitted) = arguments(call, is_change);
+    let missing = |keys: &[Option<Value>]| keys.iter().filter(|key| key.is_none()).count();
+    let omitted = json!({ "keys": missing(keys), "compared": missing(compared), "request": fields_omitted });
+    let certificate = call.json_certificate.as_deref().unwrap_or(&call.certificate);
+    let fields = json!({
+        "user": readable(call.user.as_bytes()),
+        "certificate": readable(certificate.as_bytes()),
+        "remote": call.remote.to_string(),
+        "method": call.method.rsplit('.').next(),
+        "keys": keys.iter().flatten().collect::<Vec<_>>(),
+        "ops": operations,
+        "compared": compared.iter().flatten().collect::<Vec<_>>(),
+        "request": request,
+        "omitted": without_empty(omitted),
+        "outcome": call.outcome(),
+        "code": call.code(),
+        "revision": call.revision,
+        "trace_id": call.traceparent.as_ref().and_then(|header| header.to_str().ok()?.get(3..35)),
+    });
+    without_empty(fields).to_string()
+}
+
+/// Describes the end of a lease, which has deleted `keys` at `revision`.
+pub(super) fn of_lease_end(
+    id: LeaseId,
+    keys: &[&Bytes],
+    revision: Revision,
+    cause: &LeaseEnd,
+) -> impl Iterator<Item = String> {
+    let (cause, user) = match cause {
+        LeaseEnd::Expired => ("expired", ""),
+        LeaseEnd::Revoked(user) => ("revoked", &**user),
+        _ => ("elsewhere", ""),
+    };
+    keys.chunks(LEASE_KEYS_MAX).chain(keys.is_empty().then_some(keys)).map(move |keys| {
+        let fields = json!({
+            "user": readable(user.as_bytes()),
+            "method": "Audit/LeaseEnd",
+            "cause": cause,
+            "keys": keys.iter().map(|key| range(&KeyRange::Key((*key).clone()))).collect::<Vec<_>>(),
+            "request": { "ID": format!("{:x}", id.0) },
+            "outcome": "ok",
+            "revision": (!keys.is_empty()).then_some(revision.0),
+        });
+        without_empty(fields).to_string()
+    })
+}
+
+/// Returns the arguments, and how many were left out.
+fn arguments(call: &CallRecord, is_change: bool) -> (Map<String, Value>, usize) {
+    let (mut room, mut request, mut omitted) = (Room(UNWRITTEN_BYTES_MAX), Map::new(), 0);
+    for (name, value) in &call.fields {
+        if is_change || room.take(|| value.as_str().into()).is_some() {
+            let earlier = request.get(name).and_then(Value::as_str).map(|earlier| format!("{earlier},"));
+            request.insert(name.clone(), (earlier.unwrap_or_default() + value).into());
+        } else {
+            omitted += 1;
+        }
+    }
+    (request, omitted)
+}
+
+fn range(range: &KeyRange) -> Value {
+    let ends = <[_; 2]>::from(range.to_etcd());
+    let is_cut = ends.iter().any(|key| key.len() > KEY_BYTES_MAX).then_some(true);
+    let [key, end] = ends.map(|key| readable(&key[..key.len().min(KEY_BYTES_MAX)]));
+    without_empty(json!({ "key": key, "range_end": end, "is_cut": is_cut }))
+}
+
+fn name(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Read => "read",
+        Operation::Put => "put",
+        Operation::Delete => "delete",
+    }
+}
+
+fn without_empty(mut fields: Value) -> Value {
+    let is_empty = |value: &Value| match value {
+        Value::Array(values) => values.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        _ => value.is_null() || *value == "" || *value == 0,
+    };
+    fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !is_empty(value)));
+    fields
+}
