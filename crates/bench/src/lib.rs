@@ -15,6 +15,7 @@ mod drive;
 mod echo;
 mod history;
 mod lagging;
+mod lists;
 mod load;
 mod messages;
 mod meter;
@@ -26,7 +27,7 @@ mod tier;
 mod validate;
 mod workload;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 pub use crate::workload::{Arguments as LoadArguments, run as run_load};
 
@@ -93,7 +94,8 @@ enum Command {
 /// # Errors
 /// Fails if the experiment can't be run, or a server returned an invalid response.
 pub async fn main() -> anyhow::Result<()> {
-    match Arguments::parse().command {
+    let line = lists::without_spaces(&Arguments::command(), std::env::args_os().collect());
+    match Arguments::parse_from(line).command {
         Command::Suite(arguments) => suite::run(arguments).await,
         Command::Load(arguments) => run_load(arguments).await,
         Command::Stalled(arguments) => stalled::run(arguments).await,

@@ -31,7 +31,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Common {
     /// Client URLs, http or https; connections are assigned to them round-robin [default: 127.0.0.1:2379]
-    #[arg(long, value_delimiter = ',', global = true)]
+    #[arg(long, value_delimiter = ',', value_parser = crate::lists::item, global = true)]
     endpoints: Vec<String>,
     /// Total number of connections, shared by all clients.
     #[arg(long, default_value_t = 1, global = true)]

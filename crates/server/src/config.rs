@@ -17,7 +17,7 @@ use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
-use tailwater_text::duration;
+use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport};
 
 use self::archiving::Archiving;
@@ -284,7 +284,10 @@ impl Config {
             slow_request: duration::parse(&flags.warning_unary_request_duration)
                 .map_err(|reason| format!("--warning-unary-request-duration: {reason}"))?,
             slow_apply: time("warning-apply-duration", &flags.warning_apply_duration)?,
-            access: AccessControl { origins: list(&flags.cors), hosts: list(&flags.host_whitelist) },
+            access: AccessControl {
+                origins: list::non_empty(&flags.cors),
+                hosts: list::non_empty(&flags.host_whitelist),
+            },
             json_gateway: flags.enable_grpc_gateway,
             extensive_metrics: flags.metrics == "extensive",
             auth: auth_flags::parse(flags)?,
@@ -475,11 +478,6 @@ fn rebalance_tier(roles: Roles, flags: &Flags) -> Result<String, String> {
     }
 }
 
-/// Splits a list at its commas.
-fn list(text: &str) -> Vec<String> {
-    text.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
-}
-
 fn time(flag: &str, text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|reason| format!("--{flag}: {reason}"))
 }
@@ -500,7 +498,7 @@ fn upstream(roles: Roles, flags: &Flags) -> Result<Vec<String>, String> {
         }
         (false, false) => {
             urls::parse("upstream", &flags.upstream)?;
-            Ok(flags.upstream.split(',').map(|url| url.trim().to_owned()).collect())
+            Ok(list::non_empty(&flags.upstream))
         }
     }
 }

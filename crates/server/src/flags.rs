@@ -10,6 +10,7 @@ mod environment;
 mod follow;
 mod help;
 mod mistake;
+pub(crate) mod prefix;
 mod restore;
 mod serve;
 mod snapshot;

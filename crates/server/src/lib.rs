@@ -67,6 +67,7 @@ pub fn run() -> ExitCode {
     };
     telemetry::start_log(&config.log);
     notes.iter().for_each(etcd_name::Note::log);
+    flags::prefix::log_doubts(&flags);
     match serve(config) {
         // As etcd: anyone who started this process sees which signal ended it.
         Ok(Ending::Signal(signal)) if as_etcd => host::end_by(signal),

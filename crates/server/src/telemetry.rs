@@ -18,6 +18,7 @@ use anyhow::Context as _;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Map, Value};
 use tailwater_ctl::without_controls;
+use tailwater_text::list;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Registry;
@@ -86,8 +87,8 @@ impl LogConfig {
             Some(other) => return Err(format!("--log-format: {other:?} must be json or console")),
         };
         let rotation = rotation(flags)?;
-        let output = |text: &str| output(text.trim(), rotation.as_ref());
-        let outputs: Result<Vec<_>, _> = flags.log_outputs.split(',').map(output).collect();
+        let output = |text: &str| output(text, rotation.as_ref());
+        let outputs: Result<Vec<_>, _> = list::items(&flags.log_outputs).map(output).collect();
         Ok(Self { level: level(&flags.log_level)?, format, outputs: outputs? })
     }
 
@@ -113,7 +114,7 @@ fn rotation(flags: &Flags) -> Result<Option<Settings>, String> {
     if !flags.enable_log_rotation {
         return Ok(None);
     }
-    let outputs: Vec<_> = flags.log_outputs.split(',').map(str::trim).collect();
+    let outputs: Vec<_> = list::items(&flags.log_outputs).collect();
     let files = outputs.iter().filter(|output| !["default", "stderr", "stdout"].contains(output)).count();
     if files > 1 || files == 0 && outputs.len() == 1 {
         return Err("--log-outputs requires a single file path when --enable-log-rotation is set".into());

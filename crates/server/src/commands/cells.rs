@@ -85,6 +85,7 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
 
 /// After the checks, the new cell stops taking writes, so that it has no other keys when the home gives it the ranges.
 async fn add(flags: &AddFlags) -> anyhow::Result<String> {
+    flags.spans.warn();
     let spans = flags.spans.spans();
     ensure!(!spans.is_empty(), "name the cell's keys with --prefix or --range");
     let connection = connection::open(&flags.cluster, Purpose::Change).await?;
@@ -111,9 +112,6 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
         checks::links_work(&mut cluster, Cell { name: flags.name.clone(), spans: spans.clone(), ..own }).await?;
         checks::leased_keys_stay(&mut cluster, &mut cell, cells.first().map_or(0, |home| home.compacted)).await?;
         checks::users_stay(&mut cluster, &mut cell).await?;
-    }
-    if spans.iter().any(|span| span.start.contains(&b',')) {
-        tailwater_ctl::complain("warning: a comma is a part of the key; for several prefixes, repeat --prefix");
     }
     if flags.dry_run {
         return Ok(format!(

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use tailwater_api::errors::USER_EMPTY;
 use tailwater_client::{Error, api};
 pub(crate) use tailwater_ctl::Connection;
+use tailwater_text::list;
 use tailwater_tls::{Target, with_scheme};
 use tokio::time::timeout;
 use tracing::instrument::WithSubscriber as _;
@@ -169,7 +170,7 @@ fn default_endpoint(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result
     let mut is_secure = false;
     for name in ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS"] {
         let value = variable(name).unwrap_or_default();
-        for endpoint in value.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()) {
+        for endpoint in list::items(&value).filter(|endpoint| !endpoint.is_empty()) {
             let Some(target) = Target::of(&with_scheme(endpoint, false)).filter(is_default) else {
                 bail!(
                     "{name} names {value}, but this command would use {DEFAULT_ENDPOINT}; name the cluster with \

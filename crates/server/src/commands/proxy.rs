@@ -34,7 +34,7 @@ struct Common {
     #[arg(long, default_value = "127.0.0.1:23790")]
     listen_addr: String,
     /// Client endpoints of the cluster, separated by commas
-    #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',')]
+    #[arg(long, default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
     /// Domain whose SRV records name the endpoints
     #[arg(long, default_value = "")]
@@ -88,7 +88,7 @@ impl Common {
     fn endpoints(&self) -> Result<Vec<String>, String> {
         let found = tailwater_ctl::discover(&self.discovery_srv, &self.discovery_srv_name, self.insecure_discovery)?;
         Ok(if found.is_empty() {
-            self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect()
+            self.endpoints.iter().flat_map(|text| tailwater_text::list::items(text)).map(str::to_owned).collect()
         } else {
             found
         })

@@ -1,6 +1,7 @@
 //! `tailwater top`, `du` and `quota`.
 
 mod du;
+mod names;
 mod quota;
 mod top;
 

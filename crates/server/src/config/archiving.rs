@@ -1,9 +1,11 @@
 //! Validates the flags of an archive.
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use tailwater_archive::{Archive, Keys, Retention, StoreConfig, Writer, WriterConfig, open_store};
+use tailwater_text::list;
 
 use super::roles::Roles;
 use super::text_file;
@@ -82,14 +84,19 @@ impl Archiving {
     }
 }
 
+fn read_keys(path: &Path) -> Result<Keys, String> {
+    let text = text_file::read("archive-key-file", path)?;
+    let keys = Keys::parse(&Vec::from_iter(list::lines(&text)).join("\n"));
+    keys.map_err(|reason| format!("--archive-key-file: {}: {reason}", path.display()))
+}
+
 /// Opens an archive without sending a request.
 ///
 /// # Errors
 /// Fails if a flag or the file of keys can't be used. The message names the flag.
 pub(crate) fn open_archive(flags: &StoreFlags, creates_directory: bool) -> Result<Archive, String> {
     let keys = match &flags.archive_key_file {
-        Some(path) => Keys::parse(&text_file::read("archive-key-file", path)?)
-            .map_err(|reason| format!("--archive-key-file: {}: {reason}", path.display()))?,
+        Some(path) => read_keys(path)?,
         None => Keys::default(),
     };
     let store = StoreConfig {
@@ -100,4 +107,20 @@ pub(crate) fn open_archive(flags: &StoreFlags, creates_directory: bool) -> Resul
         creates_directory,
     };
     Ok(Archive::new(open_store(&store)?, keys))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_keys_takes_comments_but_needs_a_key() {
+        let (file, key) = (tempfile::NamedTempFile::new().expect("a file"), "5a".repeat(32));
+        let encrypts = |text: String| {
+            std::fs::write(&file, text).expect("written");
+            read_keys(file.path()).map(|keys| keys.encrypts())
+        };
+        assert_eq!(encrypts(format!("\u{feff}# the newest first\r\n{key} # since May\r\n")), Ok(true));
+        assert!(encrypts(format!("#{key}\n")).is_err());
+    }
 }

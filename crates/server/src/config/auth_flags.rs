@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
-use tailwater_text::duration;
+use tailwater_text::{duration, list};
 
 use crate::flags::Flags;
 
@@ -27,7 +27,7 @@ pub(crate) fn parse(flags: &Flags) -> Result<AuthConfig, String> {
 }
 
 fn token(text: &str, ttl: Duration) -> Result<TokenConfig, String> {
-    let mut parts = text.split(',');
+    let mut parts = list::exact_items(text);
     let kind = parts.next().unwrap_or_default();
     let mut options = BTreeMap::new();
     for part in parts {
@@ -79,7 +79,7 @@ mod tests {
     fn options_and_files_are_read() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "secret").expect("written");
-        let text = format!("jwt,priv-key={},sign-method=HS256,ttl=1m", file.path().display());
+        let text = format!("jwt, priv-key={},sign-method=HS256, ttl=1m", file.path().display());
         let expected = JwtConfig {
             sign_method: "HS256".into(),
             public_key: None,

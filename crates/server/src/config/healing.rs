@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use tailwater_model::Member;
+use tailwater_text::list;
 
 use super::roles::Roles;
 use super::text_file;
@@ -43,8 +44,26 @@ impl Healing {
     fn read_members(&self) -> Result<Vec<Member>, String> {
         let Some(path) = &self.members_file else { return Ok(Vec::new()) };
         let text = text_file::read("members-file", path)?;
-        let entries: Vec<&str> = text.split([',', '\n', '\r']).filter(|entry| !entry.trim().is_empty()).collect();
+        let entries: Vec<_> = list::lines(&text).flat_map(list::non_empty).collect();
         let named = named_members("members-file", &entries.join(","))?;
         Ok(named.into_iter().map(|(name, peer_urls)| Member { name, peer_urls, ..Member::default() }).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_is_commented_out_is_not_wanted() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let healing = Healing { is_on: true, token: String::new(), members_file: Some(file.path().into()) };
+        let names = |text: &str| {
+            std::fs::write(&file, text).expect("written");
+            healing.read_members().map(|members| Vec::from_iter(members.into_iter().map(|member| member.name)))
+        };
+        let text = "\u{feff}# zone 1, rack 2\r\na=http://a:1, b#2=http://b:1, # new\r\n#c=http://c:1\r\n";
+        assert_eq!(names(text), Ok(vec!["a".to_owned(), "b#2".to_owned()]));
+        assert!(names("#a=http://a:1").is_err(), "a file without members must not remove them all");
     }
 }

@@ -1,6 +1,7 @@
 //! The roles of a process: `--roles`.
 
 use tailwater_model::KeyRange;
+use tailwater_text::list;
 
 /// The components that run in this process. All other setup depends on this choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ impl Roles {
     /// # Errors
     /// Fails if a role is unknown or the combination is not supported. The message says what to change.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let mut roles: Vec<&str> = text.split(',').map(str::trim).collect();
+        let mut roles: Vec<&str> = list::items(text).collect();
         roles.sort_unstable();
         roles.dedup();
         match roles[..] {
@@ -64,7 +65,7 @@ pub(crate) fn ranges(prefixes: &str) -> Result<Vec<KeyRange>, String> {
     if prefixes.is_empty() {
         return Ok(Vec::new());
     }
-    let mut prefixes: Vec<&str> = prefixes.split(',').map(str::trim).collect();
+    let mut prefixes: Vec<&str> = list::items(prefixes).collect();
     if prefixes.contains(&"") {
         return Err("--prefixes names an empty prefix; leave the flag out to hold every key".into());
     }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use tailwater_text::list;
 use tailwater_tls::{CipherSuites, ClientTls, Target, TlsConfig, TlsError, TlsVersions, self_signed};
 
 use super::urls::Listen;
@@ -44,7 +45,7 @@ impl TlsSides {
         (clients, peers, metrics): (&[Listen], &[Listen], &[Listen]),
         peer_source: Option<IpAddr>,
     ) -> Result<Self, String> {
-        let (cipher_suites, unserved_suites) = CipherSuites::parse(&list(&flags.cipher_suites))?;
+        let (cipher_suites, unserved_suites) = CipherSuites::parse(&list::non_empty(&flags.cipher_suites))?;
         let versions = TlsVersions::parse(&flags.tls_min_version, &flags.tls_max_version, &cipher_suites)?;
         let mut client = TlsConfig {
             cert_file: path(&flags.cert_file),
@@ -54,7 +55,7 @@ impl TlsSides {
             trusted_ca_file: path(&flags.trusted_ca_file),
             client_cert_auth: flags.client_cert_auth,
             crl_file: path(&flags.client_crl_file),
-            allowed_hostnames: list(&flags.client_cert_allowed_hostname),
+            allowed_hostnames: list::non_empty(&flags.client_cert_allowed_hostname),
             cipher_suites: cipher_suites.clone(),
             versions,
             ..TlsConfig::default()
@@ -67,8 +68,8 @@ impl TlsSides {
             trusted_ca_file: path(&flags.peer_trusted_ca_file),
             client_cert_auth: flags.peer_client_cert_auth,
             crl_file: path(&flags.peer_crl_file),
-            allowed_cns: list(&flags.peer_cert_allowed_cn),
-            allowed_hostnames: list(&flags.peer_cert_allowed_hostname),
+            allowed_cns: list::non_empty(&flags.peer_cert_allowed_cn),
+            allowed_hostnames: list::non_empty(&flags.peer_cert_allowed_hostname),
             check_remote_address: !flags.peer_skip_client_san_verification,
             cipher_suites,
             versions,
@@ -96,7 +97,7 @@ impl TlsSides {
         let open = peers.iter().filter(|listen| listen.is_plain || !is_checked);
         let open_peer_urls = open.map(|listen| listen.url(!listen.is_plain)).collect();
         let (client_dialer, peer_dialer) = (
-            ClientTls::new(client.clone()).with_server_names(list(&flags.replica_server_names)),
+            ClientTls::new(client.clone()).with_server_names(list::non_empty(&flags.replica_server_names)),
             ClientTls::new(peer.clone()).dialing_from(peer_source),
         );
         let validity_years = flags.self_signed_cert_validity;
@@ -259,8 +260,4 @@ pub(crate) fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyh
 
 fn path(text: &str) -> Option<PathBuf> {
     (!text.is_empty()).then(|| PathBuf::from(text))
-}
-
-fn list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
+use tailwater_text::list;
 use tailwater_tls::socket_path;
 
 use super::{CLIENT_URL_DEFAULT, PEER_URL_DEFAULT};
@@ -112,7 +113,7 @@ pub(crate) fn authority(url: &str) -> Option<(bool, &str)> {
 /// # Errors
 /// Fails if a URL is invalid. The message names the flag.
 pub(crate) fn parse(flag: &str, text: &str) -> Result<Vec<String>, String> {
-    let mut urls: Vec<String> = text.split(',').map(|url| with_small_scheme(url.trim())).collect();
+    let mut urls: Vec<String> = list::items(text).map(with_small_scheme).collect();
     for url in &urls {
         if socket_path(url).is_some() {
             continue;

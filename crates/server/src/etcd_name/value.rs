@@ -1,6 +1,6 @@
 //! Validates flag values with the same rules and messages as Go's flag package and etcd's flag types.
 
-use tailwater_text::duration;
+use tailwater_text::{duration, list};
 
 use super::table::{GATES, Kind};
 use crate::config;
@@ -18,7 +18,7 @@ pub(super) fn check(kind: Kind, text: &str) -> Result<(), String> {
         Kind::Uint => parsed(text.parse::<u64>().is_ok()),
         Kind::Duration => parsed(duration::parse(text).is_ok()),
         Kind::Urls if text.is_empty() => Ok(()),
-        Kind::Urls => text.split(',').try_for_each(|url| check_url(&config::with_small_scheme(url.trim()))),
+        Kind::Urls => list::items(text).try_for_each(|url| check_url(&config::with_small_scheme(url))),
         Kind::Choice(choices) if choices.contains(&text) => Ok(()),
         Kind::Choice(_) => Err("invalid value".into()),
         Kind::Gates => gates(text).map(drop),
@@ -40,7 +40,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 /// Fails if a gate is unknown to etcd or has no valid value.
 pub(super) fn gates(text: &str) -> Result<Vec<(&'static str, bool)>, String> {
     let mut set = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in list::items(text).filter(|part| !part.is_empty()) {
         let Some((name, value)) = part.split_once('=') else { return Err(format!("missing bool value for {part}")) };
         let known = GATES.iter().find(|(gate, _)| *gate == name);
         let (gate, _) = known.ok_or_else(|| format!("unrecognized feature gate: {name}"))?;

@@ -1,6 +1,9 @@
 //! Flags of the audit log.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use tailwater_text::list;
 
 /// Which calls are audited, and where their lines go.
 #[derive(Clone, Debug, Args)]
@@ -12,12 +15,40 @@ pub(crate) struct AuditFlags {
     #[arg(long, value_parser = ["admin", "writes", "all"])]
     pub(crate) audit_level: Option<String>,
     /// Audit writes and reads only under these prefixes, separated by commas
-    #[arg(long, value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_parser = prefix_list)]
     pub(crate) audit_prefix: Vec<String>,
     /// While the file can't be written, "continue" serving or "refuse" audited calls [default: continue]
     #[arg(long, value_parser = ["continue", "refuse"])]
     pub(crate) audit_on_failure: Option<String>,
-    /// Like --log-rotation-config-json, for the audit log
+    /// Like --log-rotation-config-json, for the audit log; without "maxbackups" and "maxage", 10 old files are kept
     #[arg(long, default_value = r#"{"maxsize":100,"maxbackups":10}"#)]
     pub(crate) audit_rotation_config_json: String,
+}
+
+impl AuditFlags {
+    /// Returns the prefixes of `--audit-prefix`. One with spaces after its comma is audited with and without them,
+    /// because they may belong to the key.
+    pub(crate) fn prefixes(&self) -> BTreeSet<String> {
+        let both = self.audit_prefix.iter().flat_map(|text| list::exact_items(text).chain(text.split(',')));
+        both.filter(|prefix| !prefix.is_empty()).map(str::to_owned).collect()
+    }
+}
+
+fn prefix_list(text: &str) -> Result<String, &'static str> {
+    match text.split(',').any(str::is_empty) {
+        true => Err("a prefix is empty; leave the flag out to audit every key"),
+        false => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::flags::serve_flags;
+
+    #[test]
+    fn spaces_after_commas_are_forgiven_and_no_prefix_is_lost() {
+        let flags = serve_flags(&["--audit-prefix=/a/, /b/, ".into(), "--audit-prefix= /c/ ".into()]).expect("valid");
+        assert_eq!(Vec::from_iter(flags.audit.prefixes()), [" ", " /b/", " /c/ ", "/a/", "/b/"]);
+        assert!(serve_flags(&["--audit-prefix=/a/,".into()]).is_err());
+    }
 }

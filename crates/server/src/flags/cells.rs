@@ -132,6 +132,11 @@ pub(crate) struct SpanFlags {
 }
 
 impl SpanFlags {
+    /// Warns of prefixes, and first keys of ranges, that may have been meant in another way.
+    pub(crate) fn warn(&self) {
+        super::prefix::warn(self.prefix.iter().chain(self.range.iter().step_by(2)));
+    }
+
     /// Returns the ranges in key order.
     pub(crate) fn spans(&self) -> Vec<Span> {
         let of_prefix = |prefix: &String| {

@@ -85,7 +85,9 @@ pub(crate) struct TlsFlags {
 /// Checks a list of host names.
 pub(super) fn host_names(text: &str) -> Result<String, &'static str> {
     let is_valid = text.chars().all(|it| it.is_ascii_alphanumeric() || "-_., ".contains(it));
-    is_valid.then(|| text.to_owned()).ok_or("give host names such as fanouts.example.com, without a scheme or a port")
+    is_valid
+        .then(|| text.trim().to_owned())
+        .ok_or("give host names such as fanouts.example.com, without a scheme or a port")
 }
 
 #[cfg(test)]
@@ -96,5 +98,6 @@ mod tests {
             ["", "a.test,b-1", "https://a", "a:1"].map(|it| super::host_names(it).is_ok()),
             [true, true, false, false]
         );
+        assert_eq!(super::host_names(" after.a.comma").as_deref(), Ok("after.a.comma"));
     }
 }

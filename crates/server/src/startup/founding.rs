@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use tailwater_model::{Member, MemberId};
+use tailwater_text::list;
 use tailwater_tls::socket_path;
 
 use crate::config::{authority, lead_to_same, with_small_scheme};
@@ -79,9 +80,9 @@ fn own_urls<'a>(
 /// Fails if an entry is malformed. The message names `flag`.
 pub(crate) fn named_members(flag: &str, text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut named = BTreeMap::<String, Vec<String>>::new();
-    for entry in text.split(',') {
+    for entry in list::items(text) {
         let form = || format!("--{flag}: {entry:?} must have the form name=http://host:port or name=https://host:port");
-        let (name, url) = entry.trim().split_once('=').ok_or_else(form)?;
+        let (name, url) = entry.split_once('=').ok_or_else(form)?;
         let url = with_small_scheme(url);
         if name.is_empty() || authority(&url).is_none() && socket_path(&url).is_none() {
             return Err(form());

@@ -11,7 +11,7 @@ use tailwater_text::size;
 
 use super::cells::{Removed, shared_end};
 use super::{Chosen, remark, say, say_difference, with_prefix};
-use crate::flags::DiffFlags;
+use crate::flags::{DiffFlags, prefix};
 
 pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
     let mut all = Vec::new();
@@ -87,6 +87,7 @@ fn time(clock_ms: u64) -> Option<String> {
 
 pub(super) async fn diff(chosen: &Chosen<'_>, flags: &DiffFlags) -> anyhow::Result<()> {
     ensure!(flags.from <= flags.to, "give the earlier revision first");
+    prefix::warn([&flags.prefix]);
     let revisions = (Revision(flags.from), Revision(flags.to));
     let (range, mut keys) = (with_prefix(&flags.prefix), BTreeMap::new());
     ensure!(flags.life.is_none() || chosen.table.is_none(), "each cell has its own incarnations, so add --cell");

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tailwater_api::cells::{Cell, Span, Table};
 use tailwater_model::{CellTable, KeyRange};
+use tailwater_text::list;
 
 use crate::config::text_file;
 use crate::flags::cell_name;
@@ -30,7 +31,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<CellTable> {
 
 fn parse(text: &str) -> anyhow::Result<CellTable> {
     let mut cells = vec![Cell::default()];
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (1..).zip(list::lines(text)) {
         add_line(&mut cells, line).with_context(|| format!("line {number}"))?;
     }
     if cells[0].name.is_empty() {
@@ -48,7 +49,7 @@ fn parse(text: &str) -> anyhow::Result<CellTable> {
 }
 
 fn add_line(cells: &mut Vec<Cell>, line: &str) -> anyhow::Result<()> {
-    let words: Vec<_> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+    let words: Vec<_> = line.split_whitespace().collect();
     let Some((name, rest)) = words.split_first() else { return Ok(()) };
     let name = cell_name(name).map_err(anyhow::Error::msg)?;
     let span = match rest {

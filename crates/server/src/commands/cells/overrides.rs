@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use tailwater_text::list;
+
 /// The resources of Kubernetes' core group, which are named without a group.
 const CORE: [&str; 15] = [
     "configmaps",
@@ -36,8 +38,8 @@ pub(super) fn render(servers: &str, cells: &[String]) -> Result<String, String> 
         let (resources, cell_servers) =
             cell.split_once('=').ok_or_else(|| format!("--cell wants RESOURCE,…=URL,…, not {cell:?}"))?;
         let cell_servers = urls(cell_servers)?.join(";");
-        for resource in resources.split(',') {
-            let place = place(resource.trim())?;
+        for resource in list::items(resources) {
+            let place = place(resource)?;
             if !seen.insert(place.clone()) {
                 return Err(format!("{resource} is in two cells; leave it in one"));
             }
@@ -65,8 +67,8 @@ fn place(resource: &str) -> Result<String, String> {
     }
 }
 
-fn urls(list: &str) -> Result<Vec<&str>, String> {
-    let urls: Vec<&str> = list.split(',').map(str::trim).collect();
+fn urls(text: &str) -> Result<Vec<&str>, String> {
+    let urls: Vec<&str> = list::items(text).collect();
     let is_good = |url: &str| {
         let parsed = url.parse::<http::Uri>();
         parsed.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())

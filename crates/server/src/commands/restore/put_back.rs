@@ -20,7 +20,7 @@ use super::{Earlier, Version};
 use crate::commands::connection::{self, Purpose};
 use crate::commands::print::{escaped, say, say_difference};
 use crate::commands::question;
-use crate::flags::{ClusterFlags, KeysFlags};
+use crate::flags::{ClusterFlags, KeysFlags, prefix};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of keys in one read of the cluster.
@@ -84,6 +84,7 @@ impl Plan {
 impl<'a> PutBack<'a> {
     /// Connects, and checks that the user may read. The variables choose the cluster only if a user confirms it.
     pub(in crate::commands) async fn connect(flags: &'a KeysFlags, cluster: &ClusterFlags) -> anyhow::Result<Self> {
+        prefix::warn(&flags.prefix);
         let connection = if question::is_terminal() {
             connection::with_variables(cluster, Purpose::Read)?
         } else if flags.yes {

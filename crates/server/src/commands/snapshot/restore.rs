@@ -30,6 +30,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         (Bump::By(_), _) => ensure!(flags.store.archive.is_empty(), "--archive needs --bump-revision=auto"),
         (Bump::Auto, _) => {}
     }
+    flags.spans.warn();
     let config = flags.member.config()?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
     let mut restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0 };

@@ -8,6 +8,7 @@ use tailwater_api::tenants::{Amounts, Quota, QuotaStatus, QuotasRequest, QuotasR
 use tailwater_model::readable;
 use tailwater_text::size;
 
+use super::names::{self, Spelling};
 use super::{Common, table};
 use crate::commands::connection::Purpose;
 
@@ -20,6 +21,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         owner: Owner,
         #[command(flatten)]
+        spelling: Spelling,
+        #[command(flatten)]
         limits: Limits,
         #[command(flatten)]
         common: Common,
@@ -30,6 +33,8 @@ pub(crate) enum Command {
     Remove {
         #[command(flatten)]
         owner: Owner,
+        #[command(flatten)]
+        spelling: Spelling,
         #[command(flatten)]
         common: Common,
     },
@@ -67,12 +72,12 @@ pub(crate) struct Limits {
 }
 
 impl Owner {
-    fn with(&self, limits: Option<Amounts>) -> Quota {
-        Quota {
-            prefix: self.prefix.clone().unwrap_or_default().into(),
-            user: self.for_user.clone().unwrap_or_default(),
+    fn with(&self, spelling: Spelling, limits: Option<Amounts>) -> anyhow::Result<Quota> {
+        Ok(Quota {
+            prefix: spelling.prefix(self.prefix.as_deref().unwrap_or_default())?,
+            user: spelling.user(self.for_user.as_deref().unwrap_or_default())?,
             limits,
-        }
+        })
     }
 }
 
@@ -86,12 +91,13 @@ fn limit(text: &str) -> Result<u64, String> {
 
 pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
     let (change, common, if_empty) = match command {
-        Command::Set { owner, limits, common } => {
+        Command::Set { owner, spelling, limits, common } => {
             let Limits { bytes, keys, history_bytes, leases, watches } = *limits;
-            (Some(Change::Set(owner.with(Some(Amounts { bytes, keys, history_bytes, leases, watches })))), common, "")
+            let limits = Amounts { bytes, keys, history_bytes, leases, watches };
+            (Some(Change::Set(owner.with(*spelling, Some(limits))?)), common, "")
         }
-        Command::Remove { owner, common } => {
-            (Some(Change::Remove(owner.with(None))), common, "The quota is removed.\n")
+        Command::Remove { owner, spelling, common } => {
+            (Some(Change::Remove(owner.with(*spelling, None)?)), common, "The quota is removed.\n")
         }
         Command::List(common) => (None, common, "There are no quotas.\n"),
     };
@@ -112,9 +118,9 @@ pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
 fn rows(status: &QuotaStatus, has_auth: bool) -> impl Iterator<Item = Vec<String>> {
     let Quota { prefix, user, limits } = status.quota.clone().unwrap_or_default();
     let name = if user.is_empty() {
-        format!("prefix {}", readable(&prefix))
+        format!("prefix {}", names::shown(&prefix))
     } else {
-        format!("user {}", readable(user.as_bytes()))
+        format!("user {}", names::shown(user.as_bytes()))
     };
     let both = limits.unwrap_or_default().named().into_iter().zip(status.used.unwrap_or_default().named());
     both.filter_map(move |((resource, limit), (_, used))| {

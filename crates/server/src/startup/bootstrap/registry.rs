@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_client::{Client, Error, KeyRange, TlsFiles};
-use tailwater_text::duration;
+use tailwater_text::{duration, list};
 use tailwater_transport::Backoff;
 
 use crate::flags::DiscoveryFlags;
@@ -71,7 +71,7 @@ fn client(flags: &DiscoveryFlags) -> Result<Client, String> {
         cert_file: file(&flags.discovery_cert),
         key_file: file(&flags.discovery_key),
     };
-    let endpoints = flags.discovery_endpoints.split(',').map(str::trim);
+    let endpoints = list::items(&flags.discovery_endpoints);
     let is_secure = !flags.discovery_insecure_transport || flags.discovery_endpoints.contains("https://");
     let mut builder = Client::builder(endpoints)
         .connect_timeout(time("discovery-dial-timeout", &flags.discovery_dial_timeout)?)

@@ -148,6 +148,10 @@ async fn a_full_store_names_its_largest_prefix() {
     until("the store is full", async || kv.put(put("/t/large/k", &"v".repeat(1 << 19))).await.is_err()).await;
     server.wait_for(r#""prefix":"/t/large/""#);
     assert_eq!(json(&server, "du /t/")["children"][0]["live_bytes"], 10 + (1 << 19));
+    assert_eq!(json(&server, r"du --escaped /t/\x73mall/")["total"]["keys"], 1);
+    let endpoints = format!("--endpoints=127.0.0.1:{}", server.port);
+    let (code, warning) = crate::support::outcome(crate::support::tailwater(&["du", r"/t/\x73mall/", &endpoints]));
+    assert!(code == Some(0) && warning.contains("add --escaped"), "{warning}");
     run_all(&server, "quota set --prefix=/t/large/ --history-bytes=1MiB");
 }
 
