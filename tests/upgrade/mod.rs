@@ -8,6 +8,7 @@
 mod cells;
 mod gateways;
 mod load;
+mod quotas;
 mod watches;
 
 use std::path::PathBuf;

@@ -163,6 +163,16 @@ impl KeyIndex {
         puts.sum()
     }
 
+    /// The number of puts that [`KeyIndex::bytes_put`] adds up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_puts(&self, range: &KeyRange, since: Revision) -> u64 {
+        let tree = self.tree.lock();
+        let versions =
+            tree.range(range).flat_map(|(_, history, _)| history.between((since.next(), 0), Revision(i64::MAX)));
+        versions.filter(|version| version.kind() == EventKind::Put).count() as u64
+    }
+
     /// Drops the versions that no read at or above `compacted` can see. Visits at most `keys_max` keys, starting where
     /// the previous call for the same compaction stopped. Returns `true` when done.
     pub fn compact_step(&mut self, compacted: Revision, keys_max: usize) -> bool {

@@ -23,7 +23,7 @@
 //! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs another kind
 //! of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one endpoint
 //! (`CELLS=1`). [`run_archive`] archives a cell and restores it (`ARCHIVE=1`). [`run_space`] fills and frees a storage
-//! quota (`SPACE=1`).
+//! quota (`SPACE=1`). [`run_tenant`] has a tenant that tries to outgrow the quota of its prefix (`TENANT=1`).
 
 mod archive;
 mod cells;
@@ -40,6 +40,7 @@ mod processes;
 mod random;
 mod space;
 mod stage;
+mod tenant;
 mod trace;
 mod violation;
 mod world;
@@ -49,6 +50,7 @@ pub use cells::{CellsBug, CellsReport, run_cell_accidents, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use space::{SpaceReport, run_space};
+pub use tenant::{TenantBug, TenantReport, run_tenant};
 pub use trace::Sink;
 pub use violation::{Guarantee, Violation};
 pub use world::Report;

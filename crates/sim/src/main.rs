@@ -8,8 +8,9 @@ use tailwater_sim::{
     ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror, run_space,
 };
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
+use tailwater_sim::{TenantBug, run_tenant};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents | --space] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents | --space | --tenant] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -21,6 +22,7 @@ enum Kind {
     Archive,
     ArchiveAccidents,
     Space,
+    Tenant,
 }
 
 struct Arguments {
@@ -67,6 +69,7 @@ fn arguments() -> Option<Arguments> {
             "--archive" => arguments.kind = Kind::Archive,
             "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
             "--space" => arguments.kind = Kind::Space,
+            "--tenant" => arguments.kind = Kind::Tenant,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
@@ -76,6 +79,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(cells_bugs()).is_some(),
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
+        Kind::Tenant => arguments.bug(TenantBug::ALL).is_some(),
         Kind::Archive | Kind::ArchiveAccidents | Kind::Space => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
@@ -130,6 +134,17 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (report.filled, "times full"),
             (report.ended, "alarms ended"),
             (report.by_hand, "raised by hand"),
+            (report.faults, "faults"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
+    if arguments.kind == Kind::Tenant {
+        let report = run_tenant(seed, arguments.bug(TenantBug::ALL), sink)?;
+        let counts = vec![
+            (report.allowed, "allowed"),
+            (report.refused, "refused"),
+            (report.at_bytes_ceiling, "times at the ceiling of bytes"),
+            (report.at_history_ceiling, "of history"),
             (report.faults, "faults"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
@@ -206,6 +221,7 @@ fn main() -> ExitCode {
                 Kind::Archive => "ARCHIVE=1".to_owned(),
                 Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
                 Kind::Space => "SPACE=1".to_owned(),
+                Kind::Tenant => "TENANT=1".to_owned(),
             };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {

@@ -211,7 +211,7 @@ impl Member {
         (chosen, now): (Chosen, u64),
         outbox: &Outbox,
     ) -> Result<(), StartError> {
-        let wire = Wire { from: index, outbox: outbox.clone() };
+        let wire = Wire { from: index, outbox: outbox.clone(), format_level: plan.format_level };
         let Beginning { founds, members, .. } = self.begun.clone().expect("a member starts once it has begun");
         let config = ConsensusConfig { founding: founds, initial_members: members, ..config(&self.dir, self.id, plan) };
         let (consensus, parts, waiting) =

@@ -25,6 +25,8 @@ pub(crate) type Outbox = Arc<Mutex<Vec<Sent>>>;
 pub(crate) struct Wire {
     pub(crate) from: usize,
     pub(crate) outbox: Outbox,
+    /// The format level that the other members seem to support.
+    pub(crate) format_level: u32,
 }
 
 impl PeerTransport for Wire {
@@ -33,6 +35,10 @@ impl PeerTransport for Wire {
     }
 
     fn set_members(&self, _members: &[Member]) {}
+
+    fn format_level(&self, _of: MemberId) -> u32 {
+        self.format_level
+    }
 }
 
 /// Whether this message transfers leadership to another member.

@@ -182,6 +182,8 @@ pub(crate) struct Plan {
     pub(crate) raft_log_bytes: u64,
     /// The members' storage quota, or 0 for none.
     pub(crate) quota_bytes: u64,
+    /// The format level that the members announce.
+    pub(crate) format_level: u32,
     /// Chunk size for state copies, in bytes.
     pub(crate) copy_bytes: usize,
     /// Range of the time between membership changes, in microseconds; `None` disables them.
@@ -271,6 +273,7 @@ impl Plan {
             compactions: [0, 3, 15][random.index(3)],
             raft_log_bytes: [1 << 10, 4 << 10, 1 << 30][random.index(3)],
             quota_bytes: 0,
+            format_level: tailwater_consensus::FORMAT_LEVEL,
             copy_bytes: [1 << 9, 4 << 10, 1 << 20][random.index(3)],
             admin_gap,
             nodes: usize::from(restarts_node) + if undone.is_some() { 1 + random.index(4) } else { random.index(5) },

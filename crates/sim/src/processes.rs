@@ -56,6 +56,11 @@ impl Processes {
         Self { plan, members, outbox: Outbox::default(), clock: Clock::new(), away, tasks: RefCell::default() }
     }
 
+    /// Keeps the cell from rising above a format level, as a member of an earlier release does.
+    pub(crate) fn announcing(self, format_level: u32) -> Self {
+        Self { plan: Plan { format_level, ..self.plan }, ..self }
+    }
+
     pub(crate) fn crash(&self, stage: &Stage, member: usize) {
         self.tasks.borrow_mut().retain(|(owner, _)| *owner != member);
         self.members.borrow_mut()[member].crash(Some(stage.random.lock().any()));

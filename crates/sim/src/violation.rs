@@ -37,7 +37,7 @@ pub enum Guarantee {
     Healing,
     /// An archive restores exactly the state of a revision, or names what is in the way.
     Archived,
-    /// The counters of quotas equal a fresh count of the member's data.
+    /// The counters of quotas equal a fresh count of the member's data, and stay within the manual's bounds.
     Counted,
     /// A member ends its own NOSPACE alarm once it has clear room, and never another.
     Alarmed,

@@ -12,7 +12,7 @@ mod freshness;
 mod heal;
 mod nodes;
 mod quiet;
-mod quotas;
+pub(crate) mod quotas;
 mod reads;
 mod replace;
 mod setback;

@@ -10,13 +10,13 @@ use tailwater_api::tenants::{Amounts, Counting, LeaderRequest, Quota, QuotasRequ
 use tailwater_api::write::{AuthEnable, Caller, command::Command};
 use tailwater_consensus::plane::{Plane, Proposal, Request, flow_of};
 use tailwater_consensus::{ANY_USER, Applied, Consensus, ProposeError, ROOT};
-use tailwater_eventlog::{EventLog, LocalSource};
+use tailwater_eventlog::LocalSource;
 use tailwater_model::fair::Flow;
 use tailwater_model::{Event, EventKind, History as _, HistoryError, HistoryPoint, KeyRange, Revision};
 
 use super::World;
 use super::admin::ADMIN;
-use crate::member::At;
+use crate::member::{At, Running};
 use crate::operation::Ask;
 use crate::violation::{Checked, Guarantee, check};
 
@@ -24,6 +24,9 @@ use crate::violation::{Checked, Guarantee, check};
 const PREFIXES: [&str; 5] = ["k/0", "k/1", "k/", "l/", ""];
 /// The bytes of a lease's row before its owner.
 const LEASE_BYTES: usize = 25;
+/// From this format level on, each put counts with more than its key and value.
+pub(crate) const CEILINGS_LEVEL: u32 = 9;
+const PUT_EXTRA_BYTES: u64 = 48;
 
 /// Proposes a command in one of a few flows. Leases belong to one of two users.
 pub(super) async fn propose(leader: &Consensus, operation: u64, command: Command) -> Result<Applied, ProposeError> {
@@ -33,7 +36,7 @@ pub(super) async fn propose(leader: &Consensus, operation: u64, command: Command
     Plane::propose(leader, Proposal { flow, caller, ..Proposal::internal(command) }).await
 }
 
-pub(super) async fn change(leader: &Consensus, change: Change) -> Result<(), ProposeError> {
+pub(crate) async fn change(leader: &Consensus, change: Change) -> Result<(), ProposeError> {
     if matches!(&change, Change::Set(quota) if quota.prefix.is_empty()) {
         for command in [
             Command::AuthUserAdd(pb::AuthUserAddRequest { name: ROOT.into(), ..Default::default() }),
@@ -82,22 +85,26 @@ impl World {
 
     /// A wrong counter stays wrong until a restart, so it is enough to look at every fourth position.
     pub(super) fn check_quotas(&self, at: At) -> Checked {
-        let Some(running) = &self.members[at.member].running else { return Ok(()) };
-        let log = running.consensus.event_log();
-        let Some(source) = running.source.as_ref().filter(|_| log.state().applied.0.is_multiple_of(4)) else {
-            return Ok(());
-        };
-        running.parts.quotas().into_iter().filter(|status| !status.is_counting).try_for_each(|status| {
-            let fresh = count(&log, source, status.quota.clone().unwrap_or_default());
-            check(fresh.as_ref().ok() == status.used.as_ref(), Guarantee::Counted, || {
-                format!("member {} has {status:?}, and a fresh count gives {fresh:?}", at.member)
-            })
-        })
+        let running = self.members[at.member].running.as_ref();
+        let is_due = |running: &&Running| running.consensus.event_log().state().applied.0.is_multiple_of(4);
+        running.filter(is_due).map_or(Ok(()), |running| check_counters(running, at.member))
     }
 }
 
+/// Compares a member's counters with a fresh count.
+pub(crate) fn check_counters(running: &Running, member: usize) -> Checked {
+    let Some(source) = &running.source else { return Ok(()) };
+    running.parts.quotas().into_iter().filter(|status| !status.is_counting).try_for_each(|status| {
+        let fresh = count(running, source, status.quota.clone().unwrap_or_default());
+        check(fresh.as_ref().ok() == status.used.as_ref(), Guarantee::Counted, || {
+            format!("member {member} has {status:?}, and a fresh count gives {fresh:?}")
+        })
+    })
+}
+
 /// Reads the rows and values themselves, where the member uses the sizes in its index.
-fn count(log: &EventLog, source: &LocalSource, quota: Quota) -> Result<Amounts, HistoryError> {
+fn count(running: &Running, source: &LocalSource, quota: Quota) -> Result<Amounts, HistoryError> {
+    let log = running.consensus.event_log();
     if quota.prefix.is_empty() {
         let mut owners = BTreeMap::<Bytes, u64>::new();
         for (_, row) in log.state_scan(b"lease/")?.into_iter().filter(|(_, row)| row.len() > LEASE_BYTES) {
@@ -107,18 +114,33 @@ fn count(log: &EventLog, source: &LocalSource, quota: Quota) -> Result<Amounts, 
     }
     let row = log.state_get(&[b"counting/", &quota.prefix[..]].concat())?;
     let since = row.and_then(|row| Counting::decode(&row[1..]).ok()).unwrap_or_default().history_since;
-    let (range, state) = (KeyRange::prefixed(quota.prefix), log.state());
-    let size = |event: &Event| {
-        if event.kind() == EventKind::Put { (event.key().len() + event.value().len()) as u64 } else { 0 }
-    };
+    let range = KeyRange::prefixed(quota.prefix);
     let live = log.live(&range, None, usize::MAX, None)?.events;
-    let mut history_bytes = quota.limits.and_then(|limits| limits.history_bytes).and(Some(0));
-    let mut next = Some(HistoryPoint { revision: Revision(since.max(1)).max(state.compacted).next(), sub: 0 });
-    while let (Some(from), Some(sum)) = (next.filter(|from| from.revision <= state.revision), &mut history_bytes) {
-        let chunk = source.read(std::slice::from_ref(&range), from, state.revision, false, 1 << 20)?;
-        *sum += chunk.events.iter().map(|found| size(&found.event)).sum::<u64>();
-        next = chunk.next;
-    }
+    let history_limit = quota.limits.and_then(|limits| limits.history_bytes);
+    let history_bytes = history_limit.map(|_| history(running, source, &range, Revision(since))).transpose()?;
     let (bytes, keys) = (Some(live.iter().map(|event| size(event)).sum()), Some(live.len() as u64));
     Ok(Amounts { bytes, keys, history_bytes, ..Amounts::default() })
+}
+
+/// Adds up the puts above `since` that aren't compacted.
+pub(crate) fn history(
+    running: &Running,
+    source: &LocalSource,
+    range: &KeyRange,
+    since: Revision,
+) -> Result<u64, HistoryError> {
+    let (state, level) = (running.consensus.event_log().state(), running.consensus.status().format_level);
+    let (mut sum, extra_bytes) = (0, if level >= CEILINGS_LEVEL { PUT_EXTRA_BYTES } else { 0 });
+    let mut next = Some(HistoryPoint { revision: since.max(Revision(1)).max(state.compacted).next(), sub: 0 });
+    while let Some(from) = next.filter(|from| from.revision <= state.revision) {
+        let chunk = source.read(std::slice::from_ref(range), from, state.revision, false, 1 << 20)?;
+        let puts = chunk.events.iter().filter(|found| found.event.kind() == EventKind::Put);
+        sum += puts.map(|found| size(&found.event) + extra_bytes).sum::<u64>();
+        next = chunk.next;
+    }
+    Ok(sum)
+}
+
+fn size(put: &Event) -> u64 {
+    (put.key().len() + put.value().len()) as u64
 }

@@ -6,4 +6,5 @@ mod cells;
 mod mirrors;
 mod planted;
 mod space;
+mod tenant;
 mod worlds;

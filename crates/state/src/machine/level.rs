@@ -11,10 +11,12 @@
 //! | 6 | auth in a mirror: the step that replaces users and roles, and copies, token secrets and returns with auth enabled |
 //! | 7 | quotas, and the owners of leases |
 //! | 8 | cells that detach and are replaced or removed, the TTLs of their leases, and the table of cells in notes |
+//! | 9 | ceilings for the exceptions of quotas, and limits on history for all puts |
 //!
-//! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
-//! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
-//! never decreases, and a program refuses to open a state whose level it doesn't support.
+//! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`], or
+//! to level 9 if the cell has quotas. A mirror is founded at level 3, and a cell goes to a higher level when it first uses
+//! a feature of that level. The level never decreases, and a program refuses to open a state whose level it doesn't
+//! support.
 //!
 //! The table of terms starts at the position where the level became 2. At any given position, it is the same on all
 //! members.
@@ -28,7 +30,9 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 8;
+pub const FORMAT_LEVEL: u32 = 9;
+/// The level from which no put can take a prefix past the ceilings of its quota.
+pub(super) const CEILINGS_LEVEL: u32 = 9;
 /// The level that introduced repairs and archives of several cells.
 pub const REPAIRS_LEVEL: u32 = 8;
 /// The level that introduced quotas.
@@ -84,6 +88,12 @@ impl Machine {
         self.level
     }
 
+    /// The level to which the cell rises by itself, once all members support it.
+    #[doc(hidden)]
+    pub fn due_level(&self) -> u32 {
+        if self.tenants.is_empty() { USUAL_LEVEL } else { CEILINGS_LEVEL }
+    }
+
     /// Raises the level by one. A duplicate proposal changes nothing.
     pub(super) fn raise_level(&mut self, request: &write::RaiseLevel) -> Result<Answer, MachineError> {
         if request.level > FORMAT_LEVEL {
@@ -94,6 +104,10 @@ impl Machine {
             self.store(encode::LEVEL.to_vec(), Some(encode::level(self.level)));
             if self.level == TERMS_LEVEL {
                 self.note_term();
+            }
+            if self.level == CEILINGS_LEVEL {
+                // The old counts left out the cost of each put, and may be far above the new ceilings.
+                self.restart_history_up_to(self.state.revision);
             }
             self.store_layout();
         }

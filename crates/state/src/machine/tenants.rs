@@ -1,11 +1,13 @@
 //! Quotas by prefix and by user: setting them, and counting what they limit.
 //!
 //! Counters aren't stored. They follow from the keys, the leases and a quota's `Counting` row, so loading counts again.
-//! A new quota counts a few keys at each raft entry, and is enforced once it has them all.
+//! A new quota counts a few keys at each raft entry, and is fully enforced once it has them all.
 //!
 //! Invariant: no quota's prefix begins with another's.
 
+mod effect;
 mod enforce;
+mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -18,13 +20,16 @@ use tailwater_api::tenants::{
 use tailwater_eventlog::KeyIndex;
 use tailwater_model::{CellTable, KeyRange, Revision, Slot, readable};
 
+use super::level::CEILINGS_LEVEL;
 use super::{Machine, encode};
 use crate::{Answer, ApplyError};
 
-/// Members must agree on these three, so a change needs a format level.
+/// Members must agree on these four, so a change needs a format level.
 const KEYS_PER_ENTRY: usize = 4096;
 const QUOTAS_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 1024;
+/// What a put adds to the history beside its key and value. The store's own quota counts the same.
+const PUT_EXTRA_BYTES: u64 = 48;
 /// The name that stands for every user without an own limit, except root.
 pub const ANY_USER: &str = "*";
 
@@ -52,6 +57,10 @@ struct Prefix {
 }
 
 impl Tenants {
+    pub(super) fn is_empty(&self) -> bool {
+        self.prefixes.is_empty() && self.users.is_empty()
+    }
+
     pub(super) fn load(&mut self, quota: Quota) {
         let limits = quota.limits.unwrap_or_default();
         match quota.prefix.is_empty() {
@@ -102,12 +111,13 @@ impl Prefix {
         self.bytes += bytes as u64;
     }
 
-    fn count_from_start(&mut self, index: &KeyIndex, range: &KeyRange, compacted: Revision) {
+    fn count_from_start(&mut self, index: &KeyIndex, range: &KeyRange, compacted: Revision, put_extra_bytes: u64) {
         index.each_live(range, None, |key, bytes| {
             self.has_counted(&key).then(|| self.add_key(key.len() + bytes)).is_some()
         });
         if self.limits.history_bytes.is_some() {
-            self.history_bytes = index.bytes_put(range, compacted.max(Revision(self.counting.history_since)));
+            let since = compacted.max(Revision(self.counting.history_since));
+            self.history_bytes = index.bytes_put(range, since) + put_extra_bytes * index.count_puts(range, since);
         }
     }
 }
@@ -214,7 +224,9 @@ impl Machine {
             prefix.counting.counted_through = Some(Bytes::new());
             self.tenants.unfinished.insert(quota.prefix.clone());
         }
-        if before.and_then(|limits| limits.history_bytes).is_none() {
+        // The old count could be above the ceiling of a lower limit, and would then stop renewals.
+        let is_lowered = |old| self.level >= CEILINGS_LEVEL && prefix.limits.history_bytes.is_some_and(|new| new < old);
+        if before.and_then(|limits| limits.history_bytes).is_none_or(is_lowered) {
             (prefix.history_bytes, prefix.counting.history_since) = (0, self.state.revision.0);
         }
         self.store_counting(&quota.prefix);
@@ -241,17 +253,28 @@ impl Machine {
     /// Call this once all rows are loaded.
     pub(super) fn count_tenants(&mut self) {
         self.leases.values().for_each(|lease| self.tenants.count_lease(&lease.owner, 1));
+        let extra_bytes = self.put_extra_bytes();
         for (name, prefix) in &mut self.tenants.prefixes {
-            prefix.count_from_start(&self.index, &KeyRange::prefixed(name.clone()), self.state.compacted);
+            prefix.count_from_start(&self.index, &KeyRange::prefixed(name.clone()), self.state.compacted, extra_bytes);
             self.tenants.unfinished.extend(prefix.counting.counted_through.is_some().then(|| name.clone()));
         }
     }
 
-    /// Restarts each count of history whose beginning is now compacted. So the log keeps at most twice the limit.
+    fn put_extra_bytes(&self) -> u64 {
+        if self.level >= CEILINGS_LEVEL { PUT_EXTRA_BYTES } else { 0 }
+    }
+
+    /// Restarts each count of history whose beginning is now compacted. So the log keeps at most two counts.
     pub(super) fn restart_history(&mut self) {
-        let limited = self.tenants.prefixes.iter_mut().filter(|(_, prefix)| {
-            prefix.limits.history_bytes.is_some() && prefix.counting.history_since <= self.state.compacted.0
-        });
+        self.restart_history_up_to(self.state.compacted);
+    }
+
+    /// Restarts each count of history that began at or below this revision.
+    pub(super) fn restart_history_up_to(&mut self, began: Revision) {
+        let limited =
+            self.tenants.prefixes.iter_mut().filter(|(_, prefix)| {
+                prefix.limits.history_bytes.is_some() && prefix.counting.history_since <= began.0
+            });
         let names = limited.map(|(name, prefix)| {
             (prefix.history_bytes, prefix.counting.history_since) = (0, self.state.revision.0);
             name.clone()

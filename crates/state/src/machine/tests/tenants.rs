@@ -1,8 +1,10 @@
-//! Tests quotas by prefix.
+//! Tests quotas by prefix. The verdicts in this file are those of format levels 7 and 8.
 
 use tailwater_api::tenants::{Amounts, Quota, QuotasRequest, quotas_request::Change};
 
 use super::*;
+
+mod ceilings;
 
 fn sized(key: &str, bytes: usize) -> Request {
     Request::RequestPut(pb::PutRequest {
@@ -24,12 +26,16 @@ impl World {
         answer.is_ok()
     }
 
-    /// Also checks that a restart counts the same.
-    fn used(&self) -> Amounts {
+    fn restarted(&self) -> Machine {
         let mut index = KeyIndex::default();
         BTreeMap::from_iter(&self.memory.events).values().for_each(|event| index.insert(event));
         let rows = self.memory.state.clone().into_iter().map(|(key, value)| (key.into(), value.into()));
-        let restarted = Machine::load(index, self.machine.state(), rows).unwrap();
+        Machine::load(index, self.machine.state(), rows).unwrap()
+    }
+
+    /// Also checks that a restart counts the same.
+    fn used(&self) -> Amounts {
+        let restarted = self.restarted();
         let [used, again] =
             [&self.machine, &restarted].map(|machine| (machine.quotas()[0].used, machine.is_counting()));
         assert_eq!(used, again);
@@ -90,4 +96,38 @@ fn prefixes_may_not_overlap() {
     let set = ["/a/b", "/a/", "/a/b/c", "/a/b", "/a/c", ""]
         .map(|it| world.limit(it, Amounts { keys: Some(1), ..Amounts::default() }).is_ok());
     assert_eq!(set, [true, false, false, true, true, false]);
+}
+
+/// Members of earlier releases apply each operation to a list of keys, and compare that list with the store.
+#[test]
+fn overlapping_deletes_and_puts_free_what_a_list_of_keys_would() {
+    let keys = ["/a/1", "/a/2", "/a/3"];
+    let ranges = [("/a/1", ""), ("/a/2", ""), ("/a/1", "/a/3"), ("/a/2", "\0"), ("/", "/a/2"), ("/a/3", "/a/1")];
+    let deletes = ranges.map(|(key, end)| Request::RequestDeleteRange(delete(key, end)));
+    let all: Vec<_> = deletes.into_iter().chain([sized("/a/2", 7), sized("/a/15", 9)]).collect();
+    for choice in 0..all.len().pow(3) {
+        let operations = [0, 1, 2].map(|place| all[choice / all.len().pow(place) % all.len()].clone());
+        let before = BTreeMap::from([(keys[0].as_bytes(), 100), (keys[1].as_bytes(), 200), (keys[2].as_bytes(), 400)]);
+        let mut after = before.clone();
+        for operation in &operations {
+            match operation {
+                Request::RequestPut(put) => drop(after.insert(&put.key, put.key.len() + put.value.len())),
+                Request::RequestDeleteRange(delete) => {
+                    let range = KeyRange::from_etcd(delete.key.clone(), delete.range_end.clone());
+                    after.retain(|key, _| !(before.contains_key(key) && range.contains(key)));
+                }
+                _ => unreachable!(),
+            }
+        }
+        let mut world = World::new();
+        assert!(world.fits([sized(keys[0], 100), sized(keys[1], 200), sized(keys[2], 400)]));
+        world.limit("/a/", Amounts { bytes: Some(10_000), ..Amounts::default() }).unwrap();
+        // Four new keys keep the exceptions for updates out of this.
+        let mut fits = |bytes| {
+            let fillers = [sized("/a/w", 10), sized("/a/x", 10), sized("/a/y", 10), sized("/a/z", bytes - 30)];
+            world.fits([Request::RequestTxn(then(operations.clone())), Request::RequestTxn(then(fillers))])
+        };
+        let room = 10_000 - after.values().sum::<usize>();
+        assert!(!fits(room + 1) && fits(room), "{operations:?}");
+    }
 }

@@ -1,0 +1,67 @@
+//! Decides whether a quota allows a command. Members must agree on this, so any change here needs a format level.
+
+use super::Prefix;
+use super::effect::Effect;
+
+/// A *renewal* is a command that could renew a leader lease: it adds no key, and stays within these two sizes.
+const RENEWAL_HISTORY_BYTES: u64 = 2048;
+const RENEWAL_GROWTH_BYTES: u64 = 64;
+/// Renewals have a reserve of a tenth of each limit, plus these. That of history lasts one lease of Kubernetes 3 hours.
+const RESERVE_BYTES: u64 = 4096;
+const RESERVE_HISTORY_BYTES: u64 = 4 << 20;
+/// Below the level of ceilings, commands without a larger value have no limit on history or on small growth.
+const SMALL_VALUE_BYTES: usize = 4096;
+
+impl Prefix {
+    /// A quota that is still counting goes by the keys that it has counted, so it never refuses too early.
+    pub(super) fn allows(&self, effect: &Effect) -> bool {
+        let (keys, bytes) = effect.growth();
+        let is_renewal = keys == 0 && bytes <= RENEWAL_GROWTH_BYTES && effect.history_bytes <= RENEWAL_HISTORY_BYTES;
+        let bytes_max = self.limits.bytes.map(|limit| match (keys, is_renewal) {
+            (_, true) => for_renewals(limit).saturating_add(self.excess_bytes()),
+            (0, false) => for_updates(limit),
+            (_, false) => limit,
+        });
+        let history_max = self.limits.history_bytes.map(|limit| match is_renewal {
+            true => limit.saturating_add(limit / 10 + RESERVE_HISTORY_BYTES),
+            false => limit,
+        });
+        fits(self.keys, keys, self.limits.keys)
+            && fits(self.bytes, bytes, bytes_max)
+            && fits(self.history_bytes, effect.history_bytes, history_max)
+    }
+
+    /// The rule of format levels 7 and 8.
+    pub(super) fn allows_without_ceilings(&self, effect: &Effect) -> bool {
+        let ((keys, bytes), has_large_value) = (effect.growth(), effect.value_bytes_max > SMALL_VALUE_BYTES);
+        let bytes_max = self.limits.bytes.map(|limit| if keys == 0 { for_updates(limit) } else { limit });
+        self.counting.counted_through.is_some()
+            || keys == 0 && bytes <= RENEWAL_GROWTH_BYTES && !has_large_value
+            || fits(self.keys, keys, self.limits.keys)
+                && fits(self.bytes, bytes, bytes_max)
+                && (!has_large_value || fits(self.history_bytes, effect.added.1, self.limits.history_bytes))
+    }
+
+    /// Returns by how much the ceiling for renewals is raised, because the prefix held more when it got its limit. The
+    /// size of a lease varies by a few bytes, so it can't be renewed without any room.
+    ///
+    /// Allowed commands never pass the ceiling. So they can only lower the excess.
+    pub(super) fn excess_bytes(&self) -> u64 {
+        let Some(limit) = self.limits.bytes else { return 0 };
+        let (stored, now) = (self.counting.excess_bytes, self.bytes.saturating_sub(for_updates(limit)));
+        if self.bytes > for_renewals(limit).saturating_add(stored) { now } else { now.min(stored) }
+    }
+}
+
+/// Updates may pass the limit on bytes, because Kubernetes updates many objects before it deletes them.
+fn for_updates(limit: u64) -> u64 {
+    limit.saturating_add(limit / 10)
+}
+
+fn for_renewals(limit: u64) -> u64 {
+    for_updates(limit).saturating_add(limit / 10 + RESERVE_BYTES)
+}
+
+fn fits(used: u64, more: u64, limit: Option<u64>) -> bool {
+    more == 0 || limit.is_none_or(|limit| used + more <= limit)
+}
