@@ -58,7 +58,7 @@ class Cluster {
   }
 
   spawn(node, flags) {
-    const [client, metrics] = [`http://127.0.0.1:${node.client}`, `http://127.0.0.1:${node.metrics}`];
+    const [client, metrics] = [`${node.scheme ?? 'http'}://127.0.0.1:${node.client}`, `http://127.0.0.1:${node.metrics}`];
     node.log = path.join(this.home, `${node.name}.log`);
     node.process = spawn(this.binary, ['serve', `--name=${node.name}`, `--listen-client-urls=${client}`,
       `--advertise-client-urls=${client}`, `--listen-metrics-urls=${metrics}`, ...flags],
@@ -127,4 +127,4 @@ class Cluster {
   }
 }
 
-module.exports = { Cluster, sleep };
+module.exports = { Cluster, freePort, sleep };

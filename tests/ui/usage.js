@@ -2,6 +2,7 @@
 'use strict';
 
 const assert = require('node:assert');
+const { execFileSync } = require('node:child_process');
 const { writeFileSync } = require('node:fs');
 const path = require('node:path');
 const { run } = require('./run.js');
@@ -18,9 +19,13 @@ async function main(cluster, browser) {
   for (const [kind, kib] of Object.entries(KIB)) {
     for (const name of kind === 'events' ? 'aaaa' : 'abca') await store.put(`/registry/${kind}/${name}`, 'x'.repeat(kib * 1024));
   }
+  for (const quota of [['--prefix=/registry/pods/', '--bytes=2MiB', '--keys=3'], ['--for-user=*', '--watches=20']]) {
+    execFileSync(cluster.binary, ['quota', 'set', ...quota, `--endpoints=127.0.0.1:${store.port}`]);
+  }
   await tab.send('Page.navigate', { url: `http://127.0.0.1:${store.port}/ui/usage` });
   await shows('clients', '127.0.0.1');
   await shows('prefixes', '/registry/pods/');
+  await shows('quotas', '/registry/pods/keys33full/registry/pods/bytes1.8 MiB2.0 MiB87%user *watches0200%');
   await shows('map-note', '22 keys');
   await click('/registry/');
   await shows('map', HTML);

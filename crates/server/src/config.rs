@@ -76,6 +76,7 @@ pub(crate) struct Config {
     /// Listeners for everything except gRPC. If there are any, the client URLs serve only gRPC.
     pub(crate) http_listens: Vec<Listen>,
     pub(crate) metrics_listens: Vec<Listen>,
+    pub(crate) has_public_quota_metrics: bool,
     pub(crate) client_urls: Vec<String>,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) peer_listens: Vec<Listen>,
@@ -214,6 +215,7 @@ impl Config {
             client_listens,
             http_listens,
             metrics_listens,
+            has_public_quota_metrics: flags.public_quota_metrics,
             client_urls,
             peer_listens,
             tls,

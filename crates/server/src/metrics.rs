@@ -4,3 +4,4 @@ pub(crate) mod exposition;
 pub(crate) mod help;
 pub(crate) mod histogram;
 pub(crate) mod process;
+pub(crate) mod tenants;

@@ -3,6 +3,8 @@
 //! Every node with clients reports them here. The leader of another cell passes reports on to the home, which so knows
 //! the whole cluster. Reports aren't replicated; a new leader has all nodes again after one interval.
 
+mod clients;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_api::tenants::{
-    Activity, LeaderRequest, LeaderResponse, QuotasRequest, QuotasResponse, TopResponse, UsageResponse,
-    leader_request::Request,
+    Activity, LeaderRequest, LeaderResponse, NodeActivity, QuotaStatus, QuotasRequest, QuotasResponse, TopResponse,
+    UsageResponse, leader_request::Request,
 };
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::Background;
 use tailwater_model::activity::{REPORT_INTERVAL, Ranking};
 use tailwater_state::machine::{Machine, QUOTAS_LEVEL};
@@ -38,11 +40,10 @@ impl Consensus {
             Some(Request::Quotas(request)) => response.quotas = Some(self.quotas(request).await?),
             Some(Request::Top(_)) => response.top = Some(self.ask_home(asked).await.top.unwrap_or_else(|| self.top())),
             Some(Request::Report(report)) => {
-                self.forget_old_reports();
-                self.shared
-                    .activity
-                    .lock()
-                    .push_back((self.shared.ticks.load(Ordering::Relaxed), report.clone().into()));
+                // A report without clients only asks for the limits.
+                if !report.clients.is_empty() {
+                    self.keep_activity(report.clone());
+                }
                 response.limits = match (self.is_home(), self.may_have_quotas()) {
                     (true, true) => Some(self.read_machine(Machine::watch_limits).await?),
                     (true, false) => Some(Default::default()),
@@ -104,6 +105,7 @@ impl Consensus {
                     error => error,
                 })?;
             }
+            self.hasten_level().await;
         }
         let mut quotas = self.read_machine(Machine::quotas).await?;
         if let Some(changed) = request.changed() {
@@ -111,7 +113,21 @@ impl Consensus {
                 it.quota.as_ref().is_some_and(|it| it.prefix == changed.prefix && it.user == changed.user)
             });
         }
-        Ok(QuotasResponse { quotas })
+        Ok(QuotasResponse { quotas: self.with_watches(quotas).await? })
+    }
+
+    /// Adds the use of watches, which only the nodes' reports have.
+    async fn with_watches(&self, mut quotas: Vec<QuotaStatus>) -> Result<Vec<QuotaStatus>, ProposeError> {
+        let reports = self.reports();
+        let current = reports.iter().filter(|(_, is_current)| *is_current);
+        let most = clients::most_watches(current.map(|(report, _)| &report.clients[..]));
+        self.read_machine(move |machine| {
+            let (limits, (_, auth)) = (machine.watch_limits().watches, machine.auth_state());
+            let is_root = |user: &str| auth.check_root(&Caller { user: user.into(), ..Caller::default() }).is_ok();
+            clients::set_watches(&mut quotas, &most, |user| !limits.contains_key(user) && !is_root(user));
+            quotas
+        })
+        .await
     }
 
     /// The response is empty in the home itself, and if the home doesn't answer.
@@ -135,24 +151,39 @@ impl Consensus {
         }
     }
 
-    fn top(&self) -> TopResponse {
+    fn keep_activity(&self, report: NodeActivity) {
         self.forget_old_reports();
-        let reports = self.shared.activity.lock().clone();
-        let (mut rankings, mut nodes) = (<[Ranking; 3]>::default(), BTreeSet::new());
-        for (tick, report) in reports.into_iter().rev() {
+        let mut reports = self.shared.activity.lock();
+        // Most rows of a report only say what a client holds, which the new report outdates.
+        if let Some((_, last)) = reports.iter_mut().rev().find(|(_, last)| last.node_id == report.node_id) {
+            let clients = &mut Arc::make_mut(last).clients;
+            clients.retain(|row| row.calls + row.bytes_out > 0);
+            clients.shrink_to_fit();
+        }
+        reports.push_back((self.shared.ticks.load(Ordering::Relaxed), report.into()));
+    }
+
+    /// Returns the reports, newest first, and whether each still says what its node's clients hold.
+    fn reports(&self) -> Vec<(Arc<NodeActivity>, bool)> {
+        self.forget_old_reports();
+        let (reports, mut nodes) = (self.shared.activity.lock().clone(), BTreeSet::new());
+        let with_currency = |(tick, report): (u64, Arc<NodeActivity>)| {
             let is_current = nodes.insert(report.node_id) && self.age(tick) <= 2 * REPORT_INTERVAL;
-            let report = Arc::unwrap_or_clone(report);
-            for (ranking, rows) in rankings.iter_mut().zip([report.clients, report.prefixes, report.keys]) {
-                for row in rows {
-                    ranking.add(if is_current {
-                        row
-                    } else {
-                        Activity { watches: 0, connections: 0, unread_bytes: 0, ..row }
-                    });
-                }
+            (report, is_current)
+        };
+        reports.into_iter().rev().map(with_currency).collect()
+    }
+
+    fn top(&self) -> TopResponse {
+        let (mut lists, mut nodes) = (<[Vec<Activity>; 3]>::default(), BTreeSet::new());
+        for (report, is_current) in self.reports() {
+            nodes.insert(report.node_id);
+            let past = |row| Activity { watches: 0, connections: 0, unread_bytes: 0, ..row };
+            for (list, rows) in lists.iter_mut().zip([&report.clients, &report.prefixes, &report.keys]) {
+                list.extend(rows.iter().cloned().map(|row| if is_current { row } else { past(row) }));
             }
         }
-        let [clients, prefixes, keys] = rankings.map(|ranking| ranking.busiest(ROWS_MAX));
+        let [clients, prefixes, keys] = lists.map(|rows| clients::busiest(rows, ROWS_MAX));
         let (seconds, nodes, is_partial) = (WINDOW.as_secs(), nodes.len() as u64, !self.is_home());
         TopResponse { seconds, nodes, clients: with_named_connections(&clients), prefixes, keys, is_partial }
     }

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Limited};
 use metrics::{counter, gauge};
 use serde::Serialize;
+use tailwater_consensus::Auth;
 use tailwater_fanout::RangeQuery;
 use tailwater_model::{AlarmKind, KeyRange};
 
 use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};
+use crate::service::auth::Credentials;
 use crate::service::caller;
 use crate::wire::identity::PeerIdentity;
 use crate::wire::status::Fault;
@@ -20,6 +22,8 @@ use crate::{AccessControl, Gateway, OverTls};
 /// Limits for draining an unused request body.
 const DRAINED_BYTES_MAX: usize = 64 << 10;
 const DRAINED_WAIT: Duration = Duration::from_secs(1);
+/// With this header, a JSON client says that it doesn't expect its certificate to name its user.
+const IGNORE_CERTIFICATE: HeaderName = HeaderName::from_static("tailwater-ignore-certificate");
 const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 const LIVE_CHECKS: &[Check] = &[Check::SerializableRead];
@@ -103,6 +107,18 @@ impl Gateway {
         self.unready().is_none() && !self.auth().rules.is_enabled()
     }
 
+    /// Whether a plain HTTP request comes from root, or auth is known to be disabled.
+    #[must_use]
+    pub fn is_from_root(&self, request: &Request<Body>) -> bool {
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.headers.clone_from(request.headers());
+        // Browsers send their certificate for any page, and name the origin of a page that could read the response.
+        if !head.headers.contains_key(header::ORIGIN) {
+            head.extensions.clone_from(request.extensions());
+        }
+        self.fanout().is_ready() && self.authorize_here(&Credentials::of(&head), Auth::check_root).is_ok()
+    }
+
     /// Whether the request's host name is allowed. See [`crate::AccessControl::hosts`].
     #[must_use]
     pub fn admits(&self, request: &Request<Body>) -> bool {
@@ -120,10 +136,10 @@ async fn behind_body(request: Request<Body>, answer: Response<Body>) -> Response
 }
 
 /// Rejects a JSON request whose client certificate names a user, as etcd does. The JSON API only authenticates by
-/// token.
+/// token, also with [`IGNORE_CERTIFICATE`], because browsers send a certificate unasked.
 fn refuse_named(gateway: &Gateway, request: &Request<Body>) -> Option<Response<Body>> {
     let peer = request.extensions().get::<PeerIdentity>()?;
-    peer.common_name.as_ref()?;
+    peer.common_name.as_ref().filter(|_| !request.headers().contains_key(IGNORE_CERTIFICATE))?;
     if !gateway.config().json_gateway || !json::is_json(request.uri().path()) || !gateway.auth().rules.is_enabled() {
         return None;
     }

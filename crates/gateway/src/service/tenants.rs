@@ -8,9 +8,11 @@ mod audit;
 mod lists;
 mod names;
 mod observation;
+mod outcome;
 mod record;
 mod request_log;
 mod turns;
+mod watch_limits;
 mod watches;
 
 use std::sync::{Arc, OnceLock};
@@ -23,9 +25,11 @@ use tailwater_api::tenants::{
 use tailwater_consensus::{Right, plane};
 use tailwater_model::KeyRange;
 
+pub(crate) use self::audit::AuditNotes;
 pub use self::audit::{AuditLevel, Auditor};
 pub(crate) use self::observation::Observation;
-pub use self::record::{CallRecord, Traced};
+pub use self::outcome::Effect;
+pub use self::record::{CallRecord, Operation, Traced};
 pub(crate) use self::turns::Turns;
 pub(crate) use self::watches::WatchCount;
 use crate::Gateway;
@@ -40,6 +44,7 @@ pub(crate) struct Tenants {
     log: request_log::RequestLog,
     lists: lists::Lists,
     watches: watches::Watches,
+    watch_limits: watch_limits::WatchLimits,
     auditor: OnceLock<Arc<dyn Auditor>>,
 }
 
@@ -49,12 +54,8 @@ impl Gateway {
     pub async fn report_activity(&self, connections: Vec<Activity>) {
         let Tenants { activity, lists, watches, .. } = self.tenants();
         let report = activity.take(self.config().member_id, [connections, lists.rows(), watches.rows()].concat());
-        if report.clients.is_empty() {
-            return;
-        }
-        match self.ask_about_tenants(Request::Report(report)).await {
-            Ok(response) => response.limits.into_iter().for_each(|limits| watches.set_limits(limits)),
-            Err(fault) => tracing::debug!(reason = fault.status().1, "the leader didn't take the report of clients"),
+        if !report.clients.is_empty() || self.should_ask_for_limits(watch_limits::IDLE_AGE_MAX) {
+            self.send_report(report).await;
         }
     }
 

@@ -59,7 +59,8 @@ pub(crate) struct WatchCall {
     control: WatchControl,
     count: WatchCount,
     stream: Pin<Box<WatchStream>>,
-    /// A request that is waiting for this node to reach the highest position that clients have seen.
+    /// A request that is waiting for this node to reach the highest position that clients have seen, or for the limits on
+    /// watches.
     waiting: Option<Waiting>,
     /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
     has_floors: bool,
@@ -183,10 +184,16 @@ impl WatchCall {
         if marks.replaces.is_some() {
             self.last_told_id = i64::MAX;
         }
+        if marks.is_further_leg && self.has_floors {
+            self.count.count_elsewhere();
+        }
         let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, Revision(floor), marks.replaces)?,
-            Some(RequestUnion::CancelRequest(request)) => self.control.cancel(request.watch_id),
+            Some(RequestUnion::CancelRequest(request)) => {
+                self.control.cancel(request.watch_id);
+                self.count.on_cancel(request.watch_id);
+            }
             Some(RequestUnion::ProgressRequest(_)) => self.request_progress(Revision(floor), marks),
             // Possibly a request type from a newer client. etcd ignores these too.
             None => {}
@@ -245,12 +252,15 @@ impl WatchCall {
     fn create(&mut self, request: pb::WatchCreateRequest, floor: Revision, replaces: Option<i64>) -> Result<(), Fault> {
         let create = decode_create(request);
         let answered = self.gateway.answered();
-        if self.gateway.is_visible(answered) && floor == Revision(0) {
+        if self.gateway.is_visible(answered) && floor == Revision(0) && !self.gateway.lacks_watch_limits() {
             return self.begin(create, replaces);
         }
         let gateway = self.gateway.clone();
         let reached = Box::pin(async move {
             gateway.reach(answered).await?;
+            if gateway.lacks_watch_limits() {
+                gateway.learn_watch_limits().await;
+            }
             gateway.raise(floor).await
         });
         self.waiting = Some(Waiting { reached, request: Deferred::Create(create, replaces) });
@@ -262,7 +272,8 @@ impl WatchCall {
         self.recheck();
         let (key, range_end) = create.range.to_etcd();
         self.gateway.check_cell(|table| table.owners(&key, &range_end))?;
-        if replaces.is_some_and(|watch_id| self.may_swap(watch_id, &create.range)) {
+        if let Some(old) = replaces.filter(|&watch_id| self.may_swap(watch_id, &create.range)) {
+            self.count.on_swap(old, create.watch_id);
             self.control.create(create, None);
             return Ok(());
         }

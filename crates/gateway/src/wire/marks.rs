@@ -27,6 +27,9 @@ pub(crate) struct WatchMarks {
     /// For a progress request: it is that of a polling client, so the stream should get follow-ups.
     #[prost(bool, tag = "103")]
     pub(crate) wants_follow_ups: bool,
+    /// For a create request: this is a leg of a watcher over several cells, which counts where its first leg is.
+    #[prost(bool, tag = "104")]
+    pub(crate) is_further_leg: bool,
 }
 
 impl WatchMarks {

@@ -29,6 +29,7 @@ use self::unread::Unread;
 use crate::clients::front::Front;
 use crate::clients::listener::Surface;
 use crate::clients::watching::Watches;
+use crate::metrics::tenants;
 
 /// HTTP/2 flow control windows: how many bytes a client may send before the server reads them, per stream and per
 /// connection.
@@ -150,7 +151,8 @@ struct Answering {
 impl Answering {
     fn answer(&self, mut request: Request<Body>) -> Call<Body> {
         // Only watches and plain HTTP need the address as an extension. That would cost each read and write three allocations.
-        if !request.uri().path().starts_with("/etcdserverpb.KV/") {
+        let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
+        if !is_kv {
             request.extensions_mut().insert(self.peer);
         }
         if self.is_secure {
@@ -160,14 +162,16 @@ impl Answering {
             request.extensions_mut().insert(self.identity.clone());
         }
         let (front, surface) = (self.front.clone(), self.surface);
+        let hides_tenants = !is_kv && !matches!(surface, Surface::Metrics) && front.hides_tenants_from(&request);
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
-        match surface {
+        let answer: Call<Body> = match surface {
             Surface::Client => front.serve(self.peer, request),
             Surface::Grpc => front.serve_one(self.peer, request, true),
             Surface::Http => front.serve_one(self.peer, request, false),
             Surface::Metrics => Box::pin(async move { front.serve_metrics(request).await }),
             Surface::Full => Box::pin(async move { front.serve_full(request).await }),
-        }
+        };
+        if hides_tenants { Box::pin(async move { tenants::hide(answer.await).await }) } else { answer }
     }
 }
 

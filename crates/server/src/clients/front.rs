@@ -58,6 +58,8 @@ pub(crate) struct Front {
     version: String,
     ui: Ui,
     metrics: PrometheusHandle,
+    /// Whether only root gets the metrics of tenants on a client port.
+    hides_tenants: bool,
     sample: Arc<OnceLock<Sample>>,
     tracer: Option<Tracer>,
     pub(super) watching: Option<Watching>,
@@ -85,6 +87,11 @@ pub(crate) trait Plain: Send + Sync {
     /// Returns the reason why this process is unhealthy, if any. An unhealthy process may still serve calls.
     fn unhealthy(&self) -> Option<String> {
         self.unready()
+    }
+
+    /// Whether auth is known to be disabled.
+    fn is_without_auth(&self) -> bool {
+        false
     }
 
     /// Updates the gauges that are sampled on each scrape.
@@ -116,6 +123,7 @@ impl Front {
             version,
             ui,
             metrics,
+            hides_tenants: !config.metrics_listens.is_empty() && !config.has_public_quota_metrics,
             sample: Arc::default(),
             watching: config.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),
@@ -212,6 +220,15 @@ impl Front {
             }
             exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
         }
+    }
+
+    /// Whether a request on a client port asks for metrics, and must not get those that name prefixes or users.
+    pub(super) fn hides_tenants_from(&self, request: &Request<Body>) -> bool {
+        let may_see = || match &*self.gateway.read() {
+            Some(gateway) => gateway.is_from_root(request),
+            None => self.plain.is_without_auth(),
+        };
+        self.hides_tenants && request.uri().path() == "/metrics" && !may_see()
     }
 
     /// Calls `sample` before each scrape.
@@ -379,6 +396,7 @@ impl Front {
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
         status.node.has_audit_log = self.audit.is_some();
+        status.node.ready &= self.gateway.read().is_none() || !self.audit.as_ref().is_some_and(|it| it.refuses_calls());
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")

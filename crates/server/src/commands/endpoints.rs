@@ -34,7 +34,7 @@ pub(super) struct Endpoints {
 /// Why a call has failed for good.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AskError {
-    #[error("{url} is an etcd or an older Tailwater, or a peer URL; {remedy}")]
+    #[error("{url} is an etcd or an older Tailwater, a gateway in front of one, or a peer URL; {remedy}")]
     UnknownMethod { url: String, remedy: &'static str },
     #[error("{url}: {USER_EMPTY}; auth is enabled, so add --user or --cert")]
     NoUser { url: String },

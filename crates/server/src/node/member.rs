@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use tailwater_api::tail;
 use tailwater_api::write::{SetClusterVersion, command::Command};
 use tailwater_consensus::plane::{Plane, Proposal};
-use tailwater_consensus::{Consensus, ProposeError, StartError};
+use tailwater_consensus::{Consensus, Difference, ProposeError, StartError};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{Cells, Gateway, Voucher, auto_compact};
@@ -43,6 +43,9 @@ const ARCHIVE_CHECK_MAX: Duration = Duration::from_secs(5);
 /// save too little memory.
 const UNREAD_VALUE_BYTES_MIN: usize = 128;
 
+const RESTORED_APART: &str = "the members were restored from different backups, or each with --bump-revision=auto; keep \
+                              one member's data directory, and empty the others";
+
 /// Formats the other members as name=URL pairs.
 fn others(data_dir: &DataDir) -> String {
     let others = data_dir.members.iter().filter(|member| member.id.0 != data_dir.identity.member_id);
@@ -62,7 +65,8 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
             }
             // `endpoint status` gets no answer yet, and operators need these to choose among survivors.
             let (raft_term, raft_index) = (status.term.0, status.committed.max(status.applied.0));
-            match unreached() {
+            let is_restored_apart = consensus.strangers().iter().any(|peer| peer.difference == Difference::Backup);
+            match is_restored_apart.then(|| RESTORED_APART.to_owned()).or_else(&unreached) {
                 Some(remedy) => tracing::warn!(raft_term, raft_index, "waiting for a leader: {remedy}"),
                 None => tracing::warn!(
                     others,
@@ -140,6 +144,9 @@ impl MemberNode {
                 started => started.map_err(|error| remedy::for_start(&error))?,
             }
         };
+        if let Some(audit) = config.audit.clone() {
+            consensus.on_lease_end(move |lease, cause| audit.write_lease_end(lease, cause));
+        }
         // The replica gets no messages yet, so it hasn't voted or acknowledged anything.
         let mut members = peer.directory().members();
         if members.iter().all(|member| member.id.0 != identity.member_id) {
@@ -419,9 +426,10 @@ impl MemberNode {
         }
         let version = self.config.gateway(self.identity).storage_version();
         let (_, facts) = self.source.transfer_begin()?;
-        let users =
-            facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth.users.len()) } else { None });
-        self.config.tls.warn_of_open_peer_urls(users.unwrap_or(0));
+        if let Some(auth) = facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }) {
+            self.config.tls.warn_of_open_peer_urls(auth.users.len());
+            crate::metrics::tenants::warn_if_shown(&self.config, auth.enabled);
+        }
         let decided = Fact::ClusterVersion(version.clone());
         if !facts.contains(&decided) {
             let set = SetClusterVersion { version };

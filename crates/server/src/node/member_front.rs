@@ -79,6 +79,11 @@ impl Plain for MemberFront {
         self.alarmed(|_| true).or_else(|| self.leaderless())
     }
 
+    fn is_without_auth(&self) -> bool {
+        let has_auth = |fact: &Fact| matches!(fact, Fact::Auth(auth) if auth.enabled);
+        self.source.transfer_begin().is_ok_and(|(_, facts)| !facts.iter().any(has_auth))
+    }
+
     #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; 2^53 is beyond what they show")]
     fn refresh_gauges(&self) {
         let status = self.consensus.status();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use tailwater_model::PrefixLoad;
+use tailwater_model::readable;
 
-use crate::status::{Away, Range};
+use crate::status::Away;
 use crate::survey::{Survey, Surveyed, Unanswered};
 
 /// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
@@ -35,7 +35,7 @@ pub(super) struct Frame<'a> {
     nodes: Vec<NodeView<'a>>,
     slowest: Vec<StreamView<'a>>,
     /// `None` unless the viewer may see keys.
-    prefixes: Option<Vec<PrefixLoad>>,
+    prefixes: Option<Vec<PrefixView>>,
     errors: &'a [Unanswered],
     turned_away: Vec<AwayView<'a>>,
 }
@@ -100,6 +100,13 @@ struct StreamView<'a> {
     range: Option<String>,
 }
 
+/// A watched prefix, written as the other pages write keys.
+#[derive(Serialize)]
+struct PrefixView {
+    prefix: String,
+    watchers: u64,
+}
+
 impl<'a> Frame<'a> {
     pub(super) fn new(survey: &'a Survey, served_by: &'a str, at: Duration, with_keys: bool) -> Self {
         let slowest = survey.slowest(STREAMS_SHOWN_MAX).into_iter().map(|(surveyed, stream)| StreamView {
@@ -107,8 +114,12 @@ impl<'a> Frame<'a> {
             backlog_revisions: stream.backlog_revisions,
             held_bytes: stream.held_bytes,
             peer: with_keys.then_some(&*stream.peer),
-            range: with_keys.then(|| range(&Range::new(&stream.range_start, &stream.range_end))),
+            range: with_keys.then(|| range(&stream.range_start, &stream.range_end)),
         });
+        let prefixes = || {
+            let loads = survey.prefixes(PREFIXES_SHOWN_MAX).into_iter();
+            loads.map(|load| PrefixView { prefix: readable(&load.prefix), watchers: load.watchers }).collect()
+        };
         let cells = survey.cells.iter().map(|cell| CellView {
             name: &cell.name,
             state: &cell.state,
@@ -129,7 +140,7 @@ impl<'a> Frame<'a> {
             cells: cells.collect(),
             nodes: survey.nodes.iter().map(NodeView::new).collect(),
             slowest: slowest.collect(),
-            prefixes: with_keys.then(|| survey.prefixes(PREFIXES_SHOWN_MAX)),
+            prefixes: with_keys.then(prefixes),
             errors: &survey.errors[..survey.errors.len().min(ERRORS_SHOWN_MAX)],
             turned_away: survey.turned_away.iter().take(AWAY_SHOWN_MAX).map(AwayView::new).collect(),
         }
@@ -183,8 +194,8 @@ impl<'a> NodeView<'a> {
     }
 }
 
-fn range(range: &Range) -> String {
-    let text = match (&*range.start, &*range.end) {
+fn range(start: &[u8], end: &[u8]) -> String {
+    let text = match (&*readable(start), &*readable(end)) {
         ("", "\\x00") => "every key".into(),
         (start, "\\x00") => format!("{start} and above"),
         (start, "") => start.to_owned(),
@@ -211,12 +222,13 @@ mod tests {
 
     #[test]
     fn ranges_are_readable_and_truncated() {
-        let said = |start: &str, end: &str| range(&Range { start: start.into(), end: end.into() });
+        let said = |start: &str, end: &str| range(start.as_bytes(), end.as_bytes());
         assert_eq!(said("a", ""), "a");
         assert_eq!(said("/a/", "/a0"), "/a/…");
         assert_eq!(said("/a/", "/a1"), "/a/ to /a1");
-        assert_eq!(said("a", "\\x00"), "a and above");
-        assert_eq!(said("", "\\x00"), "every key");
+        assert_eq!(said("a", "\0"), "a and above");
+        assert_eq!(said("", "\0"), "every key");
+        assert_eq!(said("zoë's\n", ""), r"zoë's\x0a");
         assert_eq!(said(&"ü".repeat(1000), "").chars().count(), KEY_LETTERS_MAX + 1);
     }
 }

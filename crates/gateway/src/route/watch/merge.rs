@@ -237,12 +237,13 @@ async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, 
         start = now?.0.0 + 1;
     }
     let floor = client.seen().get().0.min(start.max(1) - 1);
-    let legs = client.table().split(&range).into_iter().map(|(slot, part)| {
+    let legs = client.table().split(&range).into_iter().enumerate().map(|(at, (slot, part))| {
         let (client, (key, range_end)) = (&client, part.to_etcd());
         let leg = pb::WatchCreateRequest { key, range_end, start_revision: start, fragment: false, ..create.clone() };
         async move {
             let mut link = Link::open_to(client, slot, part).await?;
-            link.send(Request { floor, ..RequestUnion::CreateRequest(leg).into() });
+            let marks = WatchMarks { is_further_leg: at > 0, ..WatchMarks::default() };
+            link.send(Request { request: RequestUnion::CreateRequest(leg), floor, marks });
             let created: pb::WatchResponse = decode(poll_fn(|cx| link.poll_message(cx)).await?)?;
             Ok::<_, Fault>((link, created))
         }

@@ -58,7 +58,7 @@ impl WatchBody {
         let is_polled = std::mem::take(&mut self.progress.is_polled);
         let watchers = self.upstreams.iter().map(|upstream| upstream.ids.len());
         let wants_follow_ups = is_polled && self.progress.notified.len() == 1 && watchers.sum::<usize>() == 1;
-        WatchMarks { is_last: self.progress.is_last, wants_follow_ups, replaces: None }
+        WatchMarks { is_last: self.progress.is_last, wants_follow_ups, ..WatchMarks::default() }
     }
 
     /// Requests progress from every replica that has watchers. Like etcd, a replica may ignore the request, in which

@@ -1,5 +1,6 @@
 //! Counts what each client does on this node, for `tailwater top`. A busy node counts a sample of its small calls.
 
+use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ const EXACT_CALLS: u64 = 100;
 const SAMPLE: u64 = 127;
 /// The length of each ranking in a report.
 const REPORTED_ROWS: usize = 16;
+/// A report also has this many other clients with watchers. They may be busy at another node, or near their limit.
+const WATCHING_ROWS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Counts {
@@ -65,11 +68,26 @@ impl Counts {
     }
 
     /// Returns the counts together with what clients hold `now`, and begins again.
-    pub(super) fn take(&self, node_id: u64, now: Vec<Activity>) -> NodeActivity {
+    pub(super) fn take(&self, node_id: u64, mut now: Vec<Activity>) -> NodeActivity {
         self.small_calls.store(0, Ordering::Relaxed);
         let mut rankings = std::mem::take(&mut *self.rankings.lock());
-        now.into_iter().for_each(|row| rankings[0].add(row));
-        let [clients, prefixes, keys] = rankings.map(|ranking| ranking.busiest(REPORTED_ROWS));
+        now.iter().for_each(|row| rankings[0].add(row.clone()));
+        let [mut clients, prefixes, keys] = rankings.map(|ranking| ranking.busiest(REPORTED_ROWS));
+        now.retain(|row| row.watches > 0 && !clients.iter().any(|it| it.name == row.name && it.address == row.address));
+        now.sort_by_key(|row| Reverse(row.watches));
+        clients.extend(now.into_iter().take(WATCHING_ROWS_MAX));
         NodeActivity { node_id, clients, prefixes, keys }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_has_the_watchers_of_a_thousand_users() {
+        let watching = |user: u32| Activity { watches: 1, ..row(&user.to_be_bytes(), None) };
+        let report = Counts::default().take(1, (0..1000).map(watching).collect());
+        assert_eq!(report.clients.iter().map(|row| row.watches).sum::<u64>(), 1000);
     }
 }

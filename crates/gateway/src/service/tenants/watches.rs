@@ -5,11 +5,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_api::tenants::{Activity, WatchLimits};
+use tailwater_api::tenants::Activity;
 use tailwater_api::write::Caller;
-use tailwater_consensus::ANY_USER;
 use tailwater_fanout::CreateWatch;
-use tailwater_model::activity::Ranking;
 
 use super::names::row;
 use super::{AuditLevel, CallRecord};
@@ -20,45 +18,74 @@ use crate::wire::methods::Method;
 use crate::wire::origin::Via;
 use crate::wire::status::Fault;
 
+/// Numbers of watchers by name, for each address and for all of them (`None`).
+type Counts = BTreeMap<(String, Option<IpAddr>), u64>;
+
 #[derive(Default)]
 pub(super) struct Watches {
-    /// By name, for each address and for all of them (`None`).
-    counts: Mutex<BTreeMap<(String, Option<IpAddr>), u64>>,
-    limits: Mutex<WatchLimits>,
+    counts: Mutex<Counts>,
 }
 
 /// The watchers of one stream, which count until this is dropped.
 pub(crate) struct WatchCount {
     gateway: Gateway,
+    part: Part,
+    /// Whether this is a gateway's shared watch. Its watchers are counted and logged on their own streams.
+    is_shared: bool,
+    /// Whether the watchers count on this stream, and not on another.
+    is_counted: bool,
+    /// The two watches of each swap that a gateway hasn't finished, in both orders. They count as one watcher.
+    swaps: BTreeMap<i64, i64>,
+}
+
+/// What one stream adds to the counts.
+struct Part {
     name: String,
     ip: IpAddr,
     count: u64,
-    /// Whether this is a gateway's shared watch. Its watchers are counted and logged on their own streams.
-    is_shared: bool,
 }
 
 impl Watches {
-    pub(super) fn set_limits(&self, limits: WatchLimits) {
-        *self.limits.lock() = limits;
-    }
-
     pub(super) fn rows(&self) -> Vec<Activity> {
         let counts = self.counts.lock();
         let rows = counts.iter().filter(|((_, ip), _)| ip.is_some());
-        let rows = rows.map(|((name, ip), count)| Activity { watches: *count, ..row(name.as_bytes(), *ip) });
-        rows.collect::<Ranking>().busiest(usize::MAX)
+        rows.map(|((name, ip), count)| Activity { watches: *count, ..row(name.as_bytes(), *ip) }).collect()
     }
 }
 
 impl WatchCount {
     pub(crate) fn new(gateway: Gateway, by: &Credentials) -> Self {
-        Self { gateway, name: String::new(), ip: by.origin.ip(), count: 0, is_shared: by.origin.via == Via::Node }
+        let (part, is_shared) =
+            (Part { name: String::new(), ip: by.origin.ip(), count: 0 }, by.origin.via == Via::Node);
+        Self { gateway, part, is_shared, is_counted: !is_shared, swaps: BTreeMap::new() }
     }
 
+    /// Takes the number of watches that run on the stream.
     #[inline]
-    pub(crate) fn set(&mut self, count: usize) {
-        if self.count != count as u64 && !self.is_shared {
-            self.change(count as u64);
+    pub(crate) fn set(&mut self, watches: usize) {
+        let count = if self.is_counted { watches.saturating_sub(self.swaps.len() / 2) as u64 } else { 0 };
+        if self.part.count != count {
+            self.part.change(&mut self.gateway.tenants().watches.counts.lock(), count);
+        }
+    }
+
+    /// Notes that the stream serves part of a watcher that counts on another stream.
+    pub(crate) fn count_elsewhere(&mut self) {
+        self.is_counted = false;
+    }
+
+    /// Notes that the watch `new` has started, to take over from `old`.
+    pub(crate) fn on_swap(&mut self, old: i64, new: i64) {
+        self.swaps.extend([(old, new), (new, old)]);
+    }
+
+    /// A gateway finishes a swap by cancelling either of its watches.
+    pub(crate) fn on_cancel(&mut self, watch_id: i64) {
+        let Some(other) = self.swaps.remove(&watch_id) else { return };
+        self.swaps.remove(&other);
+        if self.swaps.is_empty() {
+            // This frees the map's last node.
+            self.swaps.clear();
         }
     }
 
@@ -97,23 +124,31 @@ impl WatchCount {
             .map(|fault| if fault == Fault::TooManyRequests { fault.status().1.to_owned() } else { fault.in_band() }))
     }
 
+    /// Counts the new watcher if there is room. This takes one lock, so that concurrent streams can't pass the limit.
     fn check_quota(&mut self, by: &Credentials, caller: &Caller) -> Result<(), Fault> {
-        if self.name != by.name(&caller.user) {
-            let count = self.count;
-            self.change(0);
-            by.name(&caller.user).clone_into(&mut self.name);
-            self.change(count);
+        if !self.is_counted {
+            return Ok(());
         }
-        let Watches { counts, limits } = &self.gateway.tenants().watches;
-        let [own, any] = [&*caller.user, ANY_USER].map(|user| limits.lock().watches.get(user).copied());
+        let tenants = self.gateway.tenants();
+        let [own, any] = tenants.watch_limits.of(&caller.user);
         // Without auth, everybody passes for root.
         let limit = own.or(any.filter(|_| self.gateway.auth().rules.check_root(caller).is_err()));
-        let is_full = limit.is_some_and(|limit| counts.lock().get(&(self.name.clone(), None)) >= Some(&limit));
-        if is_full { Err(Fault::TooManyRequests) } else { Ok(()) }
+        let (mut counts, count, name) = (tenants.watches.counts.lock(), self.part.count, by.name(&caller.user));
+        if self.part.name != name {
+            self.part.change(&mut counts, 0);
+            name.clone_into(&mut self.part.name);
+            self.part.change(&mut counts, count);
+        }
+        if limit.is_some_and(|limit| counts.get(&(name.to_owned(), None)) >= Some(&limit)) {
+            return Err(Fault::TooManyRequests);
+        }
+        self.part.change(&mut counts, count + 1);
+        Ok(())
     }
+}
 
-    fn change(&mut self, count: u64) {
-        let mut counts = self.gateway.tenants().watches.counts.lock();
+impl Part {
+    fn change(&mut self, counts: &mut Counts, count: u64) {
         for key in [None, Some(self.ip)].map(|ip| (self.name.clone(), ip)) {
             match counts.get(&key).unwrap_or(&0) + count - self.count {
                 0 => counts.remove(&key),

@@ -75,7 +75,9 @@ impl Shapes {
         let index = self.all.len();
         self.by_name.insert(message.full_name().to_owned(), index);
         self.all.push(Shape::default());
-        assert!(message.oneofs().count() <= 1, "{} has several choices", message.full_name());
+        // Protobuf describes each `optional` field as a oneof of its own.
+        let choices = message.oneofs().filter(|choice| !choice.is_synthetic());
+        assert!(choices.count() <= 1, "{} has several choices", message.full_name());
         let fields = message.fields().map(|field| self.field(&field)).collect();
         self.all[index].fields = fields;
         index
@@ -106,7 +108,7 @@ impl Shapes {
             kind,
             is_list,
             shows_zero: is_list || field.supports_presence(),
-            is_one_of: field.containing_oneof().is_some(),
+            is_one_of: field.containing_oneof().is_some_and(|choice| !choice.is_synthetic()),
         }
     }
 }

@@ -250,7 +250,8 @@ impl Method {
             Unlock => &["lock/unlock"],
             Top => &["tailwater/top"],
             Usage => &["tailwater/usage"],
-            RangeStream | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Quotas | Report => &[],
+            Quotas => &["tailwater/quotas"],
+            RangeStream | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Report => &[],
         }
     }
 }

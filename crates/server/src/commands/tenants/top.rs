@@ -13,6 +13,7 @@ use super::{Common, table};
 use crate::commands::connection::Purpose;
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+const TABLE_ROWS: usize = 8;
 const RATES: [&str; 6] = ["CALLS/S", "WRITES/S", "LISTS/S", "REFUSED/S", "IN/S", "OUT/S"];
 
 #[derive(Clone, Debug, Args)]
@@ -20,9 +21,9 @@ pub(crate) struct Flags {
     /// Print once, even in a terminal
     #[arg(long)]
     once: bool,
-    /// Rows in each table
-    #[arg(long, default_value_t = 8)]
-    limit: usize,
+    /// Rows in each table [default: 8, and all with -w json]
+    #[arg(long)]
+    limit: Option<usize>,
     #[command(flatten)]
     common: Common,
 }
@@ -32,7 +33,8 @@ pub(super) async fn run(Flags { once, limit, common }: &Flags) -> anyhow::Result
     let is_live = !once && common.write_out == "table" && std::io::stdout().is_terminal();
     loop {
         let top: TopResponse = cluster.ask("/tailwater.tenants.v1.Tenants/Top", &TopRequest {}).await?;
-        common.print(&json(&top), format!("{}{}", if is_live { CLEAR_SCREEN } else { "" }, text(&top, *limit)))?;
+        let (json, text) = (json(&top, limit.unwrap_or(usize::MAX)), text(&top, limit.unwrap_or(TABLE_ROWS)));
+        common.print(&json, format!("{}{text}", if is_live { CLEAR_SCREEN } else { "" }))?;
         if !is_live {
             return Ok(());
         }
@@ -71,7 +73,7 @@ fn text(top: &TopResponse, limit: usize) -> String {
     parts.join("\n")
 }
 
-fn json(top: &TopResponse) -> Value {
+fn json(top: &TopResponse, limit: usize) -> Value {
     let row = |row: &Activity| {
         json!({
             "name": readable(&row.name), "address": row.address, "calls": row.calls, "writes": row.writes,
@@ -81,7 +83,7 @@ fn json(top: &TopResponse) -> Value {
         })
     };
     let [clients, prefixes, keys] =
-        [&top.clients, &top.prefixes, &top.keys].map(|rows| rows.iter().map(row).collect::<Value>());
+        [&top.clients, &top.prefixes, &top.keys].map(|rows| rows.iter().take(limit).map(row).collect::<Value>());
     json!({
         "seconds": top.seconds, "nodes": top.nodes, "is_partial": top.is_partial,
         "clients": clients, "prefixes": prefixes, "keys": keys,

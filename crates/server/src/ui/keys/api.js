@@ -22,7 +22,8 @@ class Fault extends Error {
 }
 
 async function ask(method, body, signal) {
-  const headers = { 'Content-Type': 'application/json', ...(user && { Authorization: user.token }) };
+  // The browser may send a client certificate, for which the node would refuse the call as etcd does.
+  const headers = { 'Content-Type': 'application/json', 'Tailwater-Ignore-Certificate': 'true', ...(user && { Authorization: user.token }) };
   let response;
   try {
     response = await fetch(`../v3/${method}`, { method: 'POST', headers, body, cache: 'no-store', signal });

@@ -1,13 +1,14 @@
 'use strict';
-// Shows what `tailwater top` and `tailwater du` print. The URL fragment holds the prefix.
+// Shows what `tailwater top`, `quota list` and `du` print. The URL fragment holds the prefix.
 
 /** @typedef {Record<string, any>} Row a message of the JSON API, which leaves out zeros and sends numbers as text */
 /** @typedef {[string, (row: Row) => string | Node]} Column */
 
 const TOP_INTERVAL_MS = 2000;
+const QUOTAS_INTERVAL_MS = 10000;
 const ROWS_MAX = 10;
 const TILES_MAX = 60;
-const [topTask, sizesTask] = [new Latest($('top-note')), new Latest($('map-note'))];
+const [topTask, quotasTask, sizesTask] = ['top-note', 'quotas-note', 'map-note'].map((note) => new Latest($(note)));
 
 /** @type {(row: Row, field: string) => number} */
 const number = (row, field) => Number(row[field] ?? 0);
@@ -48,7 +49,7 @@ async function measure(method, request, signal, note, ifDenied) {
     if (!(fault instanceof Fault)) throw fault;
     if (fault.wantsLogin && $('login').hidden) showLogin(user ? 'The login has expired.' : '');
     // Asking again would only fill the audit log.
-    if (method === 'top' && (fault.wantsLogin || fault.isDenied)) topTask.stop();
+    if (fault.wantsLogin || fault.isDenied) ({ top: topTask, quotas: quotasTask })[method]?.stop();
     const unserved = fault.code === UNIMPLEMENTED && 'This page works only at a client URL that serves the JSON API.';
     text(note, fault.isDenied ? ifDenied : unserved || fault.message);
     return null;
@@ -72,6 +73,26 @@ async function followTop(signal) {
     showTable('keys', top?.keys?.slice(0, 5), [linked('key'), ...calls.slice(0, 2), ...traffic]);
     if (top) text($('top-note'), `The last ${top.seconds} s, on ${plural(number(top, 'nodes'), 'node')}${top.is_partial ? ' of this cell only' : ''}.`);
     await new Promise((resolve) => { setTimeout(resolve, TOP_INTERVAL_MS); });
+  }
+}
+
+/** @param {AbortSignal} signal */
+async function followQuotas(signal) {
+  while (!signal.aborted) {
+    const answer = await measure('quotas', {}, signal, $('quotas-note'), '');
+    const rows = (answer?.quotas ?? []).flatMap(({ quota, used = {}, is_counting: isCounting }) => Object.keys(quota.limits ?? {}).map((resource) => (
+      { ...quota, resource, isCounting, used: number(used, resource), limit: number(quota.limits, resource) })));
+    rows.sort((one, other) => other.used / other.limit - one.used / one.limit);
+    /** @type {(field: string) => Column} */
+    const amount = (field) => [field, (row) => (row.resource.endsWith('bytes') ? bytes : count)(row[field])];
+    /** @type {(row: Row) => string} */
+    const share = (row) => (row.used >= row.limit ? 'full' : `${Math.floor(100 * row.used / row.limit)}%`);
+    showTable('quotas', rows, [
+      ['quota', (row) => (row.user ? `user ${readable(fromText(row.user))}` : link(atob(row.prefix), false, short(readable(atob(row.prefix)))))],
+      ['resource', (row) => row.resource.replace('_', '-')], amount('used'), amount('limit'), ['state', (row) => (row.isCounting ? 'counting' : share(row))]]);
+    if (answer) text($('quotas-note'), rows.length > ROWS_MAX ? `"tailwater quota list" shows all ${count(rows.length)} limits.` : '');
+    $('quotas-card').hidden = !rows.length && !$('quotas-note').textContent;
+    await new Promise((resolve) => { setTimeout(resolve, QUOTAS_INTERVAL_MS); });
   }
 }
 
@@ -119,6 +140,7 @@ function refresh() {
   $('who').hidden = !user;
   text($('who').firstElementChild, user?.name ?? '');
   topTask.start(followTop);
+  quotasTask.start(followQuotas);
   sizesTask.start(showSizes);
 }
 

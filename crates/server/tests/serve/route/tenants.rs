@@ -7,6 +7,7 @@ use super::*;
 use crate::support::command;
 
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
+const TOO_MANY: &str = "etcdserver: too many requests";
 
 fn json(server: &Server, line: &str) -> Value {
     serde_json::from_str(&server.command(&format!("{line} -w json")).unwrap()).unwrap()
@@ -97,16 +98,74 @@ async fn a_user_has_limited_leases_and_watches_and_root_does_not() {
             lease.split(' ').nth(1).unwrap()
         ),
     );
-    let only_two = async || {
-        let (mut watch, mut reasons) = (Watch::on(gateway.channel().await, &token).await, Vec::new());
+    let only_two = async |server: &Server| {
+        let (mut watch, mut reasons) = (Watch::on(server.channel().await, &token).await, Vec::new());
         for folder in ["/a/1/", "/a/2/", "/a/3/"] {
             watch.create(prefix(folder), 0).await;
             reasons.push(watch.next().await.cancel_reason);
         }
-        reasons == ["", "", "etcdserver: too many requests"]
+        reasons == ["", "", TOO_MANY]
     };
-    until("the fanout has the limit", &only_two).await;
-    until("ended watches no longer count", &only_two).await;
+    until("the fanout has the limit", async || only_two(gateway).await).await;
+    until("ended watches no longer count", async || only_two(gateway).await).await;
+    let upstream = tier.fanouts[0].arguments.iter().find(|flag| flag.starts_with("--upstream")).unwrap();
+    let unused = Server::start_bare(&["--roles=fanout,gateway", upstream]);
+    assert!(only_two(&unused).await, "a new fanout knows the limit at its first call");
+}
+
+/// A gateway swaps equal watchers for placeholders, and for a moment each has two watches at the fanout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_watchers_count_once_and_other_tenants_see_no_quota() {
+    let tier = Tier::start(&[""]);
+    let (token, gateway) = (add_tenant(&tier.gateway).await, &tier.gateway);
+    run_all(&tier.member, "quota set --for-user=u --watches=100 --user=root:hunter2");
+    let mut watch = Watch::on(gateway.channel().await, &token).await;
+    for _ in 0..100 {
+        watch.create(prefix("/a/"), 0).await;
+        assert_eq!(watch.next().await.cancel_reason, "");
+    }
+    let used = || json(gateway, "quota list --user=root:hunter2")[0]["used"]["watches"].clone();
+    until("the leader has the count", async || used() == 100).await;
+    watch.create(prefix("/a/"), 0).await;
+    assert_eq!(watch.next().await.cancel_reason, TOO_MANY);
+    let mut kv = tier.fanouts[0].kv().await;
+    kv.put(by(&token, put("/a/large", &"v".repeat(40 << 10)))).await.unwrap();
+    for _ in 0..100 {
+        assert_eq!(watch.next().await.events.len(), 1);
+    }
+    kv.put(by(&token, put("/a/last", ""))).await.unwrap();
+    let top = || json(gateway, "top --user=root:hunter2").to_string();
+    until("top has all of it", async || top().contains("/a/last")).await;
+    assert!(!top().contains("0.0.0.0"), "the shared watch is no client: {}", top());
+    assert_eq!(json(gateway, "top --limit=0 --user=root:hunter2")["clients"], json!([]));
+
+    let names_user = |port: u16, token: &str| {
+        let metrics = request(port, "GET", "/metrics", &format!("Authorization: {token}\r\n")).body;
+        assert!(metrics.contains("\ntailwater_ready"), "{metrics}");
+        metrics.contains(r#"user="u""#)
+    };
+    until("the metrics URL has the quota", async || names_user(tier.member.metrics_port, "")).await;
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "hunter2".into() };
+    let root = pb::auth_client::AuthClient::new(gateway.channel().await).authenticate(login).await.unwrap();
+    let shown = ["", &token, &root.get_ref().token].map(|token| names_user(tier.member.port, token));
+    assert_eq!(shown, [false, false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watcher_over_two_cells_counts_once_and_a_flag_publishes_quotas() {
+    let (home, cell) = (Server::start(&[CHEAP_HASHES, "--public-quota-metrics"]), Server::start(&[CHEAP_HASHES]));
+    run_all(&home, &format!("cells init; cells add b --prefix=/a/b/ --cell=127.0.0.1:{}", cell.port));
+    let token = add_tenant(&home).await;
+    run_all(&home, "quota set --for-user=u --watches=2 --user=root:hunter2");
+    let mut watch = Watch::on(home.channel().await, &token).await;
+    for _ in 0..2 {
+        // The home has the keys before and after those of the cell.
+        watch.create(prefix("/a/"), 0).await;
+        assert_eq!(watch.next().await.cancel_reason, "");
+    }
+    let used = || json(&home, "quota list --user=root:hunter2")[0]["used"]["watches"].clone();
+    until("the leader has the count", async || used() == 2).await;
+    until("anybody sees the quota", async || get(home.port, "/metrics").body.contains(r#"user="u""#)).await;
 }
 
 #[test]
@@ -130,8 +189,9 @@ fn quotas_and_sizes_cover_all_cells_and_survive_a_snapshot() {
     run_all(&home, &format!("snapshot save {folder_name}/file"));
     assert_eq!(command(&format!("du --snapshot={folder_name}/file")), home.command("du"));
     command(&format!("snapshot restore {folder_name}/file --data-dir={folder_name}/data")).unwrap();
-    let restored = Server::start_in(folder.path(), &[]);
-    assert_eq!((restored.command("quota list").unwrap(), restored.metric("tailwater_format_level")), (quotas, 7.0));
+    let mut restored = Server::start_in(folder.path(), &[]);
+    restored.wait_for(r#""format-level":9"#);
+    assert_eq!((restored.command("quota list").unwrap(), home.metric("tailwater_format_level")), (quotas, 9.0));
     for server in [&home, &restored] {
         ["put /t/a/2 v", "put /t/b/2 v"].into_iter().for_each(|line| refused(server, line, FULL));
         run_all(server, "del /t/b/1; put /t/b/2 v");

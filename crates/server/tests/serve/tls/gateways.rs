@@ -155,9 +155,29 @@ async fn a_user_passes_through_a_gateway_and_headers_gain_nothing() {
             let answer = http(port, client, "POST /v3/kv/put", &lines, r#"{"key":"eA=="}"#).await.unwrap();
             assert!(answer.starts_with("HTTP/1.1 4") || answer.starts_with("HTTP/1.1 503"), "{name}: {answer}");
         }
+        let ignore = "tailwater-ignore-certificate: true\r\n";
+        let answer = http(port, &alice, "POST /v3/kv/put", ignore, r#"{"key":"YQ=="}"#).await.unwrap();
+        assert!(answer.contains("user name is empty"), "a certificate is no login at the {name}: {answer}");
         let status = http(port, &alice, "GET /status", "", "").await.unwrap();
         assert!(status.starts_with("HTTP/1.1 200") && !status.contains("secret"), "{status}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_certificate_of_a_json_call_is_audited_but_names_no_user() {
+    let site = Site::start();
+    site.enable_auth().await;
+    let path = site.home.path().join("audit");
+    let _fanout = site.add(&["--roles=fanout,gateway", &flag("audit-log", &path)]);
+    let (gateway, alice) = (site.add(&["--roles=gateway"]), site.user("alice"));
+    until("the fanout has denied a read", async || {
+        let answer = http(gateway.port, &alice, "POST /v3/kv/range", "", r#"{"key":"YQ=="}"#).await.unwrap();
+        assert!(!answer.starts_with("HTTP/1.1 200"), "{answer}");
+        std::fs::read_to_string(&path).unwrap().contains("KV/Range")
+    })
+    .await;
+    let text = std::fs::read_to_string(&path).unwrap();
+    assert!(text.contains(r#""certificate":"alice""#) && !text.contains(r#""user""#), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
