@@ -17,7 +17,7 @@ use crate::parts::Threads;
 use crate::replica::apply::ApplyJob;
 use crate::replica::core::CatchUp;
 use crate::replica::queue::Sender;
-use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared};
+use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Inbox, Shared};
 use crate::{ConsensusStatus, InstallError, PeerTransport, ProposeError};
 
 mod cells;
@@ -212,16 +212,25 @@ impl Consensus {
         if self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping() {
             return Ok(Position(self.shared.shown.load(Ordering::Acquire)));
         }
+        self.confirm(|inbox| &mut inbox.barriers).await
+    }
+
+    /// Waits in one of the inbox's lists for a confirmation of leadership. Fails as [`Consensus::barrier`] does.
+    async fn confirm<T>(
+        &self,
+        list: impl FnOnce(&mut Inbox) -> &mut Vec<oneshot::Sender<Result<T, ProposeError>>>,
+    ) -> Result<T, ProposeError> {
         let (waiter, answer) = oneshot::channel();
         {
             let mut inbox = self.shared.inbox.lock();
             if self.shared.stopping() {
                 return Err(ProposeError::Stopped);
             }
-            if inbox.barriers.len() >= INBOX_ITEMS_MAX {
+            let list = list(&mut inbox);
+            if list.len() >= INBOX_ITEMS_MAX {
                 return Err(ProposeError::TooManyRequests);
             }
-            inbox.barriers.push(waiter);
+            list.push(waiter);
         }
         self.shared.wake();
         match tokio::time::timeout(self.shared.config.request_timeout, answer).await {

@@ -9,6 +9,7 @@
 //! * `quota`: the storage quota and its alarm. `garbage`: when space goes back to the disk.
 //! * `leader_report`: what the leader has committed, for members that lag.
 //! * `wall_clock`: the time of day, for hints and term numbers.
+//! * `work`: how much work a command may cause.
 
 pub(crate) mod apply;
 pub(crate) mod cells;
@@ -17,6 +18,7 @@ pub(crate) mod driver;
 pub(crate) mod enqueue;
 pub(crate) mod garbage;
 pub(crate) mod leader_report;
+pub(crate) mod lease_ends;
 pub(crate) mod level;
 pub(crate) mod log;
 pub(crate) mod progress;
@@ -28,6 +30,7 @@ mod timeline;
 pub(crate) mod turns;
 pub(crate) mod upkeep;
 pub(crate) mod wall_clock;
+pub(crate) mod work;
 
 pub use self::core::CatchUp;
 

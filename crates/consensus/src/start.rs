@@ -185,7 +185,7 @@ pub fn assemble_at(
     let removed_ticks = cell.removed.contains(&config.member_id).then_some(config.election_ticks);
     let wakes = Wakes::default();
     let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, &wakes));
-    shared.note_level(machine.level());
+    shared.note_level(&machine);
     shared.note_mark(&machine);
     shared.quota.load(&events, &machine)?;
     let (log_tx, log_jobs) = queue(JOBS_MAX);
@@ -353,6 +353,8 @@ fn shared(
         auth_bytes: AtomicUsize::new(0),
         next_proposal: AtomicU64::new(1),
         lessor: Mutex::new(lessor),
+        lease_ends: std::sync::OnceLock::new(),
+        lease_rights: Mutex::default(),
         questions: Mutex::default(),
         persisted: Progress::new(0),
         applied: Progress::new(state.applied.0),
@@ -365,6 +367,7 @@ fn shared(
         replicated: AtomicU64::new(0),
         bootstrapped: AtomicBool::new(machine.bootstrapped()),
         level: AtomicU32::new(0),
+        due_level: machine.due_level().into(),
         level_wishes: Mutex::default(),
         health: Mutex::default(),
         mark: Mutex::default(),

@@ -226,6 +226,14 @@ impl Fanout {
         }
     }
 
+    /// Returns the newest version of a key that this fanout holds. Its value may not be in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest(&self, key: &[u8]) -> Option<Arc<tailwater_model::Event>> {
+        let published = self.hub.published.load();
+        published.keys.get(key)?.live_at(published.revision())
+    }
+
     /// Reserves `bytes` of list memory for a response whose lists already hold `beside` bytes. Small amounts are not
     /// counted.
     ///

@@ -10,6 +10,7 @@
 //! `compacted <= revision`; a key attached to a lease is in that lease's set.
 
 mod alarm;
+mod attached_keys;
 mod auth;
 mod cells;
 mod encode;
@@ -47,12 +48,13 @@ use tailwater_model::{
 
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
+pub use attached_keys::AttachedKeys;
 pub use cells::Verdict;
 use encode::PREFIXES;
 pub use encode::{ARCHIVED, NOTE, note_key};
 pub use journal::archived;
-pub use lease::LeaseChange;
 pub(crate) use lease::LeaseRecord;
+pub use lease::{EndedLease, LeaseChange};
 pub use level::{
     CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, QUOTAS_LEVEL, REPAIRS_LEVEL, USUAL_LEVEL,
 };
@@ -120,6 +122,9 @@ pub struct Machine {
     state: LogState,
     cluster_id: u64,
     leases: BTreeMap<LeaseId, LeaseRecord>,
+    attached: AttachedKeys,
+    /// See [`Machine::collect_ended_leases`].
+    ended_leases: Option<Vec<EndedLease>>,
     alarms: BTreeSet<Alarm>,
     auth: Auth,
     /// Whether the auth state has changed and must be published to readers.
@@ -176,6 +181,8 @@ impl Machine {
             state,
             cluster_id: 0,
             leases: BTreeMap::new(),
+            attached: AttachedKeys::default(),
+            ended_leases: None,
             alarms: BTreeSet::new(),
             auth: Auth::default(),
             auth_fact: false,
@@ -215,8 +222,8 @@ impl Machine {
             return;
         }
         for meta in self.index.range(&KeyRange::all(), self.state.revision, 0) {
-            if let Some(lease) = self.leases.get_mut(&meta.lease) {
-                lease.keys.insert(meta.key);
+            if self.leases.contains_key(&meta.lease) {
+                self.attached.attach(meta.lease, meta.key);
             }
         }
     }
@@ -271,7 +278,13 @@ impl Machine {
 
     /// Keys attached to a lease, sorted; `None` when there is no such lease.
     pub fn lease_keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
-        self.leases.get(&id).map(|lease| lease.keys.iter().cloned().collect())
+        self.leases.contains_key(&id).then(|| self.attached.read().get(&id).into_iter().flatten().cloned().collect())
+    }
+
+    /// Returns the keys of all leases, for other threads. They follow this machine's changes.
+    #[doc(hidden)]
+    pub fn attached_keys(&self) -> AttachedKeys {
+        self.attached.clone()
     }
 
     /// Returns the current metadata, which a tail reader needs in order to start at the current position.

@@ -47,6 +47,10 @@ impl Node {
     pub(super) fn cpu_seconds(&self) -> anyhow::Result<f64> {
         Ok(usage_of(&self.child)?.cpu_seconds)
     }
+
+    pub(super) fn peak_mib(&self) -> anyhow::Result<f64> {
+        Ok(usage_of(&self.child)?.memory_bytes_max as f64 / f64::from(1 << 20))
+    }
 }
 
 impl Stack {

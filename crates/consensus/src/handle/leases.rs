@@ -1,5 +1,7 @@
 //! Lease operations, served by the leader's lease timers and the state machine.
 
+use std::sync::atomic::Ordering;
+
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
 use tailwater_state::lessor::Renewal;
@@ -26,17 +28,22 @@ impl Consensus {
 
     /// Renews leases in the leader's memory, after a single leadership confirmation for all of them. Writes no raft
     /// entry unless a lease went unrenewed long enough to be checkpointed. Returns the granted TTLs in seconds, in
-    /// request order, with `None` for leases that don't exist.
+    /// request order, with `None` for leases that don't exist. A lease that exists, and isn't being revoked, never waits
+    /// for the apply thread.
     ///
     /// # Errors
     /// See [`Consensus::barrier`].
     pub async fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, ProposeError> {
         let announced = Announced::new(&self.shared, ids);
-        self.barrier().await?;
-        let renewals: Vec<Renewal> = {
-            let mut lessor = self.shared.lessor.lock();
-            announced.ids.iter().map(|id| lessor.renew(*id)).collect()
-        };
+        let is_alone = self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping();
+        let revoked = if is_alone { Vec::new() } else { self.confirm(|inbox| &mut inbox.renewals).await? };
+        let mut renewals = announced.renew();
+        // Another member may have applied a grant or a revocation before this one, and shown it to clients.
+        let may_be_stale = |(id, renewal)| revoked.contains(id) || matches!(renewal, &Renewal::Unknown);
+        if !is_alone && announced.ids.iter().zip(&renewals).any(may_be_stale) {
+            self.barrier().await?;
+            renewals = announced.renew();
+        }
         let is_checkpointed = |renewal: &Renewal| matches!(renewal, Renewal::Renewed { checkpointed: true, .. });
         let renewed = announced.ids.iter().zip(&renewals).filter(|(_, renewal)| is_checkpointed(renewal));
         let checkpointed: Vec<(LeaseId, i64)> = renewed.map(|(id, _)| (*id, 0)).collect();
@@ -89,13 +96,17 @@ impl Consensus {
     }
 
     /// Checks that a client may read or write the keys attached to a lease, or to all leases (`None`). Uses this
-    /// member's currently applied state.
+    /// member's currently applied state. The check of one lease doesn't wait for the apply thread.
     ///
     /// # Errors
     /// Fails with `Refused` and the reason if access is denied, `TooManyRequests` if the queue is full, or `Stopped` if
     /// this member is stopping.
     pub async fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Result<(), ProposeError> {
-        Ok(self.ask_apply(|reply| Question::CheckLease(caller, right, id, reply)).await??)
+        if id.is_none() || self.shared.stopping() {
+            return Ok(self.ask_apply(|reply| Question::CheckLeases(caller, right, reply)).await??);
+        }
+        let (auth, keys) = self.shared.lease_rights.lock().clone();
+        Ok(keys.check(&auth, &caller, right, id)?)
     }
 
     /// Queries the apply thread. All pending questions share one job, so they can't crowd entries out of the queue.
@@ -142,6 +153,11 @@ impl<'a> Announced<'a> {
         ids.iter().for_each(|id| lessor.announce(*id, ticks_max));
         drop(lessor);
         Self { shared, ids }
+    }
+
+    fn renew(&self) -> Vec<Renewal> {
+        let mut lessor = self.shared.lessor.lock();
+        self.ids.iter().map(|id| lessor.renew(*id)).collect()
     }
 }
 

@@ -29,6 +29,15 @@ impl Consensus {
         })
     }
 
+    /// Waits a little for the level that is due, if all members support it. Otherwise it rises once they do.
+    pub(super) async fn hasten_level(&self) {
+        let level = self.shared.due_level.load(Ordering::Relaxed);
+        if self.want_level(level, None).is_err_and(|behind| behind.is_empty()) {
+            // The leader keeps trying by itself.
+            self.reach_level(level, "this format level").await.ok();
+        }
+    }
+
     /// Asks the leader's driver to raise the format level to `level`, without regard to the member `excused`.
     ///
     /// # Errors

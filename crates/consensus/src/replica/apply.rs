@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{self, TryRecvError};
 use raft::eraftpb::Entry;
@@ -19,10 +19,12 @@ use tailwater_state::machine::{Cell, LeaseChange, Machine, MachineError, Output,
 use tokio::sync::oneshot;
 
 use super::core::Install;
+use super::lease_ends::LeaseEnd;
 use super::queue::Receiver;
 use super::quota::raise_no_space;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
+use super::work::{self, Charge};
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
 
 /// Maximum bytes of events batched from several entries into one write.
@@ -67,11 +69,17 @@ pub(crate) struct Applier {
     installed: Position,
     /// The latest leader update published to the tail.
     leader: Option<Fact>,
+    /// The last term in which this process has led.
+    led: Option<Term>,
     /// Membership changes from entries that haven't been written yet.
     cells: Vec<(u64, Cell)>,
     /// Metadata updates to publish at the end of the round.
     facts: Vec<Fact>,
     answers: Vec<Answered>,
+    /// What the commands of this round have cost.
+    charges: Vec<Charge>,
+    /// Whether commands are timed. A simulation doesn't time them, so that it can be replayed.
+    has_clock: bool,
     /// Pending physical compactions in ascending order, each with the revision that background cleanup (folding) must
     /// reach to complete it.
     physical: VecDeque<(Revision, Answered)>,
@@ -101,9 +109,12 @@ impl Applier {
             peers,
             installed: Position(0),
             leader: None,
+            led: None,
             cells: Vec::new(),
             facts: Vec::new(),
             answers: Vec::new(),
+            charges: Vec::new(),
+            has_clock: false,
             physical: VecDeque::new(),
             log,
             entries: 0,
@@ -120,7 +131,7 @@ impl Applier {
         }
         let config = TailConfig { hot_bytes_max: self.shared.config.tail_hot_bytes_max };
         let mut facts = self.machine.facts();
-        self.shared.note_auth(&facts);
+        self.shared.note_auth(&facts, &self.machine);
         facts.append(&mut self.facts);
         let tail = Tail::new(config, cursor(state), facts).knowing(self.log.terms());
         // Sending fails only if startup was abandoned.
@@ -130,6 +141,7 @@ impl Applier {
 
     /// Runs until all senders are gone.
     pub(crate) fn run(mut self, jobs: &Receiver<ApplyJob>) -> Result<(), String> {
+        self.has_clock = true;
         let end = loop {
             let first = match jobs.try_recv() {
                 Ok(job) => job,
@@ -191,6 +203,9 @@ impl Applier {
                 }
             }
             ApplyJob::Leader(leader, term) => {
+                if leader == Some(self.shared.config.member_id) {
+                    self.led = Some(term);
+                }
                 self.leader = Some(Fact::Leader(leader, term));
                 self.facts.push(Fact::Leader(leader, term));
             }
@@ -254,10 +269,20 @@ impl Applier {
             _ => None,
         };
         let cost = command.as_ref().map_or(0, quota::cost);
+        let began = waiter.as_ref().filter(|waiter| waiter.work.is_heavy() && self.has_clock).map(|_| Instant::now());
+        let is_awaited = waiter.as_ref().is_some_and(|waiter| !waiter.answer.is_closed());
+        let listener = self.shared.lease_ends.get().filter(|_| self.led == Some(self.machine.state().applied_term));
+        let ending = listener.map(|listener| {
+            self.machine.collect_ended_leases();
+            (listener, LeaseEnd::of(command.as_ref(), caller.as_ref()))
+        });
         let applied = match self.machine.raise_to(Revision(floor)) {
-            Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, waiter.is_some()),
+            Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, is_awaited),
             Err(refused) => Err(refused.into()),
         };
+        if let Some((listener, cause)) = ending {
+            self.machine.take_ended_leases().iter().for_each(|lease| listener(lease, &cause));
+        }
         let mut answer = match applied {
             Ok(answer) => Ok(answer),
             Err(MachineError::Refused(refused)) => Err(refused),
@@ -267,6 +292,9 @@ impl Applier {
             self.shared.quota.set_own(&self.events, is_own)?;
         }
         let Some(waiter) = waiter else { return Ok(()) };
+        if !waiter.work.is_plain() {
+            self.charge(&waiter, began, answer.as_ref().ok());
+        }
         // Disk usage differs between members, so the command that exceeds the quota is still applied. Only its response
         // reports the error.
         if cost > 0 && answer.is_ok() && self.shared.quota.refuses(&self.events, 0) {
@@ -279,6 +307,14 @@ impl Applier {
             None => self.answers.push(answered),
         }
         Ok(())
+    }
+
+    /// Notes what a command has cost: the time since it `began`, if it was timed, and the size of its answer.
+    fn charge(&mut self, waiter: &Waiter, began: Option<Instant>, answer: Option<&Answer>) {
+        let time = began.map_or(Duration::ZERO, |began| began.elapsed()) + answer.map_or(Duration::ZERO, work::time_of);
+        if waiter.work.is_heavy() || !time.is_zero() {
+            self.charges.push(Charge { client: waiter.flow.client(), weight: waiter.work.weight, time });
+        }
     }
 
     /// Writes, publishes and responds, in that order, so that a client that gets a response can always read its
@@ -296,7 +332,7 @@ impl Applier {
                 self.peers.set_members(&cell.members);
             }
             let mut facts = output.facts;
-            self.shared.note_auth(&facts);
+            self.shared.note_auth(&facts, &self.machine);
             facts.append(&mut self.facts);
             {
                 let mut lessor = self.shared.lessor.lock();
@@ -324,8 +360,11 @@ impl Applier {
             }
             metrics::gauge!(crate::metrics::PROPOSALS_APPLIED).set(state.applied.0 as f64);
             let was_bootstrapped = self.shared.bootstrapped.swap(self.machine.bootstrapped(), Ordering::AcqRel);
-            self.shared.note_level(self.machine.level());
+            self.shared.note_level(&self.machine);
             self.shared.note_mark(&self.machine);
+            if !self.charges.is_empty() {
+                self.shared.inbox.lock().charges.append(&mut self.charges);
+            }
             let has_cells = !self.cells.is_empty();
             if has_cells {
                 // Queue the changes before raising the position, because raft must know every change up to that
@@ -366,7 +405,7 @@ impl Applier {
         let index = self.events.replace(staged)?;
         self.machine = Machine::open(&self.events, index)?;
         self.log.learn_terms(self.machine.terms());
-        self.shared.note_level(self.machine.level());
+        self.shared.note_level(&self.machine);
         self.shared.note_mark(&self.machine);
         self.installed = copied.applied;
         let cell = self.machine.cell();
@@ -392,7 +431,7 @@ impl Applier {
         match &self.tail {
             Some(tail) => {
                 let mut facts = self.machine.facts();
-                self.shared.note_auth(&facts);
+                self.shared.note_auth(&facts, &self.machine);
                 facts.extend(self.leader.clone());
                 let terms: Vec<_> = self.machine.terms().iter().collect();
                 tail.restart_knowing(cursor(state), &facts, &terms);

@@ -6,6 +6,7 @@
 
 mod barriers;
 mod commits;
+mod costs;
 mod divergence;
 mod election;
 mod grace;
@@ -31,7 +32,9 @@ use tokio::sync::oneshot;
 
 use crate::ProposeError;
 use barriers::Barriers;
+pub(crate) use barriers::RenewalWaiter;
 use commits::changes_cell;
+use costs::Costs;
 use divergence::Divergence;
 pub(crate) use election::next_term;
 use grace::Grace;
@@ -185,6 +188,7 @@ pub(crate) struct ReplicaCore {
     now: u64,
     stamps: Stamps,
     barriers: Barriers,
+    costs: Costs,
 }
 
 impl ReplicaCore {
@@ -253,6 +257,7 @@ impl ReplicaCore {
             gathering: false,
             ticks: 0,
             barriers: Barriers::default(),
+            costs: Costs::default(),
         };
         if alone {
             core.campaign()?;
@@ -301,6 +306,11 @@ impl ReplicaCore {
         self.barriers.add_read(waiter);
     }
 
+    /// Queues a request for a confirmation of leadership, which doesn't wait for the apply thread.
+    pub(crate) fn confirm_renewal(&mut self, waiter: RenewalWaiter) {
+        self.barriers.add_renewal(waiter);
+    }
+
     /// Advances the clock by one tick.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
@@ -334,6 +344,7 @@ impl ReplicaCore {
             store.applied = store.applied.max(applied.0);
             self.advance_raft();
         }
+        self.costs.on_applied(self.applied.0);
         self.barriers.answer(self.applied);
     }
 
@@ -366,7 +377,11 @@ impl ReplicaCore {
     /// Whether the core is waiting for more entries to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         let leads = self.node.raft.state == StateRole::Leader;
-        leads && !self.serves() || self.barriers.awaits_applied() || !self.changes.is_empty() || self.recovery.is_some()
+        leads && !self.serves()
+            || self.barriers.awaits_applied()
+            || self.costs.has_waiting()
+            || !self.changes.is_empty()
+            || self.recovery.is_some()
     }
 
     /// Returns the work to do now; `None` when nothing is left.
@@ -442,7 +457,7 @@ impl ReplicaCore {
         }
         self.hold_changes(number, committed, &mut outputs.committed);
         for state in read_states {
-            let recovering = self.barriers.on_read_index(&state, self.applied);
+            let recovering = self.barriers.on_read_index(&state, self.applied, &self.costs);
             self.answer_recovering(recovering);
         }
         Some(outputs)
@@ -467,6 +482,7 @@ impl ReplicaCore {
             .take(usize::MAX)
             .into_iter()
             .chain(self.changes.drain(..))
+            .chain(self.costs.abandon())
             .map(|pending| pending.proposal_id)
             .collect()
     }

@@ -45,6 +45,7 @@ use super::core::{Outputs, Pending, ReplicaCore, Standing};
 use super::log::LogJob;
 use super::queue::Sender;
 use super::shared::{Mismatches, Shared};
+use super::work::Work;
 use crate::error::REMOVED;
 use crate::peers::send_all;
 use crate::{Difference, DivergedPeer, LogHistory, PeerTransport, ProposeError, Rank};
@@ -145,6 +146,7 @@ impl Driver {
         let is_quarantined = self.shared.rival().is_some();
         self.core.quarantine(is_quarantined);
         self.core.tick();
+        self.core.pay_debts(self.shared.config.heartbeat_interval);
         self.report_to_self();
         self.publish_health();
         self.raise_level();
@@ -185,6 +187,9 @@ impl Driver {
         // Requests are held while no leader is known. If another member leads, they are rejected so that the gateway
         // reroutes them.
         let elsewhere = self.standing.leader != MemberId(0) && !self.standing.is_leader;
+        for charge in inbox.charges {
+            self.core.charge(charge);
+        }
         // Queue proposals first, so that the next batch can announce whatever the messages below commit.
         self.take_proposals(inbox.proposals, elsewhere);
         self.core.on_persisted(self.shared.persisted.get());
@@ -221,17 +226,25 @@ impl Driver {
                 false => self.core.barrier(waiter),
             }
         }
+        for waiter in inbox.renewals {
+            if elsewhere {
+                // The caller may have stopped waiting.
+                let _ = waiter.send(Err(ProposeError::NoLeader));
+            } else {
+                self.core.confirm_renewal(waiter);
+            }
+        }
     }
 
-    fn take_proposals(&mut self, mut proposals: Vec<(Flow, Pending)>, elsewhere: bool) {
+    fn take_proposals(&mut self, mut proposals: Vec<(Flow, Work, Pending)>, elsewhere: bool) {
         if !proposals.is_empty() {
             let waiters = self.shared.waiters.lock();
-            proposals.retain(|(_, pending)| waiters.contains_key(&pending.proposal_id));
+            proposals.retain(|(_, _, pending)| waiters.contains_key(&pending.proposal_id));
         }
-        for (flow, pending) in proposals {
+        for (flow, work, pending) in proposals {
             match elsewhere {
                 true => self.shared.fail_waiter(pending.proposal_id, ProposeError::NoLeader),
-                false => self.core.propose_in(flow, pending),
+                false => self.core.propose_in(flow, work, pending),
             }
         }
         self.core.spare_commit_messages();

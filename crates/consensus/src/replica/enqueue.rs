@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::replica::core::{Change, Pending};
 use crate::replica::shared::{Shared, Waiter};
+use crate::replica::work::Work;
 use crate::{Applied, ConsensusConfig, ProposeError};
 
 /// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
@@ -34,6 +35,7 @@ pub(crate) fn enqueue(
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
     let change = Change::of(command);
+    let work = Work::of(caller.as_ref(), command);
     check_size(shared, command)?;
     // The source has accepted what a mirror's step holds, and the home what its word holds, so our own limit
     // for requests doesn't apply.
@@ -63,7 +65,7 @@ pub(crate) fn enqueue(
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
     let is_alone = {
         let mut waiters = shared.waiters.lock();
-        waiters.insert(proposal_id, Waiter { answer, deadline, bytes, _reserved: reserved });
+        waiters.insert(proposal_id, Waiter { answer, deadline, bytes, flow, work, _reserved: reserved });
         waiters.len() == 1
     };
     let mut encoded = Vec::with_capacity(bytes);
@@ -71,7 +73,7 @@ pub(crate) fn enqueue(
     command.encode(&mut encoded);
     let awaits_sync = {
         let mut inbox = shared.inbox.lock();
-        inbox.proposals.push((flow, Pending { proposal_id, command: encoded.into(), change }));
+        inbox.proposals.push((flow, work, Pending { proposal_id, command: encoded.into(), change }));
         inbox.awaits_sync
     };
     if !awaits_sync {

@@ -1,14 +1,13 @@
-//! Decides when the leader raises the format level: once every member has supported the next level, and been reachable,
-//! for a while.
+//! Decides when the leader raises the format level: once every member has supported the level that is due, and been
+//! reachable, for a while.
 //!
 //! Raising the level can't be undone. A member may be about to roll back to an older release, which takes it offline
-//! briefly. So the wait restarts whenever a member is unreachable or doesn't support the next level. A feature that
+//! briefly. So the wait restarts whenever a member is unreachable or doesn't support that level. A feature that
 //! needs a higher level asks for it with `Consensus::want_level`, and doesn't wait.
 
 use std::sync::atomic::Ordering;
 
 use tailwater_api::write::{RaiseLevel, command::Command};
-use tailwater_state::machine::USUAL_LEVEL;
 
 use super::driver::Driver;
 
@@ -25,11 +24,13 @@ impl Driver {
             wishes.excused.retain(|_, until| *until > now);
             (wishes.levels.first_key_value().map(|(level, _)| *level), wishes.excused.clone())
         };
-        if next > wanted.unwrap_or(USUAL_LEVEL) {
+        let goal = wanted.unwrap_or(self.shared.due_level.load(Ordering::Relaxed));
+        if next > goal {
+            self.steady_ticks = 0;
             return;
         }
-        // Half of the way to a wanted level would end rollbacks, and gain nothing.
-        let is_fit = |member| self.peers.format_level(member) >= wanted.unwrap_or(next);
+        // Half of the way would end rollbacks, and gain nothing.
+        let is_fit = |member| self.peers.format_level(member) >= goal;
         if !self.core.is_whole(is_fit, |member| excused.contains_key(&member)) {
             self.steady_ticks = 0;
             return;
@@ -39,8 +40,12 @@ impl Driver {
         // A lone member doesn't need to wait.
         let due = if self.core.serves_alone() { 1 } else { patience };
         // Repeat the proposal periodically in case it is lost.
-        if wanted.is_some() || self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience) {
-            self.propose_own(Command::RaiseLevel(RaiseLevel { level: next }));
+        let is_due = self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience);
+        let raise = |level| Command::RaiseLevel(RaiseLevel { level });
+        if wanted.is_some() {
+            self.propose_own(raise(next));
+        } else if is_due {
+            (next..=goal).for_each(|level| self.propose_own(raise(level)));
         }
     }
 }

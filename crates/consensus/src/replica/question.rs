@@ -20,8 +20,8 @@ pub(crate) enum Question {
     WordRequest(oneshot::Sender<Option<WordRequest>>),
     /// The home's word, and the cells whose peer URLs have changed.
     Word(WordRequest, oneshot::Sender<Result<(Word, Vec<Cell>), ApplyError>>),
-    /// Whether a client may access the keys of one lease, or of all leases (`None`).
-    CheckLease(Caller, Right, Option<LeaseId>, oneshot::Sender<Result<(), ApplyError>>),
+    /// Whether a client may access the keys of all leases.
+    CheckLeases(Caller, Right, oneshot::Sender<Result<(), ApplyError>>),
     /// Anything else. The function sends its own answer.
     Read(Box<dyn FnOnce(&Machine) + Send>),
 }
@@ -38,8 +38,8 @@ impl Question {
             }
             Self::WordRequest(reply) => drop(reply.send(machine.word_request())),
             Self::Word(request, reply) => drop(reply.send(machine.word(&request))),
-            Self::CheckLease(caller, right, lease, reply) => {
-                drop(reply.send(machine.check_lease_caller(&caller, right, lease)));
+            Self::CheckLeases(caller, right, reply) => {
+                drop(reply.send(machine.check_lease_caller(&caller, right, None)));
             }
         }
     }

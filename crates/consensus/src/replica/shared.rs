@@ -3,8 +3,8 @@
 mod divergence;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use crossbeam::sync::Unparker;
@@ -16,10 +16,10 @@ use tailwater_api::tenants::NodeActivity;
 use tailwater_model::fair::{Flow, Reserve, Reserved};
 use tailwater_model::{Fact, MemberId, Position};
 use tailwater_state::lessor::Lessor;
-use tailwater_state::machine::{Cell, Machine};
+use tailwater_state::machine::{AttachedKeys, Cell, Machine};
 use tokio::sync::{oneshot, watch};
 
-use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending};
+use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending, RenewalWaiter};
 use super::garbage::Throttle;
 use super::progress::Progress;
 use super::question::Question;
@@ -27,6 +27,7 @@ use super::quota::Quota;
 use super::timeline::Timeline;
 use super::turns::Turns;
 use super::upkeep::Demand;
+use super::work::{Charge, Work};
 use crate::error::REMOVED;
 use crate::replica::cells::CellsState;
 use crate::status::{LeaderReport, UpstreamLag};
@@ -41,10 +42,13 @@ pub(crate) const INBOX_MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// Pending input for the replica thread.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    pub(crate) proposals: Vec<(Flow, Pending)>,
+    pub(crate) proposals: Vec<(Flow, Work, Pending)>,
+    /// What applied commands have cost.
+    pub(crate) charges: Vec<Charge>,
     /// Whether the end of a sync will bring the next turn, so that new proposals needn't ask for one.
     pub(crate) awaits_sync: bool,
     pub(crate) barriers: Vec<BarrierWaiter>,
+    pub(crate) renewals: Vec<RenewalWaiter>,
     pub(crate) messages: Vec<Message>,
     /// The encoded size of `messages` in bytes.
     pub(crate) message_bytes: usize,
@@ -81,6 +85,8 @@ pub(crate) struct Waiter {
     pub(crate) deadline: u64,
     /// The command's size, which counts against the queue limit until it is answered.
     pub(crate) bytes: usize,
+    pub(crate) flow: Flow,
+    pub(crate) work: Work,
     /// Set if the queue was full.
     pub(crate) _reserved: Option<Box<Reserved>>,
 }
@@ -112,6 +118,9 @@ pub(crate) struct Shared {
     pub(crate) auth_bytes: AtomicUsize,
     pub(crate) next_proposal: AtomicU64,
     pub(crate) lessor: Mutex<Lessor>,
+    pub(crate) lease_ends: OnceLock<super::lease_ends::Listener>,
+    /// What a renewal needs to check its caller's rights without the apply thread.
+    pub(crate) lease_rights: Mutex<(Arc<Auth>, AttachedKeys)>,
     /// Pending questions for the apply thread. Cleared when a stop is requested.
     pub(crate) questions: Mutex<Vec<Question>>,
     /// The sequence number of the newest durable append.
@@ -132,6 +141,8 @@ pub(crate) struct Shared {
     pub(crate) bootstrapped: AtomicBool,
     /// The cell's format level in the applied state.
     pub(crate) level: AtomicU32,
+    /// The level to which the applied state rises by itself.
+    pub(crate) due_level: AtomicU32,
     pub(crate) level_wishes: Mutex<LevelWishes>,
     /// The state of the cell as of the last tick; `None` unless this member led it then.
     pub(crate) health: Mutex<Option<Health>>,
@@ -173,16 +184,19 @@ impl Shared {
         self.wake.unpark();
     }
 
-    /// Updates the size of users and roles if `facts` includes the auth state.
-    pub(crate) fn note_auth(&self, facts: &[Fact]) {
+    /// Publishes the machine's users and roles, and their size, if `facts` includes the auth state.
+    pub(crate) fn note_auth(&self, facts: &[Fact], machine: &Machine) {
         if let Some(auth) = facts.iter().rfind(|fact| matches!(fact, Fact::Auth(_))) {
             self.auth_bytes.store(auth.memory_bytes(), Ordering::Relaxed);
+            let rights = (Arc::new(machine.auth_state().1.clone()), machine.attached_keys());
+            *self.lease_rights.lock() = rights;
         }
     }
 
-    /// Records the applied format level.
-    pub(crate) fn note_level(&self, level: u32) {
-        let before = self.level.load(Ordering::Relaxed);
+    /// Records the applied format level, and the one that is due.
+    pub(crate) fn note_level(&self, machine: &Machine) {
+        self.due_level.store(machine.due_level(), Ordering::Relaxed);
+        let (before, level) = (self.level.load(Ordering::Relaxed), machine.level());
         if before == level {
             return;
         }

@@ -25,6 +25,16 @@ pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
     operations(request).all(|op| matches!(op.request, Some(pb::request_op::Request::RequestRange(_))))
 }
 
+/// Whether any branch of a txn, however deep, puts or deletes.
+pub(crate) fn writes(txn: &pb::TxnRequest) -> bool {
+    use pb::request_op::Request;
+    operations(txn).any(|op| match &op.request {
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
+        Some(Request::RequestTxn(inner)) => writes(inner),
+        Some(Request::RequestRange(_)) | None => false,
+    })
+}
+
 /// Whether the txn can be served without confirmation from the leader. That is the case if all of its range requests
 /// are serializable, or if it has none.
 pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
@@ -152,7 +162,7 @@ pub(crate) fn check_revision(asked: i64, current: Revision, compacted: Revision)
 }
 
 /// Extracts the fields that comparisons use from a key version.
-fn compared(event: &Event) -> Compared<'_> {
+pub(super) fn compared(event: &Event) -> Compared<'_> {
     let envelope = event.envelope();
     Compared {
         version: envelope.version,

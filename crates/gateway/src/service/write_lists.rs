@@ -7,26 +7,31 @@
 //! the current revision, and reserves their share of `--list-memory-bytes` until the response has been sent. A read
 //! also sees the txn's earlier puts, so those are added to it.
 //!
-//! Single-key results share one reservation, which is only made if a txn may return several values. Kubernetes' txns
-//! return at most one value, so they skip the check.
+//! Single-key results share one reservation. Kubernetes' txns return at most one value, and only if their comparison
+//! fails. They skip the check, unless the keys in memory say that it will fail, and that the value may be large.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 use tailwater_fanout::ListPermit;
-use tailwater_model::{KeyRange, Revision};
+use tailwater_model::{Event, KeyRange, Revision};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, check_len};
+use crate::service::txn::{compared, holds_for, operations};
 use crate::wire::status::{Code, Fault};
 
 /// About the size of a key's revisions, version and lease in a response.
 const KEY_EXTRA_BYTES: usize = 32;
+/// A single value up to this size needs no reservation.
+const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The memory reserved for the lists of one response. Released on drop.
 #[derive(Default)]
@@ -36,6 +41,8 @@ pub(crate) struct WriteLists {
     loose_bytes: usize,
     /// The keys that the txn has put so far, with the sizes of their values.
     puts: BTreeMap<Bytes, usize>,
+    /// The turn of a txn that returns one large value.
+    _turn: Option<OwnedSemaphorePermit>,
 }
 
 /// An encoded response together with its memory reservation.
@@ -84,11 +91,45 @@ impl Gateway {
     /// gRPC's message size limit. A txn also fails if its own lists exceed `--list-memory-bytes`.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let has_lists = match command {
-            Command::Txn(request) => values_max(request) > 1,
+            Command::Txn(request) => match values_max(request) {
+                1 if self.may_return_large_value(request) => {
+                    return Box::pin(self.reserve_value(credentials, command)).await;
+                }
+                values => values > 1,
+            },
             Command::DeleteRange(request) => returns_list(request),
             _ => false,
         };
         if has_lists { Box::pin(self.reserve_lists(credentials, command)).await } else { Ok(WriteLists::default()) }
+    }
+
+    /// Judges by the keys in memory. The keys may change before the txn is applied; the leader charges for that.
+    fn may_return_large_value(&self, txn: &pb::TxnRequest) -> bool {
+        let is_large = |event: Arc<Event>| !event.is_whole() || event.bytes().len() > SMALL_VALUE_BYTES_MAX;
+        let may_return = |op: &pb::RequestOp| match &op.request {
+            Some(Request::RequestTxn(inner)) => self.may_return_large_value(inner),
+            Some(Request::RequestRange(range)) => {
+                range.revision > 0 || self.fanout().newest(&range.key).is_some_and(is_large)
+            }
+            // A write that returns a value also replaces it.
+            _ => false,
+        };
+        for compare in &txn.compare {
+            if !compare.range_end.is_empty() || compare.target == CompareTarget::Value as i32 {
+                return operations(txn).any(may_return);
+            }
+            if !holds_for(compare, self.fanout().newest(&compare.key).iter().map(|event| compared(event))) {
+                return txn.failure.iter().any(may_return);
+            }
+        }
+        txn.success.iter().any(may_return)
+    }
+
+    async fn reserve_value(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        self.authorize_command(credentials, command).await?;
+        let turn = self.turn_for_large_value(credentials).await?;
+        let lists = self.reserve_lists(credentials, command).await?;
+        Ok(WriteLists { _turn: Some(turn).filter(|_| lists.bytes() > 0), ..lists })
     }
 
     async fn reserve_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {

@@ -20,7 +20,7 @@ pub(crate) struct AuditFlags {
     /// While the file can't be written, "continue" serving or "refuse" audited calls [default: continue]
     #[arg(long, value_parser = ["continue", "refuse"])]
     pub(crate) audit_on_failure: Option<String>,
-    /// Like --log-rotation-config-json, for the audit log; without "maxbackups" and "maxage", 10 old files are kept
+    /// Like --log-rotation-config-json, for the audit log; without "maxbackups" and "maxage", all old files are kept
     #[arg(long, default_value = r#"{"maxsize":100,"maxbackups":10}"#)]
     pub(crate) audit_rotation_config_json: String,
 }

@@ -20,7 +20,6 @@ use crate::config::roles::Roles;
 use crate::flags::Flags;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-const OLD_FILES: usize = 10;
 /// Stands for the size of the old files, if the node deletes none for their size.
 const KEPT_BYTES: u64 = 1000 << 20;
 /// These names mean the standard output.
@@ -82,7 +81,7 @@ impl AuditLog {
                 "--audit-log: that is where the ordinary log goes; name a file of its own, or \"stdout\"".into()
             );
         }
-        let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json, OLD_FILES)
+        let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json)
             .map_err(|error| format!("--audit-rotation-config-json: {error}"))?;
         let kept_bytes = rotation.kept_bytes().filter(|_| !STDOUT.contains(&&*audit.audit_log));
         Ok(Some(Arc::new(Self {

@@ -46,16 +46,19 @@ impl Settings {
         serde_json::from_value(Value::Object(named)).map_err(|error| format!("invalid log rotation config: {error}"))
     }
 
-    /// Like [`Settings::parse`], but refuses the unknown keys that etcd ignores. Keeps `maxbackups` old files, unless
-    /// the text says which to keep.
-    pub(super) fn parse_strictly(text: &str, maxbackups: usize) -> Result<Self, String> {
+    /// Like [`Settings::parse`], but refuses the unknown keys that etcd ignores.
+    pub(super) fn parse_strictly(text: &str) -> Result<Self, String> {
         let known = ["maxsize", "maxage", "maxbackups", "compress", "localtime"];
         let named: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
-        if let Some(name) = named.keys().find(|name| !known.contains(&&*name.to_lowercase())) {
-            return Err(format!("{name:?} is none of {}", known.join(", ")));
+        match named.keys().find(|name| !known.contains(&&*name.to_lowercase())) {
+            Some(name) => Err(format!("{name:?} is none of {}", known.join(", "))),
+            None => Self::parse(text),
         }
-        let says_which = named.keys().any(|name| matches!(&*name.to_lowercase(), "maxage" | "maxbackups"));
-        Self::parse(text).map(|settings| if says_which { settings } else { Self { maxbackups, ..settings } })
+    }
+
+    /// Whether no old file is ever deleted.
+    pub(super) fn keeps_all(&self) -> bool {
+        self.maxbackups == 0 && self.maxage == 0
     }
 
     /// The size of all old files, if new lines can push them out.
@@ -303,10 +306,11 @@ mod tests {
     }
 
     #[test]
-    fn strict_settings_keep_all_files_only_if_they_say_so() {
-        let kept = |text| Settings::parse_strictly(text, 10).expect("valid").kept_bytes();
-        assert_eq!([kept(r#"{"maxsize":1}"#), kept(r#"{"MaxBackups":2}"#)], [Some(10 << 20), Some(200 << 20)]);
-        assert_eq!([kept(r#"{"maxbackups":0}"#), kept(r#"{"maxage":365}"#)], [None, None]);
+    fn settings_without_a_limit_keep_all_files() {
+        let kept = |text| Settings::parse_strictly(text).map(|it| (it.keeps_all(), it.kept_bytes())).expect("valid");
+        assert_eq!(kept(r#"{"maxsize":1}"#), (true, None));
+        assert_eq!(kept(r#"{"MaxBackups":2}"#), (false, Some(200 << 20)));
+        assert_eq!(kept(r#"{"maxage":365}"#), (false, None));
     }
 
     #[test]

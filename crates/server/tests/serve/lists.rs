@@ -126,13 +126,20 @@ async fn list_memory_limit_rejects_only_large_lists() {
     let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
     let mut writes = txn.clone();
     writes.success.push(put.clone());
-    // Single values count if there are several. One, as in Kubernetes' txns, is always allowed.
-    let get = pb::RangeRequest { key: "k0000".into(), ..Default::default() };
-    let get = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(get)) };
-    for (reads, expected) in [(1, None), (100, Some(Code::ResourceExhausted))] {
-        let success = [vec![get.clone(); reads], vec![put.clone()]].concat();
-        let answer = kv.txn(pb::TxnRequest { success, ..Default::default() }).await;
-        assert_eq!(answer.err().map(|status| status.code()), expected);
+    // A large single value counts too, but only if it will be returned.
+    let get = |key: &'static str| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
+            key: key.into(),
+            ..Default::default()
+        })),
+    };
+    let full = Some(Code::ResourceExhausted);
+    for (compared, read, expected) in [("absent", "k0000", None), ("k0000", "written", None), ("k0000", "k0000", full)]
+    {
+        // This comparison holds for a key that doesn't exist.
+        let compare = vec![pb::Compare { key: compared.into(), ..Default::default() }];
+        let answer = kv.txn(pb::TxnRequest { compare, success: vec![put.clone()], failure: vec![get(read)] }).await;
+        assert_eq!(answer.err().map(|status| status.code()), expected, "{compared} {read}");
     }
     assert_eq!(kv.txn(writes.clone()).await.unwrap_err().code(), Code::ResourceExhausted);
     let pb::RangeRequest { key, range_end, .. } = everything();
@@ -169,6 +176,31 @@ async fn a_list_that_is_not_read_gives_way_to_that_of_another_connection() {
 }
 
 /// etcd rejects a streamed list with a sort order, but accepts one with only a sort target.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_holds_few_large_results_of_txns_and_unread_ones_give_way() {
+    const LARGE_BYTES: usize = 1 << 20;
+    let server = Server::start(&[]);
+    let put = pb::PutRequest { key: "large".into(), value: vec![1; LARGE_BYTES].into(), ..Default::default() };
+    server.kv().await.put(put).await.unwrap();
+    let get = pb::request_op::Request::RequestRange(pb::RangeRequest { key: "large".into(), ..Default::default() });
+    let put = pb::request_op::Request::RequestPut(pb::PutRequest { key: "small".into(), ..Default::default() });
+    let success = [get, put].map(|request| pb::RequestOp { request: Some(request) }).to_vec();
+    let txn = pb::TxnRequest { success, ..Default::default() };
+    let mut unread = Vec::new();
+    for _ in 0..5 {
+        let mut client = tonic::client::Grpc::new(connect(&server).await);
+        client.ready().await.unwrap();
+        let codec = tonic_prost::ProstCodec::<pb::TxnRequest, pb::TxnResponse>::default();
+        let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Txn");
+        unread.push(client.server_streaming(Request::new(txn.clone()), path, codec).await.unwrap().into_inner());
+    }
+    let mut ended = 0;
+    for response in &mut unread {
+        ended += usize::from(next(response).await.is_err());
+    }
+    assert_eq!(ended, 1, "the fifth has waited for the end of another");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_streamed_list_with_a_sort_target_is_sorted_as_a_list_is() {
     let server = Server::start(&[]);

@@ -18,29 +18,17 @@ use crate::{Answer, ApplyError};
 impl Machine {
     /// Checks that the caller may run this command.
     pub(super) fn check_caller(&self, caller: &Caller, command: &Command) -> Result<(), ApplyError> {
-        let leases = &self.leases;
-        let keys = |lease| leases.get(&lease).map(|record| &record.keys);
-        Ok(self.auth.check_command(caller, command, &keys)?)
+        if !self.auth.is_enabled() {
+            return Ok(());
+        }
+        let attached = self.attached.read();
+        Ok(self.auth.check_command(caller, command, &|lease| attached.get(&lease))?)
     }
 
     /// Checks that a client may access the keys of a lease, or of all leases (`None`). Inspecting a lease is a read,
     /// and a keepalive is a write.
     pub fn check_lease_caller(&self, caller: &Caller, right: Right, lease: Option<LeaseId>) -> Result<(), ApplyError> {
-        self.auth.check_known(caller)?;
-        if !self.auth.is_enabled() || self.auth.check_root(caller).is_ok() {
-            return Ok(());
-        }
-        let leases = &self.leases;
-        let keys = |lease| leases.get(&lease).map(|record| &record.keys);
-        match lease {
-            Some(lease) => self.auth.check_lease(caller, right, lease, &keys)?,
-            None => {
-                for lease in leases.keys() {
-                    self.auth.check_lease(caller, right, *lease, &keys)?;
-                }
-            }
-        }
-        Ok(())
+        self.attached.check(&self.auth, caller, right, lease)
     }
 
     /// Applies an auth command.

@@ -205,7 +205,7 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         let remaining = value.try_get_i64().ok()?;
         let granted = Position(value.try_get_u64().unwrap_or(0));
         let owner = std::str::from_utf8(value).ok()?.into();
-        machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, owner, ..Default::default() });
+        machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, owner });
     } else if key.starts_with(QUOTA) {
         machine.tenants.load(tenants::Quota::decode(value).ok()?);
     } else if let Some(prefix) = key.strip_prefix(COUNTING) {

@@ -183,7 +183,7 @@ pub(super) fn key_value(meta: &KeyMeta, event: Option<&Event>) -> mvccpb::KeyVal
         create_revision: meta.create_revision.0,
         mod_revision: meta.mod_revision.0,
         version: meta.version,
-        value: event.map_or_else(bytes::Bytes::new, |event| bytes::Bytes::copy_from_slice(event.value())),
+        value: event.map_or_else(bytes::Bytes::new, |event| event.bytes().slice_ref(event.value())),
         lease: meta.lease.0,
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write;
-use tailwater_model::{LeaseId, Position};
+use tailwater_model::{LeaseId, Position, Revision};
 
 use super::{Machine, MachineError, encode, header};
 use crate::{Answer, ApplyError};
@@ -25,8 +25,6 @@ pub(crate) struct LeaseRecord {
     pub(crate) granted: Position,
     /// The user whose quota it counts against; empty if none.
     pub(crate) owner: Box<str>,
-    /// Attached keys.
-    pub(crate) keys: BTreeSet<Bytes>,
 }
 
 /// A change that affects the leader's lease timers.
@@ -40,7 +38,29 @@ pub enum LeaseChange {
     Gone(LeaseId),
 }
 
+/// A lease that a command has removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EndedLease {
+    /// The lease.
+    pub id: LeaseId,
+    /// The keys that were deleted with it.
+    pub keys: BTreeSet<Bytes>,
+    /// The revision that has deleted them, if there were any.
+    pub revision: Revision,
+}
+
 impl Machine {
+    /// Remembers the leases that end, until [`Machine::take_ended_leases`].
+    pub fn collect_ended_leases(&mut self) {
+        self.ended_leases = Some(Vec::new());
+    }
+
+    /// Returns the leases that have ended since [`Machine::collect_ended_leases`], and stops collecting them.
+    pub fn take_ended_leases(&mut self) -> Vec<EndedLease> {
+        self.ended_leases.take().unwrap_or_default()
+    }
+
     pub(super) fn lease_grant(
         &mut self,
         request: &pb::LeaseGrantRequest,
@@ -98,11 +118,15 @@ impl Machine {
         let Some(lease) = self.leases.remove(&id) else { return false };
         self.tenants.count_lease(&lease.owner, -1);
         let mut step = self.begin();
-        for key in lease.keys {
-            let meta = self.index.latest(&key).expect("an attached key is live");
+        let keys = self.attached.take(id);
+        for key in &keys {
+            let meta = self.index.latest(key).expect("an attached key is live");
             self.delete_key(&mut step, &meta);
         }
-        self.end(&step);
+        let revision = self.end(&step);
+        if let Some(ended) = &mut self.ended_leases {
+            ended.push(EndedLease { id, keys, revision });
+        }
         self.store(encode::lease_key(id), None);
         self.output.leases.push(LeaseChange::Gone(id));
         self.note_ended(id);
@@ -114,11 +138,11 @@ impl Machine {
         if old == new {
             return;
         }
-        if let Some(lease) = self.leases.get_mut(&old) {
-            lease.keys.remove(key);
+        if old != LeaseId(0) {
+            self.attached.detach(old, key);
         }
-        if let Some(lease) = self.leases.get_mut(&new) {
-            lease.keys.insert(Bytes::copy_from_slice(key));
+        if self.leases.contains_key(&new) {
+            self.attached.attach(new, Bytes::copy_from_slice(key));
         }
     }
 }

@@ -363,6 +363,7 @@ fn stored_state_rebuilds_the_same_machine() {
     let rows = world.memory.state.iter().map(|(key, value)| (key.clone().into(), value.clone().into()));
     let loaded = Machine::load(index, world.machine.state(), rows).unwrap();
     assert_eq!(loaded.leases(), world.machine.leases());
+    assert_eq!(*loaded.attached.read(), *world.machine.attached.read());
     assert_eq!(loaded.facts(), world.machine.facts());
     assert_eq!(loaded.cell(), world.machine.cell());
     assert_eq!(loaded.cluster_id, 9);

@@ -1,15 +1,22 @@
 //! Linearizable reads. The leader confirms its leadership once for all waiting reads, and responds with the confirmed
 //! position after applying it. A read only joins a confirmation that starts after the read arrived.
+//!
+//! Renewals of leases join the same confirmations, but don't wait for the apply thread.
 
 use std::collections::VecDeque;
 
 use raft::eraftpb::Message;
 use raft::{RawNode, ReadState, StateRole};
-use tailwater_model::Position;
+use tailwater_model::{LeaseId, Position};
+use tokio::sync::oneshot;
 
 use super::BarrierWaiter;
+use super::costs::Costs;
 use super::store::RaftStore;
 use crate::ProposeError;
+
+/// Gets the leases whose revocation may be committed, but isn't applied yet. Other nodes may already show it.
+pub(crate) type RenewalWaiter = oneshot::Sender<Result<Vec<LeaseId>, ProposeError>>;
 
 /// Everything that waits for a confirmation of leadership. At most one confirmation is in flight.
 #[derive(Default)]
@@ -26,6 +33,7 @@ pub(super) struct Barriers {
 #[derive(Default)]
 struct Batch {
     reads: Vec<BarrierWaiter>,
+    renewals: Vec<RenewalWaiter>,
     /// Requests from members that may have lost entries.
     recovering: Vec<Message>,
 }
@@ -33,6 +41,10 @@ struct Batch {
 impl Barriers {
     pub(super) fn add_read(&mut self, waiter: BarrierWaiter) {
         self.waiting.reads.push(waiter);
+    }
+
+    pub(super) fn add_renewal(&mut self, waiter: RenewalWaiter) {
+        self.waiting.renewals.push(waiter);
     }
 
     /// Queues a recovering member's request in place of its earlier one.
@@ -43,7 +55,8 @@ impl Barriers {
 
     /// Whether a confirmation should start.
     pub(super) fn is_due(&self) -> bool {
-        self.in_flight.is_none() && !(self.waiting.reads.is_empty() && self.waiting.recovering.is_empty())
+        let Batch { reads, renewals, recovering } = &self.waiting;
+        self.in_flight.is_none() && !(reads.is_empty() && renewals.is_empty() && recovering.is_empty())
     }
 
     pub(super) fn awaits_applied(&self) -> bool {
@@ -61,8 +74,10 @@ impl Barriers {
     pub(super) fn retry(&mut self, node: &mut RawNode<RaftStore>, ticks: u64, retry_ticks: u64) {
         let Some((overdue, _)) = self.in_flight.take_if(|(_, asked)| ticks - *asked >= retry_ticks) else { return };
         self.waiting.reads.splice(..0, overdue.reads);
+        self.waiting.renewals.splice(..0, overdue.renewals);
         self.waiting.recovering.splice(..0, overdue.recovering);
         self.waiting.reads.retain(|waiter| !waiter.is_closed());
+        self.waiting.renewals.retain(|waiter| !waiter.is_closed());
         // A follower would forward the request to the leader, with a sequence number that isn't that leader's. The
         // driver is about to notice the leader change, and will fail these waiters.
         if self.is_due() && node.raft.state == StateRole::Leader {
@@ -71,9 +86,13 @@ impl Barriers {
     }
 
     /// Handles raft's confirmation. Returns the requests of recovering members that can now be answered.
-    pub(super) fn on_read_index(&mut self, state: &ReadState, applied: Position) -> Vec<Message> {
+    pub(super) fn on_read_index(&mut self, state: &ReadState, applied: Position, costs: &Costs) -> Vec<Message> {
         let is_newest = state.request_ctx == self.sequence.to_be_bytes();
         let Some((batch, _)) = self.in_flight.take_if(|_| is_newest) else { return Vec::new() };
+        if !batch.renewals.is_empty() {
+            let revoked = costs.revoked_leases();
+            send_all(batch.renewals, || Ok(revoked.clone()));
+        }
         self.confirmed.push_back((state.index, batch.reads));
         self.answer(applied);
         batch.recovering
@@ -90,13 +109,16 @@ impl Barriers {
     pub(super) fn abandon(&mut self) {
         let (in_flight, _) = self.in_flight.take().unwrap_or_default();
         send_all(in_flight.reads, || Err(ProposeError::LeaderChanged));
-        send_all(std::mem::take(&mut self.waiting).reads, || Err(ProposeError::NoLeader));
+        send_all(in_flight.renewals, || Err(ProposeError::LeaderChanged));
+        let waiting = std::mem::take(&mut self.waiting);
+        send_all(waiting.reads, || Err(ProposeError::NoLeader));
+        send_all(waiting.renewals, || Err(ProposeError::NoLeader));
     }
 }
 
-fn send_all(reads: Vec<BarrierWaiter>, result: impl Fn() -> Result<Position, ProposeError>) {
-    for read in reads {
+fn send_all<T>(waiters: Vec<oneshot::Sender<T>>, result: impl Fn() -> T) {
+    for waiter in waiters {
         // The caller may have stopped waiting.
-        let _ = read.send(result());
+        let _ = waiter.send(result());
     }
 }

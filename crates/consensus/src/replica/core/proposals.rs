@@ -1,6 +1,8 @@
 //! Batches commands into raft entries. Commands that arrive while one batch is being synced form the next entry. If they
 //! don't all fit, their flows take turns. That is safe, because waiting calls are concurrent.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::{wire, write};
@@ -9,6 +11,7 @@ use tailwater_state::entry::ENTRY_FORMAT;
 
 use super::{Change, ReplicaCore};
 use crate::ProposeError;
+use crate::replica::work::{Charge, Work};
 
 /// A batch with fewer commands than this is never delayed to wait for more.
 const GATHERED_MIN: usize = 64;
@@ -41,15 +44,26 @@ pub(crate) struct Pending {
 impl ReplicaCore {
     /// Queues a command, which is proposed once this member is the leader and ready to serve.
     pub(crate) fn propose(&mut self, pending: Pending) {
-        self.propose_in(Flow::URGENT, pending);
+        self.propose_in(Flow::URGENT, Work::default(), pending);
     }
 
     /// Like [`ReplicaCore::propose`], for a client's command.
-    pub(crate) fn propose_in(&mut self, flow: Flow, pending: Pending) {
-        match pending.change {
-            Some(_) => self.changes.push_back(pending),
-            None => self.queue.push(flow, pending.command.len(), pending),
+    pub(crate) fn propose_in(&mut self, flow: Flow, work: Work, pending: Pending) {
+        if pending.change.is_some() {
+            self.changes.push_back(pending);
+        } else if let Some(pending) = self.costs.hold(flow, work, pending) {
+            self.queue.push(flow, pending.command.len(), pending);
         }
+    }
+
+    /// Records what a client's command has cost.
+    pub(crate) fn charge(&mut self, charge: Charge) {
+        self.costs.charge(charge);
+    }
+
+    /// Pays off the clients' debts for one tick of this length.
+    pub(crate) fn pay_debts(&mut self, interval: Duration) {
+        self.costs.tick(interval);
     }
 
     /// Skips the commit broadcast while commands are queued, because the next append will carry the commit index. Under
@@ -73,6 +87,7 @@ impl ReplicaCore {
         let wanted = |pending: &Pending| pending.proposal_id == 0 || pending.proposal_id > proposal_id;
         self.queue.retain(wanted);
         self.changes.retain(wanted);
+        self.costs.withdraw(proposal_id);
     }
 
     /// Sets the time of the next batches, in Unix milliseconds. Call it only if the cell keeps notes.
@@ -109,6 +124,9 @@ impl ReplicaCore {
     /// can reveal that the followers are ahead and that one of them should lead. Raft accepts no proposals during a
     /// leadership transfer, so queued commands wait for its outcome.
     pub(super) fn propose_queued(&mut self) {
+        if self.costs.has_waiting() {
+            self.costs.release(&mut self.queue);
+        }
         let nothing = self.queue.is_empty() && self.changes.is_empty();
         let handing_over = self.node.raft.lead_transferee.is_some();
         if nothing || handing_over || self.held_back || !self.serves() || self.persisted < self.batch {
@@ -144,8 +162,11 @@ impl ReplicaCore {
             batch.insert(0, Pending { proposal_id: 0, command, change: None });
         }
         let data = entry_data(&batch);
-        self.uncommitted.push_back((self.node.raft.raft_log.last_index() + 1, data.len()));
+        let index = self.node.raft.raft_log.last_index() + 1;
+        self.uncommitted.push_back((index, data.len()));
+        self.costs.on_proposed(&batch, index);
         if let Err(error) = self.node.propose(Vec::new(), data) {
+            self.costs.on_proposed(&batch, 0);
             self.uncommitted.pop_back();
             tracing::debug!(%error, "proposals were not taken");
             self.stamps.last = (0, 0);

@@ -284,6 +284,11 @@ impl Cluster {
     /// Runs each member once and delivers its messages. Returns `false` if there were none.
     pub(super) fn exchange(&mut self) -> bool {
         self.nodes.values_mut().for_each(|node| node.work(false));
+        self.deliver_mail()
+    }
+
+    /// Delivers the messages that were sent. Returns `false` if there were none.
+    pub(super) fn deliver_mail(&mut self) -> bool {
         let mail = std::mem::take(&mut *self.mail.lock());
         let has_mail = !mail.is_empty();
         self.deliver(mail);
@@ -385,8 +390,12 @@ impl Cluster {
     }
 
     pub(super) fn call<T: 'static>(&mut self, call: impl Future<Output = T> + 'static) -> Call<T> {
-        let _guard = self.runtime.enter();
-        let mut call = Call::new(call);
+        // A call may start a timer at any poll.
+        let (runtime, mut call) = (self.runtime.handle().clone(), Box::pin(call));
+        let mut call = Call::new(std::future::poll_fn(move |context| {
+            let _inside = runtime.enter();
+            call.as_mut().poll(context)
+        }));
         // A call that the handle itself rejects completes immediately.
         match call.poll() {
             Some(answer) => Call(Box::pin(std::future::ready(answer))),

@@ -40,3 +40,37 @@ fn leases_that_are_renewed_together_are_answered_in_order() {
     let call = cluster.call(async move { consensus.lease_keep_alive_all(vec![LeaseId(3)]).await });
     assert!(matches!(cluster.wait(call), Err(ProposeError::NoLeader)));
 }
+
+/// Steps all threads except the leader's apply thread.
+fn run_without_apply(cluster: &mut Cluster, leader: u64) {
+    for _ in 0..20 {
+        for id in 1..=3 {
+            for thread in [0, 1, 2].into_iter().filter(|thread| (id, *thread) != (leader, 2)) {
+                cluster.node(id).turn(thread);
+            }
+        }
+        cluster.deliver_mail();
+    }
+}
+
+#[test]
+fn a_renewal_waits_for_the_apply_thread_only_if_its_lease_is_being_revoked() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader();
+    for id in [1, 2] {
+        cluster.ask(leader, Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 })).unwrap();
+    }
+    let mut revoke = cluster.propose(leader, Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 2 }));
+    run_without_apply(&mut cluster, leader);
+    let [mut kept, mut revoked] = [1, 2].map(LeaseId).map(|id| {
+        let consensus = cluster.node(leader).consensus.clone();
+        cluster.call(async move {
+            consensus.check_lease(Caller::default(), Right::Write, Some(id)).await?;
+            consensus.lease_keep_alive(id).await
+        })
+    });
+    run_without_apply(&mut cluster, leader);
+    assert!(matches!(kept.poll(), Some(Ok(Some(60)))));
+    assert!(revoke.poll().is_none() && revoked.poll().is_none());
+    assert_eq!(cluster.wait(revoked).unwrap(), None);
+}

@@ -1,5 +1,6 @@
 //! Tests a cell's format level, and the table of terms that level 2 introduces.
 
+use tailwater_api::tenants::{self, quotas_request::Change};
 use tailwater_api::write;
 use tailwater_model::{Position, TailError};
 use tailwater_state::machine::member_message;
@@ -191,4 +192,24 @@ fn a_copied_state_brings_the_level_and_the_terms() {
         assert_ne!(follow(before), Some(TailError::OtherHistory), "restarted: {is_restarted}");
         assert_eq!(follow(other), Some(TailError::OtherHistory), "restarted: {is_restarted}");
     }
+}
+
+#[test]
+fn a_cell_with_quotas_stays_at_their_first_level_until_all_members_have_ceilings() {
+    let mut cluster = Cluster::new(3);
+    cluster.levels.lock().extend((1..=3).map(|id| (id, 8)));
+    let leader = cluster.leader();
+    let limits = Some(tenants::Amounts { keys: Some(1), ..Default::default() });
+    let change = Change::Set(tenants::Quota { prefix: "/a/".into(), limits, ..Default::default() });
+    for level in 2..=7 {
+        cluster.ask(leader, Command::RaiseLevel(write::RaiseLevel { level })).unwrap();
+    }
+    cluster.ask(leader, Command::Quotas(tenants::QuotasRequest { change: Some(change) }.into())).unwrap();
+    cluster.ticks(2 * LONG);
+    assert_eq!(levels(&cluster), [7, 7, 7]);
+    cluster.levels.lock().clear();
+    cluster.ticks(10);
+    assert_eq!(levels(&cluster), [7, 7, 7], "the last member may still go back");
+    cluster.ticks(LONG);
+    assert_eq!(levels(&cluster), [9, 9, 9]);
 }

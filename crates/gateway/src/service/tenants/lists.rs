@@ -2,7 +2,8 @@
 //! ended. Only the connection that holds the most is refused at once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,13 +13,14 @@ use tailwater_api::tenants::Activity;
 use tailwater_fanout::{RangeAnswer, RangeQuery, ReadError};
 use tailwater_model::fair::Flow;
 use tailwater_model::readable;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Turns, names};
 use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, Chunks};
-use crate::wire::status::Code;
+use crate::wire::status::{Code, Fault};
 
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A response that hasn't moved for this long may be ended.
@@ -26,6 +28,9 @@ const STALL_MAX: Duration = Duration::from_secs(2);
 /// The list whose turn it is looks for freed memory this often, and tries again at least every `LOOKS_MAX` looks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const LOOKS_MAX: usize = 100;
+/// How many txns that return one large value a client may have, until their responses are sent. Each value is read
+/// while all writes wait.
+const LARGE_VALUES_MAX: usize = 4;
 const ENDED: &str = "tailwater: this response went unread while other lists needed its memory";
 
 #[derive(Default)]
@@ -33,12 +38,16 @@ pub(super) struct Lists {
     turns: Turns,
     /// The responses that hold memory, by their address.
     held: Mutex<BTreeMap<usize, Arc<Held>>>,
+    /// The turns for txns that return one large value, by client.
+    large_values: Mutex<BTreeMap<Flow, Weak<Semaphore>>>,
 }
 
 struct Held {
     flow: Flow,
     /// The client, with the bytes of this response.
     row: Activity,
+    /// Whether it is the response to a write, which may hold a turn for a large value.
+    has_turn: bool,
     /// The rest of the response, and when the client last took a part. `None` once it was ended.
     rest: Mutex<Option<(Answer, Instant)>>,
 }
@@ -64,10 +73,13 @@ impl Lists {
             .cloned()
     }
 
-    fn end_a_stalled_response(&self) {
+    /// Ends a response that nobody reads: with `client`, one that may hold a turn of that client.
+    fn end_a_stalled_response(&self, client: Option<Flow>) {
         let now = Instant::now();
         let is_stalled = |held: &Held| held.rest.lock().as_ref().is_some_and(|(_, moved)| now - *moved >= STALL_MAX);
-        let Some(held) = self.of_largest_holder(is_stalled) else { return };
+        let is_fit =
+            |held: &Held| client.is_none_or(|client| held.flow.client() == client && held.has_turn) && is_stalled(held);
+        let Some(held) = self.of_largest_holder(is_fit) else { return };
         self.held.lock().remove(&Arc::as_ptr(&held).addr());
         *held.rest.lock() = None;
         let Activity { name, address, unread_bytes, .. } = &held.row;
@@ -116,7 +128,7 @@ impl Gateway {
                     result => return result,
                 }
                 for _ in 0..LOOKS_MAX {
-                    lists.end_a_stalled_response();
+                    lists.end_a_stalled_response(None);
                     if self.fanout().list_bytes() < held || Instant::now() >= deadline {
                         break;
                     }
@@ -128,12 +140,38 @@ impl Gateway {
         Err(ReadError::TooManyRequests)
     }
 
+    /// Waits until the client has few enough txns under way that return one large value.
+    pub(crate) async fn turn_for_large_value(&self, by: &Credentials) -> Result<OwnedSemaphorePermit, Fault> {
+        let client = by.flow(&self.user_of(by)).client();
+        let turns = {
+            let mut all = self.tenants().lists.large_values.lock();
+            all.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let turns = Arc::new(Semaphore::new(LARGE_VALUES_MAX));
+                all.retain(|_, turns| turns.strong_count() > 0);
+                all.insert(client, Arc::downgrade(&turns));
+                turns
+            })
+        };
+        let deadline = Instant::now() + self.config().request_timeout;
+        let mut turn = pin!(turns.acquire_owned());
+        while Instant::now() < deadline {
+            if let Ok(turn) = timeout(STALL_MAX / 4, &mut turn).await {
+                return Ok(turn.expect("the semaphore is never closed"));
+            }
+            self.tenants().lists.end_a_stalled_response(Some(client));
+        }
+        self.fanout().count_refused_list();
+        Err(ReadError::TooManyRequests.into())
+    }
+
     /// Makes a response that holds list memory known, so that it can be ended.
     pub(super) fn hold(&self, by: &Credentials, answer: Answer) -> Answer {
         let user = self.user_of(by);
         let row = names::row(by.name(&user).as_bytes(), Some(by.origin.ip()));
         let row = Activity { unread_bytes: answer.list_bytes() as u64, ..row };
-        let held = Arc::new(Held { flow: by.flow(&user), row, rest: Mutex::new(Some((answer, Instant::now()))) });
+        let has_turn = matches!(answer, Answer::Counted(_));
+        let held =
+            Arc::new(Held { flow: by.flow(&user), row, has_turn, rest: Mutex::new(Some((answer, Instant::now()))) });
         self.tenants().lists.held.lock().insert(Arc::as_ptr(&held).addr(), held.clone());
         Answer::Stream(Box::new(Sending(self.clone(), held)))
     }

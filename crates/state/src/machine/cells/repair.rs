@@ -28,7 +28,9 @@ impl Machine {
             misfit: misfit.map(|error| error.to_string()).unwrap_or_default(),
             left: self.left(),
             auth: request.with_state.then(|| self.auth.to_facts().into()),
-            leases: leases.map(|(id, ttl, lease)| HeldLease { id: id.0, ttl, keys: lease.keys.len() as u64 }).collect(),
+            leases: leases
+                .map(|(id, ttl, _)| HeldLease { id: id.0, ttl, keys: self.attached.count(id) as u64 })
+                .collect(),
             ..Inspected::default()
         }
     }

@@ -70,7 +70,7 @@ impl Machine {
             self.set_lease(LeaseId(lease.id), lease.ttl);
         }
         for id in gone.iter().copied().map(LeaseId) {
-            if self.leases.get(&id).is_some_and(|lease| lease.keys.is_empty()) {
+            if self.attached.count(id) == 0 {
                 self.revoke(id);
             }
         }

@@ -1,0 +1,193 @@
+//! Makes clients take turns by the time that their commands take to apply.
+//!
+//! Nothing overtakes inside raft, and a small request can cause much work. So each client may have only about
+//! [`OPEN_MAX`] of such work between this queue and the end of its apply, estimated from its last commands. The apply
+//! thread reports what each really took. A client that has run up a debt waits while others want to write.
+//!
+//! All this only chooses the order of concurrent commands. No verdict depends on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tailwater_model::LeaseId;
+use tailwater_model::fair::{FairQueue, Flow};
+
+use super::Pending;
+use crate::replica::work::{Charge, RANGE_WEIGHT, Work};
+
+/// The estimated time of a client's open commands, above which its next one waits.
+const OPEN_MAX: Duration = Duration::from_millis(10);
+/// Cheap commands may be followed by expensive ones, so the estimate has a floor. At most 64 ranges are open then.
+const RANGE_TIME_MIN: Duration = OPEN_MAX.checked_div(64).expect("not zero");
+/// A client that owes more than this waits.
+const DEBT_FREE: Duration = Duration::from_millis(50);
+/// Bounds the wait after one huge command, so that the client's next calls don't time out.
+const DEBT_MAX: Duration = Duration::from_millis(500);
+/// A client counts as active for this many ticks after a command.
+const ACTIVE_TICKS: u64 = 10;
+
+/// The accounts of the clients that have lately caused more work than their bytes.
+#[derive(Default)]
+pub(super) struct Costs {
+    accounts: BTreeMap<Flow, Account>,
+    /// The commands that wait for their client's turn, by client.
+    waiting: BTreeMap<Flow, FairQueue<(Flow, Work, Pending)>>,
+    /// The commands that have had their turn and aren't applied yet, by proposal ID.
+    open: BTreeMap<u64, Open>,
+    /// The last two clients that sent commands, newest first, each with the tick of its last one.
+    recent: [(Flow, u64); 2],
+    ticks: u64,
+}
+
+struct Account {
+    /// The estimated time of a command with [`RANGE_WEIGHT`].
+    range_time: Duration,
+    open_weight: u32,
+    debt: Duration,
+    used_tick: u64,
+}
+
+struct Open {
+    client: Flow,
+    work: Work,
+    /// The index of its entry, once it is proposed.
+    index: Option<u64>,
+}
+
+impl Default for Account {
+    fn default() -> Self {
+        Self { range_time: OPEN_MAX, open_weight: 0, debt: Duration::ZERO, used_tick: 0 }
+    }
+}
+
+impl Account {
+    fn has_room(&self, weight: u32) -> bool {
+        let open = self.range_time * self.open_weight.saturating_add(weight) / RANGE_WEIGHT;
+        self.debt <= DEBT_FREE && (self.open_weight == 0 || open <= OPEN_MAX)
+    }
+}
+
+impl Costs {
+    /// Takes a client's command, or returns it if it needn't wait for a turn.
+    #[inline]
+    pub(super) fn hold(&mut self, flow: Flow, work: Work, pending: Pending) -> Option<Pending> {
+        if flow == Flow::URGENT {
+            // The cluster's own commands keep their order, but renewals must know of its revocations too.
+            if work.revokes.is_some() {
+                self.open.insert(pending.proposal_id, Open { client: flow, work, index: None });
+            }
+            return Some(pending);
+        }
+        let client = flow.client();
+        if self.recent[0].0 != client {
+            self.recent[1] = self.recent[0];
+        }
+        self.recent[0] = (client, self.ticks);
+        let is_in_debt = || self.accounts.get(&client).is_some_and(|account| account.debt > DEBT_FREE);
+        if !work.is_heavy() && (work.is_plain() || !is_in_debt()) {
+            return Some(pending);
+        }
+        self.waiting.entry(client).or_default().push(flow, work.weight as usize, (flow, work, pending));
+        None
+    }
+
+    /// Moves the commands whose turn has come to `queue`.
+    pub(super) fn release(&mut self, queue: &mut FairQueue<Pending>) {
+        self.waiting.retain(|&client, waiting| {
+            let account = self.accounts.entry(client).or_default();
+            account.used_tick = self.ticks;
+            if !has_rivals(self.recent, client, self.ticks) {
+                account.debt = Duration::ZERO;
+            }
+            while !waiting.is_empty() && account.has_room(u32::try_from(waiting.next_bytes(0)).unwrap_or(u32::MAX)) {
+                for (flow, work, pending) in waiting.take(0) {
+                    account.open_weight += work.weight;
+                    self.open.insert(pending.proposal_id, Open { client, work, index: None });
+                    queue.push(flow, pending.command.len(), pending);
+                }
+            }
+            !waiting.is_empty()
+        });
+    }
+
+    /// Whether any command waits for its turn.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Notes that a batch is the entry at `index`. 0 means that raft has refused it.
+    pub(super) fn on_proposed(&mut self, batch: &[Pending], index: u64) {
+        if self.open.is_empty() {
+            return;
+        }
+        for pending in batch {
+            if let Some(open) = self.open.get_mut(&pending.proposal_id) {
+                open.index = Some(index);
+            }
+        }
+    }
+
+    pub(super) fn on_applied(&mut self, applied: u64) {
+        self.close(|_, open| open.index.is_some_and(|index| index <= applied));
+    }
+
+    /// Records what a command has cost.
+    pub(super) fn charge(&mut self, Charge { client, weight, time }: Charge) {
+        let account = self.accounts.entry(client).or_default();
+        let measured = time * RANGE_WEIGHT / weight.max(1);
+        // One expensive command raises the estimate at once, and several cheap ones lower it.
+        account.range_time = measured.max(account.range_time / 2).max(RANGE_TIME_MIN);
+        account.used_tick = self.ticks;
+        if client != Flow::URGENT && has_rivals(self.recent, client, self.ticks) {
+            account.debt = (account.debt + time).min(DEBT_MAX);
+        }
+    }
+
+    /// Pays off debts. All debtors together get half of the time that has passed.
+    pub(super) fn tick(&mut self, interval: Duration) {
+        self.ticks += 1;
+        let debtors = self.accounts.values().filter(|account| !account.debt.is_zero()).count();
+        let share = interval / 2 / u32::try_from(debtors).unwrap_or(u32::MAX).max(1);
+        self.accounts.retain(|_, account| {
+            account.debt = account.debt.saturating_sub(share);
+            account.open_weight > 0 || !account.debt.is_zero() || self.ticks - account.used_tick <= ACTIVE_TICKS
+        });
+    }
+
+    /// Returns the leases whose revocation may be committed, but isn't applied here yet.
+    pub(super) fn revoked_leases(&self) -> Vec<LeaseId> {
+        self.open.values().filter(|open| open.index.is_some()).filter_map(|open| open.work.revokes).collect()
+    }
+
+    /// Forgets the commands up to this proposal ID that aren't in the log.
+    pub(super) fn withdraw(&mut self, proposal_id: u64) {
+        self.waiting.retain(|_, waiting| {
+            waiting.retain(|(_, _, pending)| pending.proposal_id > proposal_id);
+            !waiting.is_empty()
+        });
+        self.close(|id, open| id <= proposal_id && open.index.is_none());
+    }
+
+    /// Forgets everything, and returns the commands that were waiting.
+    pub(super) fn abandon(&mut self) -> impl Iterator<Item = Pending> + use<> {
+        let waiting = std::mem::take(self).waiting.into_values();
+        waiting.flat_map(|mut waiting| waiting.take(usize::MAX)).map(|(_, _, pending)| pending)
+    }
+
+    fn close(&mut self, is_over: impl Fn(u64, &Open) -> bool) {
+        for (_, open) in self.open.extract_if(.., |id, open| is_over(*id, open)) {
+            if open.client != Flow::URGENT {
+                let account = self.accounts.get_mut(&open.client).expect("an account with open commands is kept");
+                account.open_weight -= open.work.weight;
+            }
+        }
+    }
+}
+
+/// Whether another client than this one is active.
+fn has_rivals(recent: [(Flow, u64); 2], client: Flow, ticks: u64) -> bool {
+    recent.iter().any(|&(other, tick)| ![client, Flow::URGENT].contains(&other) && ticks - tick <= ACTIVE_TICKS)
+}
+
+#[cfg(test)]
+mod tests;
