@@ -66,7 +66,8 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             let stack = Stack::new(&common, program, false)?;
             let has_quota = noise == Noise::Deletes && program.subcommand.is_some();
             let nodes = start(&stack, path, (noise, has_quota), tool).await?;
-            let has_top = program.subcommand.is_some() && program.name != BEFORE;
+            // `top` ranks by calls and bytes, and slow comparisons have few of both.
+            let has_top = program.subcommand.is_some() && program.name != BEFORE && noise != Noise::Compares;
             sleep(Duration::from_secs(if has_top { FORGOTTEN_SECONDS.saturating_sub(seconds) } else { 0 })).await;
             let (values, top) = measure(&nodes, (noise, has_quota), Duration::from_secs(seconds), tool).await?;
             let scenario = format!("{noise:?}, {path}").to_lowercase();

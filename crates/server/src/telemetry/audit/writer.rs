@@ -48,7 +48,7 @@ impl AuditLog {
     /// Fails if the file can't be opened.
     pub(crate) fn start(self: &Arc<Self>, problems: Problems) -> anyhow::Result<Writing> {
         let mut writer = Writer::open(self).with_context(|| format!("--audit-log={}", self.path))?;
-        if self.rotation.keeps_all() && !super::STDOUT.contains(&&*self.path) {
+        if self.rotation.keeps_all() && !STDOUT.contains(&&*self.path) {
             tracing::warn!(
                 "no old audit file is ever deleted: add \"maxbackups\" or \"maxage\" to --audit-rotation-config-json, or \
                  delete them yourself"
