@@ -30,8 +30,8 @@ impl ChannelConfig {
     /// # Errors
     /// Fails if `origin` is not a URL.
     pub fn endpoint(&self, origin: &str) -> Result<Endpoint, http::uri::InvalidUri> {
-        // If another crate enables tonic's TLS feature, tonic rejects an https: URL unless TLS is configured in tonic
-        // itself.
+        // Give tonic an http: URL, and leave TLS to the connector. If another crate enables tonic's TLS feature, tonic
+        // rejects an https: URL unless TLS is configured in tonic itself.
         let plain: Uri = origin.replacen("https://", "http://", 1).parse()?;
         Ok(Endpoint::from(plain)
             .origin(origin.parse()?)

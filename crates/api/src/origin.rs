@@ -21,7 +21,8 @@ pub fn is_unanswered(status: &Status) -> bool {
     if status.source().is_some() {
         return true;
     }
-    // An error at the end of a stream comes without headers.
+    // A content type other than gRPC means that a proxy responded. A missing content type proves nothing, because an
+    // error at the end of a stream comes without headers.
     if status.metadata().contains_key(CONTENT_TYPE) && !is_grpc(status.metadata()) {
         return true;
     }

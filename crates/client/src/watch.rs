@@ -106,7 +106,8 @@ impl Watch {
         self.repeats -= repeated;
         answer.events.drain(..repeated);
         if repeated > 0 && answer.events.is_empty() {
-            // Without its events, this response would look like a progress notification.
+            // Drop the response unless it cancels the watch. Without its events, it would look like a progress
+            // notification.
             return answer.canceled;
         }
         self.note(answer);

@@ -53,8 +53,8 @@ impl Gateway {
             return self.call_forwarded(origin, method, head, body).await;
         }
         let response = match (self.routes(), self.forwarder()) {
-            // A node that forwards without a routing header doesn't have the table of cells. It sends no revision
-            // floors, so its clients could see revisions go backwards.
+            // Refuse a call that was forwarded without a routing header, because its sender doesn't have the table of
+            // cells. Such a node sends no revision floors, so its clients could see revisions go backwards.
             (Some(_), _) if is_forwarded => return refusal(&Fault::other_cell()),
             (Some(routes), _) => {
                 name_peer(&mut head.headers, peer);

@@ -3,9 +3,9 @@
 //! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Small ones are
 //! [batched](crate::wire::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
 //!
-//! A read goes to one replica that holds all of its ranges. Results
-//! from several replicas of a cell are never merged ([`Cells`] joins those of several cells). A watch stream is split up
-//! by [`watch`], since its watchers may need different replicas.
+//! A read goes to one replica that holds all of its ranges. Results from several replicas of one cell are never merged,
+//! but [`Cells`] merges the results from different cells. A watch stream is split up by [`watch`], since its watchers
+//! may need different replicas.
 //!
 //! Every forwarded call and response carries the highest position served so far. So a lagging replica never returns an
 //! older state than any client of this gateway has already seen.

@@ -247,7 +247,7 @@ where
                     return Poll::Pending;
                 }
                 let error = error.take();
-                // Don't wait for the client during shutdown either.
+                // Poll the socket's shutdown only once, so that an unresponsive client can't delay the close.
                 let _ = Pin::new(&mut self.io).poll_shutdown(cx);
                 return Poll::Ready(error.map_or(Ok(()), Err));
             }
@@ -590,7 +590,7 @@ where
             return broken(Reason::CompressionError, UNREADABLE);
         }
         if matches!(self.state, State::Left) {
-            // The stream was opened after the GOAWAY. More of its frames may follow.
+            // Ignore a stream that was opened after the GOAWAY, along with any further frames for it.
             self.forgets_early = true;
             return Ok(());
         }

@@ -103,9 +103,9 @@ impl Decoder {
         known.ok_or(Malformed)
     }
 
-    /// Gateways and many clients send the path as a literal on every call, and it rarely changes between calls. The
-    /// encoded field includes its own length and doesn't refer to the dynamic table, so identical bytes always decode
-    /// to the same field.
+    /// Decodes an unindexed `:path` field, and caches the result. Gateways and many clients send the path as a literal
+    /// on every call, and it rarely changes between calls. The encoded field includes its own length and doesn't refer
+    /// to the dynamic table, so identical bytes always decode to the same field.
     fn unindexed_path(&mut self, rest: &mut &[u8]) -> Result<(Field, usize), Malformed> {
         let whole = *rest;
         if let Some((sent, path, bytes)) = &self.last_path

@@ -174,9 +174,9 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
     /// Takes the increment for this stream's next WINDOW_UPDATE, if one is worth sending.
     ///
     /// A call that reads a lot before responding must be receiving a large request. Its window grows to half of the
-    /// connection window, so that a high-latency client needs fewer round trips. Each full frame is acknowledged, so a
-    /// client on a slow link can tell that we are still alive. Other streams may stall for a long time, so their
-    /// windows stay small.
+    /// connection window, so that a high-latency client needs fewer round trips. We also send a WINDOW_UPDATE for each
+    /// full frame, so that a client on a slow link can tell that we are still alive. Other streams may stall for a long
+    /// time, so their windows stay small.
     pub(crate) fn take_untold(&mut self, config: &Config) -> Option<u32> {
         let is_collecting = matches!(self.work, Work::Call(_));
         let quarter = (config.stream_window_bytes / 4) as usize;

@@ -41,7 +41,8 @@ impl Woken {
             slots.push(slot);
             slots.len() == 1
         };
-        // The first caller has woken the task, or is about to.
+        // Only the first slot in the list needs to wake the task. For later slots, that wakeup has already happened or
+        // is about to.
         if is_first && !self.is_busy.load(Ordering::SeqCst) {
             self.task.wake();
         }

@@ -168,7 +168,7 @@ pub(crate) async fn dial_from(
     let stream = within(step_max, connect(source, addresses)).await?;
     stream.set_nodelay(true)?;
     match tls {
-        // Allow for the second round trip that TLS 1.2 needs.
+        // TLS 1.2 needs a second round trip, so extend the timeout by the time that the TCP connection took.
         Some(tls) => {
             within(step_max.saturating_add(begun.elapsed()), Box::pin(tls.connect(bare, protocol, stream))).await
         }

@@ -163,9 +163,9 @@ fn possible_issuers<'a>(pool: &'a [Certificate], issued: &Certificate) -> std::v
     found.into_iter()
 }
 
-/// Whether the chain already has a certificate with the subject, key and alternative names of `issuer`. Go stops at the
-/// first certificate with that subject and key if only one of the two has alternative names. In that case it follows a
-/// loop until it reaches [`ISSUERS_MAX`].
+/// Whether the chain already has a certificate with the subject, key and alternative names of `issuer`. As in Go, the
+/// search stops at a certificate with the same subject and key if either it or `issuer`, but not both, has alternative
+/// names. A loop then goes undetected, and is followed until [`ISSUERS_MAX`] is reached.
 fn is_loop(chain: &[&Certificate], issuer: &Certificate) -> bool {
     let names = &issuer.extensions.names_der;
     let alike = chain.iter().filter(|known| known.subject == issuer.subject && known.key == issuer.key);

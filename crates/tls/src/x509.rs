@@ -50,8 +50,10 @@ pub(crate) struct DistinguishedName {
 }
 
 impl Certificate {
+    /// Parses a certificate.
+    ///
     /// # Errors
-    /// Parses a certificate. The error says what is malformed, and includes the subject if it can be read.
+    /// The error says what is malformed, and includes the subject if it can be read.
     pub(crate) fn parse(der: &[u8]) -> Result<Self, String> {
         let Ok(([], parsed)) = X509Certificate::from_der(der) else {
             return Err("it is not a valid DER-encoded X.509 certificate".into());

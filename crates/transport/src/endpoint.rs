@@ -200,8 +200,8 @@ async fn open(
             _ => ConnectError::Unreachable { url: url.to_owned(), source },
         }
     })?;
-    // The node has responded, but it may still need to resolve the host names in our certificate. That time must not
-    // count towards the first call's timeout.
+    // Wait for the node's first bytes. The TLS handshake is done, but the node may still need to resolve the host names
+    // in our certificate, and that time must not count towards the first call's timeout.
     if is_secure && tokio::time::timeout(HANDSHAKE_MAX, greeted.cancelled()).await.is_err() {
         return Err(ConnectError::Silent { url: url.to_owned() });
     }

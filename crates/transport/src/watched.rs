@@ -14,8 +14,8 @@ use tokio::time::{Instant, Sleep};
 
 /// The HTTP library's ping timeout. It can't be disabled, so it is set very high.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Silence is measured in ticks, so that if this process is suspended, at most one tick is counted against the other
-/// side. Ticks are shorter while a receipt is due, or when the timeout is near.
+/// Silence is measured in ticks, so that if this process is suspended, at most one tick counts as silence from the
+/// other side. Ticks are shorter while a receipt is due, or when the timeout is near.
 const TICK: Duration = Duration::from_millis(500);
 const LONG_TICK: Duration = Duration::from_secs(2);
 /// An empty frame of an unassigned type, which every receiver must ignore (RFC 9113, section 5.5).

@@ -40,7 +40,8 @@ pub(super) struct Batcher(Mutex<State>);
 #[derive(Default)]
 struct State {
     calls: Calls<oneshot::Sender<Outcome>>,
-    /// Replaced when a stream ends, because the task that sends its requests may live a little longer.
+    /// Replaced when a stream ends, because the task that sends the old stream's requests may briefly outlive it and
+    /// must not take the next stream's calls.
     signals: Arc<Signals>,
 }
 

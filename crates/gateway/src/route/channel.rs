@@ -39,7 +39,8 @@ mod window;
 /// The connection-level flow control window. It exceeds the sum of the stream windows, so that stalled clients never
 /// block others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// The stream window that h2 enforces. h2 refills it late, so it must be well above the largest real window.
+/// The stream window that h2 enforces. h2 is slow to replenish it, so it must be well above the largest window that we
+/// actually grant to a replica.
 const ENFORCED_WINDOW_BYTES: u32 = 16 << 20;
 /// The number of streams that may be opened before the replica has announced its limit. h2 would silently queue any
 /// streams above that limit.
@@ -112,8 +113,8 @@ impl Connection {
         let stream = probe.dial().await?;
         keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
         let open = Self::open(stream, origin, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
-        // A replica that is stopping closes new connections. Wait for its greeting before sending anything, because an
-        // unsent write can still go to another replica.
+        // A replica that is stopping closes new connections. So wait for its reply to the first ping before sending any
+        // calls: a write that hasn't been sent yet can still go to another replica.
         timeout(GREETING_MAX, open.shared.greeted.notified()).await.ok();
         if open.is_open() { Ok(open) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
     }
@@ -152,7 +153,8 @@ impl Connection {
         let watched = Arc::clone(&shared);
         let checker = Arc::downgrade(&sender);
         tokio::spawn(async move {
-            // Keep the connection until `on_silence` has run, so that its calls are retried on another replica.
+            // Don't drop the connection until `on_silence` has marked the replica as suspect. That way, the calls that
+            // fail with the connection are retried on another replica.
             tokio::select! {
                 // Poll the connection first, in case the silence was caused by a pause of this process.
                 biased;
@@ -298,8 +300,8 @@ impl Shared {
         }
     }
 
-    /// Returns `false` if a later ping is answered before the health check. A replica answers them in order, so this
-    /// only happens behind a proxy.
+    /// Sends a health check, followed by a ping if the check is slow. Returns `false` if the ping is answered but the
+    /// check isn't. A replica answers them in order, so this only happens behind a proxy.
     async fn check_urgently(&self, sender: &Weak<SendRequest<Bytes>>, pings: &mut PingPong) -> bool {
         let mut check = pin!(self.check(sender));
         if timeout(URGENT_CHECK_MAX, &mut check).await.is_ok() {

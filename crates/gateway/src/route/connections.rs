@@ -17,8 +17,8 @@ use super::unanswered::Unanswered;
 
 /// The number of connection pools that each purpose's calls are spread across.
 const POOLS: usize = 4;
-/// A stream of batched calls is served by one CPU core at each end. Using more streams than cores would only make the
-/// batches smaller.
+/// The number of pools for batches and shared watches, at most one per CPU core. A stream of batched calls is served by
+/// one core at each end, so more streams than cores would only make the batches smaller.
 static BUSY_POOLS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(POOLS)));
 /// With a limit of 100 streams per connection, the watch pools can carry 100,000 streams.

@@ -193,7 +193,8 @@ impl Replica {
 
     fn mark_forwarded(&self, headers: &mut HeaderMap) {
         let key = self.name_key.load();
-        // The replica sees this process's certificate, which must not be used to identify the user.
+        // The replica sees this process's certificate rather than the client's. This header stops it from using that
+        // certificate to identify the user.
         headers.insert(PROXIED, key.as_ref().map_or(HeaderValue::from_static("tailwater"), |key| key.proof.clone()));
         match &*key {
             Some(key) => key.sign(headers),
@@ -223,8 +224,8 @@ impl Replica {
         }
     }
 
-    /// Resolves when an update reports that the replica is not ready. A partitioned replica can't detect this on its
-    /// own.
+    /// Resolves when an update of the replica list reports that this replica is not ready. A partitioned replica can't
+    /// detect that by itself.
     pub(super) fn found_unready(&self) -> OwnedNotified {
         Arc::clone(&self.unready).notified_owned()
     }

@@ -193,8 +193,8 @@ async fn send(mut socket: impl AsyncWrite + Unpin, wire: &Wire) -> io::Result<st
     }
 }
 
-/// Moves this task to the back of the run queue. With `tokio::task::yield_now`, the next call would move it to the
-/// front.
+/// Moves this task to the back of the run queue. `tokio::task::yield_now` isn't suitable, because the next forwarded
+/// call would then move the task to the front.
 async fn let_others_run() {
     let mut has_waited = false;
     poll_fn(|cx| {

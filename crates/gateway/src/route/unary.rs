@@ -34,8 +34,8 @@ impl Forwarder {
         }
     }
 
-    /// Returns the last known leader, if it accepts calls. If leadership has moved since, that member forwards the
-    /// writes. A node with a fanout has its own stream to the leader.
+    /// Returns the last known leader, if it accepts calls. If that member is no longer the leader, it forwards the
+    /// writes. Always returns `None` on a node with a fanout, because such a node has its own stream to the leader.
     fn leader(&self) -> Option<Arc<Replica>> {
         let id = self.shared.leader.load(Ordering::Relaxed);
         let is_it = |replica: &&Arc<Replica>| {

@@ -548,10 +548,11 @@ impl Gateway {
         Ok(applied.answer)
     }
 
-    /// Waits until a write is visible on this node. A remote leader responds before the write arrives here. Responding
-    /// to the client that early would make local reads wait for the write, or for an election if the leader dies. So
-    /// the response waits instead, as in etcd, where a member responds after applying. If the leader is gone and the
-    /// wait fails, the error is ignored, because the write has taken effect.
+    /// Waits until a write is visible on this node. A remote leader responds before the write arrives here. If the
+    /// client got its response that early, later reads on this node would have to wait for the write, or even for an
+    /// election if the leader died. So the write's response is delayed instead, as in etcd, where a member responds
+    /// after applying. If the leader is gone and the wait fails, the error is ignored, because the write has taken
+    /// effect.
     async fn follow_up(&self, stages: &Stages, position: Position) {
         if self.write_plane().status().applied < position {
             match self.reach(position).await {

@@ -87,8 +87,8 @@ impl Gateway {
             }
             Err(fault) => {
                 let mut response = refusal(&fault);
-                // This header allows the call to be retried on another node even if it is a write, so it is only set if
-                // the call hasn't started.
+                // `UNREADY` allows the call to be retried on another node even if it is a write, so this header is only
+                // set if the call hasn't started.
                 if unready.is_some() {
                     response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
                 } else if observation.is_refused_for_audit() {

@@ -64,8 +64,9 @@ pub(crate) struct WatchCall {
     waiting: Option<Waiting>,
     /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
     has_floors: bool,
-    /// The highest watch ID that may get its own progress notification before the stream ends. The limit is needed
-    /// because a gateway that doesn't mark its swaps would forward a placeholder's progress ahead of the shared events.
+    /// The highest watch ID that may get its own progress notification before the stream ends. This excludes the
+    /// placeholder watches of a gateway that doesn't mark its swaps, because such a gateway would forward a
+    /// placeholder's progress ahead of the events from the shared watch.
     last_told_id: i64,
     /// `raising` is a progress request that is waiting for the cell to reach its floor. `progress_floor` is the floor
     /// of the next request.
@@ -75,7 +76,8 @@ pub(crate) struct WatchCall {
     is_ending: bool,
     /// `None` on a forwarded stream, where the gateway reports whether its client is polling.
     polling: Option<Polling>,
-    /// Whether follow-ups should be sent after the next answer to a progress request.
+    /// Whether the next answer to a progress request should start follow-ups: extra progress notifications that are
+    /// sent for each new revision, for a short time.
     wants_follow_ups: bool,
     leader: Option<LeaderWatch>,
     /// The error that the server is ending the stream with.
@@ -111,7 +113,7 @@ impl WatchCall {
     ) -> Self {
         let (control, stream) = gateway.fanout().open_stream_for(peer);
         // The only watches that a node opens on its own behalf are shared watches. If one breaks, its watchers resume
-        // from its position.
+        // from the revision that it had reached, so send it progress after each compaction.
         if credentials.origin.via == Via::Node {
             control.follow_compactions();
         }

@@ -207,7 +207,8 @@ impl Gateway {
                 }
             }
             Err(fault) if fault.status().0 == Code::ResourceExhausted => return Err(fault),
-            // Either the members will report this error, or this node simply doesn't hold these keys.
+            // Ignore other errors. Either the members will report the same error when they apply the command, or the
+            // read only failed because this node doesn't hold these keys.
             Err(_) => {}
         }
         check_len(lists.bytes())

@@ -51,7 +51,8 @@ pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Fault> {
     M::decode(message).map_err(|error| Fault::malformed(&error))
 }
 
-/// Each list in a Kubernetes txn has one item, but an empty `Vec` would allocate room for four.
+/// Decodes a txn, preallocating one item per list. Each list in a Kubernetes txn has one item, but an empty `Vec` would
+/// allocate room for four on the first push.
 fn decode_txn(message: Bytes) -> Result<pb::TxnRequest, Fault> {
     let mut txn = pb::TxnRequest {
         compare: Vec::with_capacity(1),

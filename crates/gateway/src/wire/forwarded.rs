@@ -25,8 +25,8 @@ pub(crate) const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-clie
 pub(crate) struct NameKey {
     pub(crate) secret: ForwardingSecret,
     key: hmac::Key,
-    /// Sent as the value of [`PROXIED`], to prove that a node wrote the client's address and the marks on a watch's
-    /// requests. It doesn't identify a user.
+    /// Sent as the value of [`PROXIED`], to prove that the client's address and any `WatchMarks` on watch requests were
+    /// set by a node. It doesn't identify a user.
     pub(crate) proof: HeaderValue,
 }
 

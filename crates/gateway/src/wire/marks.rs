@@ -10,9 +10,9 @@ pub(crate) const FIRST_SWAPPED: i64 = 1 << 48;
 /// expired.
 pub(crate) const KNOWS_FORWARDER: HeaderName = HeaderName::from_static("tailwater-vouched");
 
-/// Indicates that a node sends a progress notification before it ends a watch stream. The node sets this header on a
-/// watch request for its own use. It also sets it on the response, which tells a gateway to do the same for that
-/// stream.
+/// Indicates that a node sends a progress notification before it ends a watch stream. The node adds this header to the
+/// watch requests that it receives, as a signal to its own watch code. It also adds the header to the response, which
+/// tells a gateway to send progress before ending the client's stream too.
 #[doc(hidden)]
 pub const PROGRESS_ON_CLOSE: HeaderName = HeaderName::from_static("tailwater-progress-on-close");
 
@@ -30,11 +30,12 @@ pub(crate) struct WatchMarks {
     /// notification.
     #[prost(bool, tag = "102")]
     pub(crate) is_last: bool,
-    /// For a progress request: it comes from a polling client, so the stream should get follow-ups.
+    /// For a progress request: it comes from a polling client, so for a short time the stream should get a further
+    /// progress notification (a *follow-up*) for each new revision.
     #[prost(bool, tag = "103")]
     pub(crate) wants_follow_ups: bool,
-    /// For a create request: this is an additional leg of a watcher that spans several cells. The watcher is counted at
-    /// its first leg.
+    /// For a create request: this watch is one part (a *leg*) of a watcher that spans several cells, and isn't the
+    /// first. Only the first leg counts as a watcher.
     #[prost(bool, tag = "104")]
     pub(crate) is_further_leg: bool,
 }

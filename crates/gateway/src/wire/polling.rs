@@ -1,8 +1,9 @@
 //! Recognizes a client that polls for progress, as kube-apiserver does while a consistent read waits.
 //!
-//! Only the node that the client is connected to may decide that it is polling. Nodes also ask each other for progress,
-//! sometimes in response to a progress notification. If that counted as polling, they would keep each other's
-//! follow-ups going forever.
+//! Only the node that the client is connected to may decide that the client is polling. A polling client gets
+//! *follow-ups*: extra progress notifications for each new revision. Nodes also ask each other for progress, sometimes
+//! in response to a progress notification. If those requests counted as polling, two nodes would keep triggering each
+//! other's follow-ups forever.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +17,8 @@ const REQUESTS_MIN: u8 = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Polling {
     last: Option<Instant>,
-    /// The number of requests in quick succession. Once it reaches its maximum, it is never reset. Otherwise the first
-    /// reads after each pause would have to wait again.
+    /// The number of requests in quick succession. Once it reaches `REQUESTS_MIN`, it is never reset. Otherwise the
+    /// first consistent reads after each pause would be slow until polling was detected again.
     in_a_row: u8,
 }
 

@@ -43,7 +43,8 @@ impl Place {
     pub(crate) fn tell(self, answer: &mut HeaderMap, request: &HeaderMap, here: Cursor) {
         let Some(asked) = Self::asked(request) else { return };
         answer.insert(POSITION, self.to_header());
-        // Gateways from earlier releases don't recognize the other headers, and would pass them on to clients.
+        // Only send the remaining headers if the request has a term. Gateways from earlier releases don't recognize
+        // them, and would pass them on to clients.
         if crate::wire::headers::has(request, &TERM) {
             answer.insert(TERM, formatted(format_args!("{}", self.term.0)));
             if asked.is_given_up(here) {

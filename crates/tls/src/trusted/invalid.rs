@@ -64,8 +64,8 @@ impl Invalid {
         let issuer = &issued.issuer;
         let remedy = match purpose {
             Use::Server => format!("add that authority to {source}, or send the intermediates with the certificate"),
-            // Don't advise trusting the CA: this may be a client connecting to a peer port, where that would give all
-            // clients full access.
+            // Don't advise trusting the CA. This may be a client that connected to a peer port, and trusting its CA
+            // there would give all clients full access.
             Use::Client => format!(
                 "{source} doesn't have that authority: check the port, the certificate and its intermediates, and \
                  never trust the authority of clients on a peer port"

@@ -72,8 +72,8 @@ pub(super) fn cursor_in(cursor: &wire::Cursor) -> Cursor {
 pub(super) fn range_out(range: &KeyRange) -> wire::KeyRange {
     let (start, end) = match range {
         KeyRange::Key(key) => (key.clone(), Bytes::new()),
-        // On the wire, a range end that is empty or a single zero byte has a special meaning. Taken literally, a range
-        // with such an end can contain at most the empty key.
+        // On the wire, a range end that is empty or a single zero byte has a special meaning, so a span with such an
+        // end can't be sent as is. It contains at most the empty key, so send either that key or an empty range.
         KeyRange::Span(start, end) if end.as_ref() == [0] && start.is_empty() => (Bytes::new(), Bytes::new()),
         KeyRange::Span(_, end) if end.is_empty() || end.as_ref() == [0] => {
             (Bytes::from_static(&[1]), Bytes::from_static(&[1]))

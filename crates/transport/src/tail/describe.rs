@@ -64,7 +64,8 @@ pub(crate) async fn explain<T>(
     let refusal = match &answer {
         // A status has an underlying error (`source`) only if the connection broke.
         Err(DescribeFailed::Failed(status)) if status.source().is_some() => link.refusal_by(url).await,
-        // This error already includes a reason. A more precise reason isn't worth a second slow name lookup.
+        // This error already includes a reason, so limit the wait for a more precise one, which could involve a second
+        // slow name lookup.
         Err(DescribeFailed::Connect(ConnectError::Unreachable { .. })) => {
             tokio::time::timeout(link.connect_timeout, link.refusal_by(url)).await.unwrap_or_default()
         }

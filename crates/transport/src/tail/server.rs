@@ -123,8 +123,8 @@ pub type Maintainer = Box<
         + Sync,
 >;
 
-/// Maximum number of history reads that use the CPU at once. Their combined scheduling weight is less than that of one
-/// write plane thread.
+/// Maximum number of history reads that use the CPU at once. They run at a low priority, so this many together still
+/// have less scheduling weight than one write plane thread.
 const HISTORY_TURNS: usize = 2;
 /// The longest heartbeat interval that a follower can request. Each hop adds up to this much to the age of a node's
 /// data.

@@ -46,7 +46,8 @@ impl LeaderWatch {
     pub(super) fn now(&self) -> MemberId {
         let Some(replica) = &self.replica else { return *self.leader.borrow() };
         let leader = replica.status().leader;
-        // Publish the leader to waiters too, so that they never compare the returned value with an older one.
+        // Update the channel too. Otherwise a caller that waits for the returned leader to change would see the
+        // channel's older value, and mistake it for a change.
         if *self.leader.borrow() != leader {
             publish(&**replica, &self.leader);
         }

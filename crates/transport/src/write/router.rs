@@ -290,7 +290,7 @@ impl Inner {
     async fn leases(&self) -> Result<Response, ProposeError> {
         if let Some(replica) = &self.replica {
             match replica.ask_leader(Request::Leases).await {
-                // In a mirror, only the leader can query the source etcd.
+                // Fall back to the leader. In a mirror, only the leader can query the source etcd.
                 Err(ProposeError::NoLeader) => {}
                 answered => return answered,
             }

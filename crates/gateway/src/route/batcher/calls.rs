@@ -166,7 +166,8 @@ impl<A> Calls<A> {
     /// Closes a stream that was refused or has failed. Returns all unanswered calls.
     pub(super) fn on_end(&mut self, end: Result<Verdict, Unanswered>) -> Vec<(A, Fate)> {
         let (of_sent, of_waiting) = match end {
-            // Only this response proves that the replica has read nothing. Any other response may come from a proxy.
+            // Only UNIMPLEMENTED proves that the replica hasn't read any of the calls. Any other response may come from
+            // a proxy.
             Ok(Verdict::Unimplemented) => (Fate::Alone, Fate::Alone),
             Ok(_) => (Fate::Failed(Unanswered::Unreached), Fate::Failed(Unanswered::NotTaken)),
             Err(why) => (Fate::Failed(why), Fate::Failed(Unanswered::NotTaken)),

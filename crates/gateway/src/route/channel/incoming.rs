@@ -154,7 +154,7 @@ impl Backlog {
 
     fn push(&mut self, data: &[u8]) {
         self.bytes += data.len();
-        // If the client keeps up, blocks are allocated without spare capacity.
+        // An empty backlog means that the client is keeping up, so the first block gets no spare capacity.
         let Some(last) = self.blocks.back_mut() else { return self.blocks.push_back(data.to_vec()) };
         let (fitting, rest) = data.split_at(data.len().min(last.capacity() - last.len()));
         last.extend_from_slice(fitting);

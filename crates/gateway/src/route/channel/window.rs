@@ -22,7 +22,8 @@ pub(super) const BYTES_MAX: usize = 4 << 20;
 /// A window is sized to hold what the client reads in this many round trips. This is also the maximum factor by which
 /// it grows in one step.
 const ROUND_TRIPS: u32 = 4;
-/// A window that isn't used up is resized after this long, plus the duration of the round trips that it is sized for.
+/// If the client doesn't read a full window of data within this time plus `ROUND_TRIPS` round trips, the window is
+/// resized.
 const QUIET: Duration = Duration::from_secs(2);
 
 pub(super) struct Window {

@@ -31,7 +31,8 @@ pub fn edited_frames(data: &[u8], piece_bytes: usize) -> bool {
         if is_stream_update(frame) {
             sent += 1;
             assert_eq!(frame[9..], u32::to_be_bytes(sent), "updates keep their order");
-            // h2 never puts other frames inside a header block, so only blocks without dropped frames are checked.
+            // Skip this check if the input has frames that the editor drops. One of them could be inside a header
+            // block, where h2 never puts other frames.
             assert!(!is_in_headers || written.iter().any(|frame| is_dropped(frame)), "an update interrupts headers");
         } else {
             is_in_headers = matches!(frame[3], 1 | 9) && frame[4] & 4 == 0;

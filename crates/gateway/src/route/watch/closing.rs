@@ -1,7 +1,7 @@
 //! Ends a client's stream after one of its upstreams has ended.
 //!
-//! The client resumes all its watchers, including those on the other upstreams. If this node or the replica sends
-//! progress on close, those watchers get a progress notification first.
+//! The client then resumes all its watchers, including those on the other upstreams. If this node or the replica is set
+//! up to send progress before it ends a stream, those watchers get a progress notification first.
 
 use std::pin::Pin;
 use std::task::Context;

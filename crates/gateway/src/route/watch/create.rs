@@ -52,7 +52,8 @@ impl WatchBody {
         if let Lane::Replica(_, sharing) = &self.upstreams[at].lane
             && !sharing.link.replica.covers(&[range_of(&create)])
         {
-            // The request must be rejected for its duplicate ID, not for a range that the replica doesn't hold.
+            // Substitute a key that the replica holds, so that it rejects the request for the duplicate ID and not for
+            // the range.
             create.key = sharing.link.replica.a_key();
             create.range_end = Bytes::new();
         }

@@ -39,7 +39,8 @@ impl Feed {
                 let opened = Instant::now();
                 link.send(RequestUnion::CreateRequest(create.clone()).into());
                 self.fill(link, &mut share).await;
-                // The connection may just have been stale. Resuming immediately avoids a swap for every watcher.
+                // The stream may have broken only because its connection was stale. Resuming immediately saves every
+                // watcher from having to swap back to its own watch.
                 let may_resume = opened.elapsed() >= RESUMED_AFTER && !self.is_unused.load(Ordering::Relaxed);
                 let Some(start_revision) = self.ring.write().resume().filter(|_| may_resume) else { break };
                 create.start_revision = start_revision;

@@ -79,7 +79,8 @@ struct Watcher {
     /// Indexed by leg.
     links: Vec<Link>,
     order: Order<Bytes>,
-    /// The legs whose next progress request asks for follow-ups.
+    /// The legs whose next progress request must ask for follow-ups: the extra progress notifications that a replica
+    /// sends for each new revision, for a short time after a request.
     unfollowed: BTreeSet<usize>,
     /// The client gets follow-ups until this time.
     followed_until: Instant,
@@ -231,8 +232,8 @@ impl Watcher {
     }
 }
 
-/// Creates the legs. Each cell closes the revision just before the start revision, so that no later write can get a
-/// revision below the start.
+/// Creates the legs. Each cell first closes the revision just before the start revision, which means that it advances
+/// to that revision. No later write can then get a revision below the start.
 async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, Fault> {
     let range = range_of(&create);
     let mut start = create.start_revision;

@@ -102,7 +102,8 @@ impl Ring {
             return self.end(if head.compact_revision == 0 { Phase::Cancelled } else { Phase::Broken });
         }
         if head.is_created {
-            // The response header of a resumed watch says nothing about earlier events.
+            // Only the first create response sets the revisions. If the watch was resumed, the events up to the
+            // header's revision may not have arrived yet.
             if self.phase == Phase::Starting {
                 self.phase = Phase::Running;
                 self.base = head.revision;
@@ -238,8 +239,8 @@ impl Ring {
             && (cursor.ticks == self.ticks || self.tick.1.revision < cursor.sent)
     }
 
-    /// Returns the highest revision up to which a watcher is known to have every event. This also holds once the ring has
-    /// dropped its events.
+    /// Returns the highest revision up to which a watcher is known to have every event. The result is valid even after
+    /// the ring has dropped its events.
     pub(super) fn covered(&self, cursor: &Cursor) -> i64 {
         cursor.sent.max(cursor.following.get().map_or(self.through, |next| next - 1))
     }

@@ -35,8 +35,8 @@ pub(super) struct SharedLink {
 
 impl SharedLink {
     pub(super) fn new(link: Link, headers: HeaderMap) -> Self {
-        // Don't share if a swap needs a valid token, because a watcher that fell behind after its token expired would
-        // be lost.
+        // Don't share watches if the replica requires a valid token for a swap. A watcher that fell behind after its
+        // token had expired couldn't swap back to its own watch.
         let may_share = link.knows_forwarder || token_of(&headers).is_none();
         let groups = link.replica.groups.clone().filter(|_| may_share);
         let ready = Ready::default();

@@ -54,8 +54,8 @@ pub(super) enum Action {
     Unfollow(i64),
     /// Call [`Sharing::read_ring`] for this watcher again.
     Read(i64),
-    /// Read the ring for this watcher once its shared watch has reached a revision. Progress alone doesn't wake other
-    /// watchers.
+    /// Call [`Sharing::read_ring`] for this watcher once its shared watch has reached the given revision. A progress
+    /// notification only wakes the watchers that are waiting in this way.
     ReadAt {
         id: i64,
         revision: i64,
@@ -161,7 +161,8 @@ impl Sharing {
 
     /// Returns the ID to cancel at the replica.
     fn cancel(&mut self, id: i64) -> i64 {
-        // The cancelled watcher must not count as having reached the held progress.
+        // If the held progress notification is waiting for this watcher, request a new one. Cancelling the watcher must
+        // not count as catching up to that revision.
         if matches!(&self.holding, Holding::Progress(_, waiting) if waiting.contains(&id)) {
             self.ask_again(Holding::Nothing);
         }
@@ -307,8 +308,8 @@ impl Sharing {
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
         watcher.state = State::Leaving;
         watcher.reach(covered);
-        // The revision after `covered` may not exist yet, and a watcher at a future revision would block the stream's
-        // progress notifications.
+        // Start at `covered` unless the next revision is known to exist, because a watch that starts at a future
+        // revision would block the stream's progress notifications.
         let start_revision = if watcher.cursor.is_next(covered + 1) { covered + 1 } else { covered };
         let own = pb::WatchCreateRequest { start_revision, ..watcher.group.create.clone() };
         self.actions.push_back(Action::Unfollow(id));

@@ -57,8 +57,8 @@ impl Passwords {
     pub(crate) async fn fits(&self, flow: Flow, password: String, hash: Vec<u8>) -> Result<bool, Fault> {
         let Ok(hash) = String::from_utf8(hash) else { return Ok(false) };
         let remembered = self.remembered.clone();
-        // A cached password waits in the queue like any other. Otherwise an attacker could cheaply tell from the delay
-        // that a guess is wrong.
+        // Even a password that matches the cache waits in the queue. Otherwise a correct guess would return at once,
+        // and an attacker could cheaply tell from any delay that a guess is wrong.
         let check = move || {
             let (key, tags) = &*remembered;
             let known = tags.lock().get(&hash).copied();

@@ -10,10 +10,10 @@
 //! later. Tokens from the first release have random bytes in that field. Read as a number, those bytes are far above
 //! any revision, so such tokens pass this check.
 //!
-//! As in etcd, a token expires one TTL after this process issued it or last saw it. A monotonic clock measures that
-//! time. A token that is new to this process may come from a machine whose clock is wrong. So it is treated as fresh,
-//! unless that would imply a clock skew of more than an hour. A client with an expired token must log in again, which
-//! clients do automatically.
+//! As in etcd, a token expires one TTL after this process issued it or last saw it, as measured by a monotonic clock. A
+//! token that this process hasn't seen before may come from a machine whose clock is wrong, so its issue time is
+//! unreliable. It is treated as fresh, unless that would imply a clock skew of more than an hour. A client with an
+//! expired token must log in again, which clients do automatically.
 //!
 //! Format: `tw1.` + base64url(Unix time in milliseconds; auth revision; user) + `.` + base64url(HMAC-SHA-256 of
 //! everything before the second dot). Numbers are big-endian 64-bit integers.

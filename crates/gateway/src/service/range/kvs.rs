@@ -38,8 +38,9 @@ impl Kvs {
     }
 }
 
-/// Encodes the fields without their values, all at once. Measuring them first would double the cost, and a slow client
-/// would keep the values alive. The lease is included, as in etcd 3.6.
+/// Encodes the fields without their values, all at once. Encoding them on demand would double the cost, because they
+/// would have to be measured first, and would keep the values in memory while a slow client reads. The lease is
+/// included, as in etcd 3.6.
 fn encode_keys(events: &[Arc<Event>]) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut part = Vec::new();

@@ -133,7 +133,7 @@ impl Observation {
             call
         });
         if checked.is_err() {
-            // A call that is refused here must not add to the audit log's backlog.
+            // Record the call now, without auditing it, so that refused calls don't add to the audit log's backlog.
             self.record = Some(Box::new(self.describe(None)));
             if let Some(wanted) = &mut self.wanted {
                 wanted.is_refused = true;

@@ -1,4 +1,4 @@
-//! A semaphore that lets the flows of its waiters take turns.
+//! A semaphore that groups its waiters by flow (a client's connection), and serves the flows in turn.
 
 use std::sync::Arc;
 

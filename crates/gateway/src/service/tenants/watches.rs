@@ -30,11 +30,13 @@ pub(super) struct Watches {
 pub(crate) struct WatchCount {
     gateway: Gateway,
     part: Part,
-    /// Whether this is a gateway's shared watch. Its watchers are counted and logged on their own streams.
+    /// Whether this stream carries a gateway's shared watch. The watchers that share it are counted and logged on their
+    /// own streams.
     is_shared: bool,
     /// Whether the watchers are counted on this stream rather than on another.
     is_counted: bool,
-    /// The ID pairs of a gateway's unfinished swaps, stored in both directions. Each pair counts as one watcher.
+    /// The old and new watch IDs of each swap that a gateway hasn't finished, mapped in both directions. Each pair
+    /// counts as one watcher.
     swaps: BTreeMap<i64, i64>,
 }
 
@@ -99,7 +101,7 @@ impl WatchCount {
         create: &CreateWatch,
         authorized: Result<&Caller, Fault>,
     ) -> Result<Option<String>, Fault> {
-        // The gateway is only swapping one watch for another.
+        // A shared watch or a swapped-in watch serves existing watchers, so it isn't counted or logged as a new one.
         if self.is_shared || by.origin.via == Via::Forwarded && create.watch_id >= FIRST_SWAPPED {
             return Ok(authorized.err().map(|fault| fault.in_band()));
         }

@@ -172,7 +172,7 @@ impl Transferring {
 /// Grows the heap in advance. Otherwise glibc grows a thread's heap with one system call per page, unless the heap was
 /// previously larger. Those calls accounted for a sixth of a new fanout's startup time.
 fn grow_heap(bytes: usize) {
-    // glibc doesn't allocate larger blocks from the heap.
+    // glibc allocates larger blocks with `mmap`, so they wouldn't grow the heap.
     const BLOCK_BYTES: usize = 120 << 10;
     std::hint::black_box((0..=bytes / BLOCK_BYTES).map(|_| Vec::<u8>::with_capacity(BLOCK_BYTES)).collect::<Vec<_>>());
 }

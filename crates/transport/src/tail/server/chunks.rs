@@ -19,8 +19,8 @@ use crate::tail::serving::bytes_of;
 /// The size of one message. It is small enough that a message stays in the CPU cache while it is copied, and only
 /// briefly delays the thread that also handles raft messages.
 pub(super) const MESSAGE_BYTES: usize = 256 << 10;
-/// The number of messages in a chunk that is read from disk. Each disk read starts with a seek in every level of the
-/// storage engine.
+/// The number of messages in a chunk that is read from disk. Several are read at once, because each disk read starts
+/// with a seek in every level of the storage engine.
 const STORED_MESSAGES: u32 = 8;
 /// Limits for the cached chunks.
 const KEPT_BYTES_MAX: usize = 64 << 20;
@@ -136,8 +136,8 @@ impl Recent {
             })
             .as_ref()?;
         let is_new_enough = read_at.position >= at.position && read_at.revision >= at.revision;
-        // Each transfer reads its last chunk itself. That read fails if the transfer's source has discarded its state
-        // in the meantime.
+        // Never share the last chunk. Each transfer must read it from its own source, so that the transfer fails if
+        // that source has discarded its state in the meantime.
         (is_new_enough && chunk.next.is_some() && !read_at.contradicts(at)).then(|| chunk.clone())
     }
 

@@ -43,7 +43,8 @@ pub(super) fn serve(
         resumed = goes_on,
         "sending a copy of the state to a member"
     );
-    // Even a resumed copy uses the current point, because that is the point that was just sent to the reader.
+    // Even a resumed copy uses this member's current copy point rather than the one in the request, because the current
+    // one was just sent to the reader.
     let mut copy = Copy { log, hold, point: here, sink };
     let after = match step {
         CopyStep::Base { after } => copy.base(after)?,

@@ -153,8 +153,8 @@ impl Follower {
                 frame.may_jump = may_jump;
                 self.sent_bytes.increment(bytes_of(&frame.rows) as u64);
             }
-            // A huge record takes seconds to send, and the reader must not conclude that the stream is dead in the
-            // meantime.
+            // Add a heartbeat to every piece after the first. A huge record takes seconds to send, and the reader must
+            // not conclude that the stream is dead in the meantime.
             let heartbeat = (is_due || index > 0).then(|| word(&self.inner, cursor));
             self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None }));
         }

@@ -1,8 +1,8 @@
 //! Orders the events of a watcher's legs. This is synchronous code without IO.
 //!
 //! A leg has *reached* a revision once it has delivered an event or a progress notification at that revision. An event
-//! is sent when all legs have reached its revision. A leg that holds up others is asked for progress with a floor, so
-//! that an idle cell closes that revision.
+//! is sent when all legs have reached its revision. A leg that holds up others is sent a progress request with that
+//! revision as its floor, which makes an idle cell close the revision (advance to it without a write).
 
 use std::collections::VecDeque;
 
@@ -21,8 +21,8 @@ pub(super) struct Order<E> {
     start: i64,
     /// The notification being prepared, and the one after it.
     progress: VecDeque<Progress>,
-    /// The leg whose periodic notifications set the pace, and whether events have been sent since its last
-    /// notification.
+    /// The leg whose periodic notifications trigger the watcher's own, and whether events have been sent since that
+    /// leg's last notification.
     ticker: Option<usize>,
     has_sent: bool,
 }
