@@ -67,7 +67,8 @@ impl Archive {
             let first_kept = self.first_kept(incarnation).await?;
             if first_kept != NONE_KEPT {
                 let record = match self.incarnation(incarnation).await {
-                    // No restore needs this record.
+                    // No restore needs the incarnation's record, so it isn't a finding if the record is in cold
+                    // storage.
                     Err(error) if error.is_cold() => unless_lost(Err(error))?,
                     read => found.pass(read)?,
                 };

@@ -6,7 +6,7 @@ use crate::{Archive, ArchiveError, format_time};
 
 /// Maximum clock skew between two machines that doesn't trigger a warning.
 const SKEW_MAX_MS: u64 = 1000;
-/// A clock that jumps back this far may have been wrong at any earlier time.
+/// If a clock jumps back at least this far, any of its earlier readings may have been wrong.
 const WRONG_MIN_MS: u64 = 60_000;
 /// Maximum number of jumps to record. Beyond that, the oldest are merged.
 const JUMPS_MAX: usize = 8;

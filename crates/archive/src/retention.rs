@@ -174,8 +174,8 @@ impl Archive {
         // Check for delete permission first, so that the history stays restorable if it is denied. Segment 0 never
         // exists, so deleting it is harmless.
         self.delete(&[segment_name(incarnation, 0)]).await?;
-        // Record the expiry first, so that no reader mistakes it for damage. A full store has room for the record only
-        // after the deletion.
+        // Record the expiry first, so that no reader mistakes the deleted objects for damage. If that fails, try again
+        // at the end: a full store has room for the record only after the deletion.
         let is_recorded = record(&Self { retry: Retry::default(), ..self.clone() }).await.is_ok();
         for folder in (1..incarnation).flat_map(|earlier| [folder(earlier, "parts"), folder(earlier, "segments")]) {
             self.delete(&self.names_in(&folder).await?).await?;

@@ -95,7 +95,7 @@ impl Archive {
             }
             let stretch = stretches.last_mut().expect("no chain ends at segment 0");
             (stretch.bases, stretch.bytes) = (stretch.bases + 1, stretch.bytes.saturating_add(base.bytes));
-            // The base may have been created while the clock was running ahead.
+            // If a clock has jumped back, ignore the base's creation time, which may come from a clock that was ahead.
             let made_ms = if end.message.clock_jumps.is_empty() { base.made_ms } else { 0 };
             stretch.last.clock_ms = stretch.last.clock_ms.max(made_ms);
             reached = end;

@@ -39,7 +39,7 @@ use crate::{Archive, ArchiveError, Retention};
 const OBJECT_BYTES: usize = 8 << 20;
 /// How often the lag is reported, and how often a loop polls while it waits for another loop.
 const TICK: Duration = Duration::from_millis(100);
-/// A node contacts the leader at least once every two of these intervals, so the leader knows that the cell has an
+/// A node contacts the leader at least once every `2 * PRESENCE`, so that the leader knows that the cell has an
 /// archive.
 const PRESENCE: Duration = Duration::from_secs(2);
 

@@ -110,8 +110,8 @@ pub(crate) async fn drive_until<C: Client>(
     end: Arc<OnceLock<Instant>>,
 ) -> anyhow::Result<Measured> {
     let next = Arc::new(AtomicU64::new(0));
-    // All clients share one set of histograms. A set of three takes half a MiB, and the page faults from giving each of
-    // 256 clients its own set delayed the generator by 130 ms.
+    // All clients share one set of three histograms, which takes half a MiB. When each of 256 clients had its own set,
+    // the page faults delayed the generator by 130 ms.
     let all = Arc::new(Mutex::new(Measured::new()));
     let begin = Instant::now();
     let mut tasks = JoinSet::new();

@@ -21,7 +21,8 @@ pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
 }
 
 fn escape(c: char, out: &mut String) {
-    // Put a letter before the character, so that a combining accent counts as printable.
+    // Put a letter before the character, because `escape_debug` escapes a combining accent at the start of a string,
+    // and such an accent should count as printable.
     let is_printable = || c == ' ' || ['a', c].iter().collect::<String>().escape_debug().count() == 2;
     match c {
         '"' => out.push_str("\\\""),

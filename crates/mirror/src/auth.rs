@@ -181,7 +181,8 @@ impl Shared {
         let Times { confirmed, found_enabled } = *self.auth.times.lock();
         let overdue = match (self.consensus.mirror_auth().is_enabled(), confirmed, found_enabled) {
             (true, Some(confirmed), _) => confirmed.elapsed().saturating_sub(OVERDUE),
-            // The members keep measuring the age from the previous leader's last confirmation.
+            // This leader has no confirmation yet, so it reports no age. The members then keep measuring the age from
+            // the previous leader's last confirmation.
             (true, None, _) => return UpstreamLag { age: None, ..lag },
             (false, _, found) => found.map_or(Duration::ZERO, |found| found.elapsed()),
         };

@@ -117,8 +117,9 @@ impl Shared {
         }
     }
 
-    /// Asking only the source is not enough: a fenced etcd still answers reads, so a former leader that is unaware of
-    /// the move would serve stale data.
+    /// Runs a barrier in the cell, and also catches up with the source while the source accepts writes. Asking only the
+    /// source is not enough: a fenced etcd still answers reads, so a former leader that is unaware of the move would
+    /// serve stale data.
     async fn barrier(&self) -> Result<Position, ProposeError> {
         let at_source = |session: Arc<Session>| async move {
             let Ok(revision) = poll::current_revision(self, &session).await else {

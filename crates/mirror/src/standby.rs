@@ -182,7 +182,7 @@ impl Feeder<'_> {
         let (revision, leases) = self.shared.consensus.lease_table().await?;
         self.catch_up(revision.0).await?;
         self.confirm().await?;
-        // Both sides now have the same keys, so revoking a lease that we don't have won't delete any.
+        // Both sides now have the same keys, so no keys are deleted when the standby's extra leases are revoked.
         self.leases.replace(&leases).await?;
         if compacted > self.compacted {
             let compaction = pb::CompactionRequest { revision: compacted, physical: false };

@@ -261,8 +261,8 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
         }
         match timeout_at(until, under_way.join_next()).await {
             Ok(Some(Ok(Ok(status)))) => {
-                // This includes the responding node, because a different process may be listening at the URLs listed
-                // for its ID.
+                // Find the listed nodes that haven't answered yet. This includes the responding node itself, because a
+                // different process may be listening at the URLs listed for its ID.
                 let new: Vec<_> = named(&status, asking).filter(|(id, _)| !answers.by_id.contains_key(id)).collect();
                 if answers.add(&status) {
                     for (id, mut doors) in new {

@@ -240,7 +240,8 @@ impl Config {
             strict_reconfig_check: flags.strict_reconfig_check,
             heartbeat_interval,
             election_ticks,
-            // Released versions accepted any value, so a larger one is capped instead of rejected. `warn` logs this.
+            // Earlier releases accepted any value, so a value above the maximum is capped instead of rejected. `warn`
+            // logs this.
             request_bytes_max: (flags.max_request_bytes as usize).min(REQUEST_BYTES_MAX),
             requested_bytes_max: flags.max_request_bytes as usize,
             txn_ops_max: flags.max_txn_ops as usize,

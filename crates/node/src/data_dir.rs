@@ -306,7 +306,8 @@ fn refuse_data(path: &Path) -> Result<(), DataDirError> {
     if path.join(ETCD_DATABASE).exists() || path.join(ETCD_LOG).exists() {
         return Err(DataDirError::Etcd { path: path.display().to_string() });
     }
-    // A new member writes its identity first, whereas a restore writes it last.
+    // A new member writes its identity first, so a raft log without an identity means that the identity is missing. A
+    // restore writes the identity last, so a store without one means that a restore was interrupted.
     if has_raft_log(path) {
         return Err(DataDirError::NoIdentity { path: path.display().to_string() });
     }

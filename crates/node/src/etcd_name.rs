@@ -267,7 +267,8 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
     let mut notes = vec![Note::File { path: path.to_owned() }];
     notes.extend(read.unknown.into_iter().map(misspelt_key::note));
     for (name, text) in &read.flags {
-        // etcd's sample configuration sets fallback options that etcd no longer has.
+        // Check only the values of known flags that aren't plain text. etcd's own sample configuration sets fallback
+        // options that etcd no longer has.
         let Some(row) = table::find(name).filter(|row| row.kind != Kind::Text) else { continue };
         value::check(row.kind, text).map_err(|reason| Refused::flags(format!("{name}: {text:?}: {reason}")))?;
     }

@@ -269,8 +269,8 @@ fn config(dir: &Path, member_id: MemberId, plan: &Plan) -> ConsensusConfig {
         batch_bytes_max: 64 << 10,
         proposal_queue_bytes_max: 1 << 20,
         request_timeout: REQUEST_TIMEOUT,
-        // Large enough never to fill up, because RocksDB's memory accounting depends on its threads. The simulator
-        // triggers flushes instead.
+        // Large enough never to fill up, because RocksDB's memory accounting depends on its background threads and so
+        // isn't deterministic. The simulator triggers flushes instead.
         memtable_bytes: 64 << 20,
         block_cache_bytes: 1 << 20,
         raft_log_bytes: plan.raft_log_bytes,

@@ -233,14 +233,16 @@ impl Plan {
             vec![span(&middle, "k0")],
         ];
         let wall_clock = [WallClock::Right, WallClock::Right, WallClock::Still, WallClock::Wrong][random.index(4)];
-        // Run a disk scenario only if the clocks are correct. Otherwise a fanout that is far ahead isn't always
-        // detected.
+        // Run a disk scenario only if the clocks are correct. Election terms are derived from the wall clock, and a
+        // fanout relies on them to detect a rollback. With a wrong clock, a fanout that is far ahead of the rolled-back
+        // members doesn't always detect it.
         let chosen = Undone::ALL[random.index(Undone::ALL.len())];
         let undone = (wall_clock == WallClock::Right && random.chance(500)).then_some(chosen);
         let undone = bug.map_or(undone, Bug::undone);
         let admin_gap = random.chance(400).then_some((50_000, 700_000));
-        // Entries are only lost while membership is fixed, so disable membership changes. A loss rarely has a visible
-        // effect, so inject many faults.
+        // The first group of bugs shows up only when a member loses log entries. The simulator injects such losses only
+        // while membership is fixed, so disable membership changes. A loss rarely has a visible effect, so inject many
+        // faults.
         let (members, fault_gap, admin_gap) = match bug {
             Some(Bug::VoteAfterCutLog | Bug::LossUntold | Bug::EmptiedVotes | Bug::NotCompared) => {
                 (3, Some((60_000, 900_000)), None)
@@ -250,7 +252,7 @@ impl Plan {
             Some(bug) if bug.is_of_healing() => (5, Some((200_000, 900_000)), None),
             _ => (members, fault_gap, admin_gap),
         };
-        // The other scenarios need several members and fixed membership.
+        // All scenarios except `Undone::All` need several members and fixed membership.
         let undone = undone.map(|undone| if members == 1 || admin_gap.is_some() { Undone::All } else { undone });
         let setbacks = random.chance(500) && bug.is_none() && members > 1 && admin_gap.is_none();
         let heals = bug.map_or_else(|| members > 1 && admin_gap.is_none() && random.chance(700), Bug::is_of_healing);

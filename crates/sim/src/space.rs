@@ -232,8 +232,8 @@ impl World {
             let began = Instant::now();
             if let Some(applied) = self.propose(true, alarm(AlarmAction::Activate, member)).await {
                 stage.trace(|| format!("alarm of {member:x} raised by hand at {}", applied.position));
-                // Don't record the alarm if the member was clearing its own at the same moment, because the member
-                // couldn't have seen the manually raised one.
+                // Don't require the alarm to remain if the member was clearing its own alarm at the same moment,
+                // because the member couldn't have seen the manually raised one.
                 if self.attempted.borrow().get(&member).is_none_or(|over| over.is_some_and(|over| over < began)) {
                     self.by_hand.borrow_mut().insert(member);
                 }

@@ -68,7 +68,8 @@ struct World {
 struct Bounds {
     bytes: u64,
     keys: u64,
-    /// The bound on one count of history. The store holds at most two counts.
+    /// The bound on the history bytes counted in one period. A new period begins when a compaction reaches the start of
+    /// the current one, so the store holds the history of at most two periods.
     history_bytes: u64,
 }
 

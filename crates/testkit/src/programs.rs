@@ -33,7 +33,8 @@ pub fn tool(name: &str) -> anyhow::Result<PathBuf> {
 /// When `CI` is `true`, because a skipped test counts as a failure in CI.
 pub fn left_out(test: &str, reason: &str) {
     let line = format!("LEFT OUT: {test}: {reason}\n");
-    // Test runners hide what a passing test prints. `cargo test` only captures the print macros.
+    // Test runners hide what a passing test prints, so write to the report file if there is one. Otherwise write
+    // directly to stderr, because `cargo test` captures only the print macros.
     let written = match env::var_os("TEST_REPORT") {
         Some(report) => {
             OpenOptions::new().append(true).open(report).and_then(|mut file| file.write_all(line.as_bytes()))

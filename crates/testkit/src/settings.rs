@@ -1,6 +1,6 @@
 //! Reads the size and the seed of a run from the environment.
 
-/// The seed of every short run. It is above the seeds that tests iterate over, starting at zero.
+/// The seed of every short run. It is large so that it differs from the seeds of tests that count up from zero.
 const FIXED_SEED: u64 = 1 << 20;
 
 /// Whether this is a full run (`ACCEPTANCE=1`).

@@ -92,7 +92,8 @@ impl Archive {
             let highest = self.highest_revision().await?;
             self.check_quiet(end, &founders).await?;
             let number = end.0 + 1;
-            // An incarnation that has archived nothing may still have served clients.
+            // Add one bump for each incarnation since the restored one, because an incarnation that has archived
+            // nothing may still have served clients.
             let bump = bump_above(Revision(replayed.mark.revision), highest, BUMP * (number - replayed.life));
             let revision = raised(replayed.mark.revision, bump)?.0;
             let origin =

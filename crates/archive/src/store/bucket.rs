@@ -111,7 +111,7 @@ impl Objects for Bucket {
         match (&error, Cause::of(&error)) {
             // Only an object that exists can be immutable or cold.
             (_, Some(Cause::Immutable | Cause::Cold)) => Ok(false),
-            // The library reports every conflict as an "already exists" error.
+            // Check these causes first, because the library reports every conflict as an "already exists" error.
             (_, Some(Cause::NoBucket | Cause::Full)) => Err(error.into()),
             (Error::AlreadyExists { .. } | Error::Precondition { .. }, _) => Ok(false),
             _ => Err(error.into()),

@@ -146,7 +146,8 @@ fn server<'a>(setting: &str, url: &'a str) -> Result<&'a str, String> {
     }
 }
 
-/// The archive does its own retries, because after a repeated conditional put it must read the object back.
+/// Disables the library's retries. The archive does its own, because after repeating a conditional put it must read the
+/// object back to see whether the first attempt succeeded.
 fn once() -> RetryConfig {
     RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }

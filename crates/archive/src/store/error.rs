@@ -158,7 +158,7 @@ fn reason(error: &Error) -> String {
     let own = text.split_once(OWN_TEXT).map_or(text.as_str(), |(_, own)| own);
     let mut line: Vec<char> = own.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if line.len() > REASON_CHARS_MAX {
-        // The cause is at the start of our own messages, and at the end of the library's.
+        // Cut out the middle, because the cause is at the start of our own messages and at the end of the library's.
         line.splice(REASON_CHARS_MAX / 2..line.len() - REASON_CHARS_MAX / 2, ['…']);
     }
     String::from_iter(line)

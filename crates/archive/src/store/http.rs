@@ -152,7 +152,8 @@ impl HttpService for Client {
         }
         let body = match head.status {
             status if status.is_success() || status == StatusCode::NOT_MODIFIED => body,
-            // The library includes the response body in every error, except for redirects.
+            // Report a redirect here, because the library would leave the response body out of its error. It includes
+            // the body in all other errors.
             status if status.is_redirection() => return Err(failed(&summary(&head, &body))),
             _ => describe(&summary(&head, &body)).into_bytes(),
         };

@@ -38,8 +38,8 @@ impl Writer {
         }
     }
 
-    /// In a multi-cell cluster, a cell may raise its revision without changing any keys. The new revision must be
-    /// archived so that all cells can be restored together.
+    /// Whether the batch has anything to archive. In a multi-cell cluster, a cell may raise its revision without
+    /// changing any keys. The new revision must be archived so that all cells can be restored together.
     fn is_news(&self, batch: &Batch) -> bool {
         !batch.is_empty() || self.head.borrow().message.to.is_some_and(|end| end.revision < batch.to.revision)
     }
@@ -118,8 +118,9 @@ impl Writer {
         true
     }
 
-    /// Whether retention would delete the queued changes as soon as a base follows them. Retention is first given some
-    /// time to free space, because nothing after a gap can be restored until a base is stored.
+    /// Whether the queued changes exceed the retention limits, so that retention would delete them as soon as a base
+    /// follows them. Returns `false` for a while at first, to give retention time to free space: dropping the changes
+    /// leaves a gap, and nothing after a gap can be restored until a base is stored.
     fn has_expired(&self, batch_bytes: usize, since: Instant) -> bool {
         let Retention { age, bytes } = self.config.retention;
         let waited = since.elapsed();

@@ -49,7 +49,7 @@ impl Writer {
             bytes >= base.bytes.max(self.config.base_after_bytes)
                 || head.message.number >= base.segment + SEGMENTS_MAX
                 || self.uptime_ms().saturating_sub(base.uptime_ms) >= BASE_AGE_MAX_MS
-                // After a long shutdown, the parts of the base may be in cold storage.
+                // Check the wall clock too, because after a long shutdown the parts of the base may be in cold storage.
                 || self.feed.now_ms().saturating_sub(base.made_ms) >= BASE_AGE_MAX_MS
                 || base.number + 1 == self.wanted.get()
         };
@@ -74,7 +74,8 @@ impl Writer {
         };
         self.copy_rows(&mut base).await?;
         self.copy_keys(&mut base).await?;
-        // Everything that was copied was already committed, so the leader's next response covers it.
+        // Wait until the segments cover everything that was copied. All of it was already committed, so it is enough to
+        // wait until the leader's next response has been archived.
         let round = self.rounds.get();
         while self.stored_round.get() <= round {
             sleep(TICK).await;

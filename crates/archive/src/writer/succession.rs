@@ -98,7 +98,8 @@ impl Writer {
             return self.begin_incarnation(self.new_incarnation(last + 1, cell)).await;
         }
         let owner = if_whole(self.archive.incarnation(last).await)?.map(|incarnation| incarnation.cluster_id);
-        // Retention would delete a cold incarnation, which may be another cluster's last copy.
+        // Wait for a hand-over if the last incarnation is in cold storage. It may be another cluster's last copy, and
+        // retention would delete it once a new incarnation begins.
         if (owner != Some(cell.cluster_id) || cell.restored.is_empty())
             && let Some(cold) = self.archive.cold_end(last).await?
         {
@@ -133,7 +134,7 @@ impl Writer {
         }
         let earlier = self.archive.head(incarnation).await?.unwrap_or_default().peers;
         let own = peers(&self.await_source(cursor(cell.end.unwrap_or_default())).await?);
-        // There may be no record left of which cluster wrote the incarnation.
+        // Also return true if there is no record left of which cluster wrote the incarnation.
         Ok(earlier.is_empty() && !has_other_id || own.iter().any(|peer| earlier.contains(peer)))
     }
 

@@ -98,7 +98,8 @@ async fn one_round(
         Target { endpoint: endpoint.clone(), prefix: LISTED, keys: arguments.keys, value_bytes: arguments.value_bytes };
     store.fill(arguments.keys).await?;
     let target = Target { endpoint, prefix: "/put/", keys: 10_000, value_bytes: 256 };
-    // Measuring the maximum rate also takes long enough to fill the caches and buffers that grow with puts.
+    // Measure the maximum rate even if a rate is given, because doing so also fills the caches and buffers that grow
+    // with puts.
     let greatest = target.greatest_rate(Duration::from_secs(5)).await?;
     let rate = rate.unwrap_or(greatest / 2);
     cluster.settle().await?;

@@ -201,8 +201,8 @@ impl Connection for GrpcConnection {
         })
     }
 
-    /// etcd ignores a token only while auth is disabled. It never falls back to the client certificate when a token is
-    /// invalid.
+    /// Sends a read with an invalid token, which succeeds only while auth is disabled. With auth enabled, etcd rejects
+    /// the token and never falls back to the client certificate.
     fn proves_auth_off(&self) -> BoxFuture<'static, bool> {
         let this = self.clone();
         let invalid = Some(MetadataValue::from_static("none"));

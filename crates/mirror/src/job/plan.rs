@@ -23,8 +23,8 @@ const QUOTA_BYTES_USUAL: i64 = 2 << 30;
 /// The minimum free space required on the source. In etcd 3.5, a request that exceeds the quota raises NOSPACE, which
 /// replaces the fence. This margin is larger than etcd's recommended maximum request size.
 const ROOM_BYTES_MIN: i64 = 12 << 20;
-/// If another mirror has taken over and its fence is disarmed, it raises the fence again within this time, even if it
-/// must elect a leader first.
+/// How long to wait before a move after seeing another mirror's fence. If that mirror has taken over and its fence is
+/// disarmed, it raises the fence again within this time, even if it must elect a leader first.
 const RIVAL_WAIT: Duration = Duration::from_secs(10);
 /// How long to measure the standby's write rate.
 const MEASURED_FOR: Duration = Duration::from_secs(1);

@@ -46,7 +46,8 @@ impl Shared {
         {
             return self.consensus.propose(command.clone()).await.map(Some);
         }
-        // etcd 3.5 enforces only the alarm type that changed most recently, even if it still lists the other type.
+        // Enforce the source's alarms here, because etcd 3.5 enforces only the alarm type that changed most recently,
+        // even if it still lists the other type.
         if let Err(refusal) = refuse_for_alarms(command, |kind| self.source_has_alarm(kind)) {
             session.poll_now.notify_one();
             return Err(refusal.into());
@@ -88,7 +89,7 @@ impl Shared {
         if is_same { Ok(view.log.applied) } else { Err(ProposeError::Timeout) }
     }
 
-    /// Replicates any effects of the write that don't produce events to the cell. Returns `None` if no step was
+    /// Replicates to the cell any effects of the write that don't produce events. Returns `None` if no step was
     /// applied.
     async fn follow_up(&self, session: &Session, command: &Command, answer: &Answer) -> Option<Position> {
         let change = match (command, answer) {

@@ -54,8 +54,8 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Waits until the cell's data has been saved. It may be the only copy: a source that appears to have merely been
-/// compacted may also have been restored from a backup beforehand.
+/// Waits until the cell's data has been saved. That data may be the only copy of some writes: a source that appears
+/// only to have been compacted may also have been restored from a backup.
 async fn keep_own_data(shared: &Shared) {
     // A store at revision 1 has never had a key.
     let Some(keep) = shared.keep.get().filter(|_| shared.revision() > 1) else { return };

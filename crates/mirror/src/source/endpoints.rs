@@ -11,9 +11,9 @@ use crate::mirror::Shared;
 use crate::report::Concern;
 use crate::{Etcd, Trouble};
 
-/// The intervals between checks of all endpoints. The first applies while the source can't be found, the second while
-/// any endpoint fails to reach the source, and the third otherwise. With auth enabled, each check requires a login to
-/// the etcd.
+/// The intervals between checks of all endpoints. `INTERVAL` applies while the source can't be found,
+/// `DOUBTFUL_INTERVAL` while any endpoint doesn't lead to the source, and `CALM_INTERVAL` otherwise. With auth enabled,
+/// each check requires a login to the etcd.
 const INTERVAL: Duration = Duration::from_secs(2);
 const DOUBTFUL_INTERVAL: Duration = Duration::from_secs(8);
 const CALM_INTERVAL: Duration = Duration::from_secs(60);

@@ -73,7 +73,8 @@ pub(crate) async fn alarms(shared: &Shared, session: &Session) -> Result<Positio
     let (mut alarms, header) = session.etcd.poll_alarms().await?;
     session.traffic.lock().on_term(header.raft_term);
     let view = shared.view();
-    // After an undo, the attempts in this view are unrelated to the fence in the session's etcd.
+    // Lift fences only in the session's own epoch. After an undo, the attempts in this view are unrelated to the fence
+    // in the session's etcd.
     let lifts = |alarm: &&_| view.state.epoch == session.epoch && fence::is_abandoned(&view.state, alarm);
     for alarm in alarms.iter().filter(lifts) {
         session.etcd.alarm(AlarmAction::Deactivate, *alarm).await?;

@@ -75,7 +75,7 @@ impl Watched {
         let seconds = |count: i64| SECOND * u32::try_from(count).unwrap_or(u32::MAX);
         let now = Instant::now();
         let left = seconds(found.ttl);
-        // A TTL of 0 is also reported during the first second after the lease has expired.
+        // A TTL of 0 doesn't prove a renewal, because etcd also reports it during the first second after expiry.
         let is_renewed = found.ttl > 0 && self.ends_before.is_some_and(|end| asked + left > end);
         let end = now + left + SECOND;
         self.ends_before = Some(self.ends_before.filter(|_| !is_renewed).map_or(end, |known| known.min(end)));

@@ -111,8 +111,8 @@ pub(crate) async fn serve(
                 async move {
                     let mut response = answer.await;
                     if may_wait && !response.status().is_success() {
-                        // The client may or may not still send the body, so there is no reliable way to find the start
-                        // of the next request.
+                        // A client that was waiting for `100 Continue` may or may not still send the body. Close the
+                        // connection, because there is no reliable way to find the start of the next request.
                         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                     }
                     Ok::<_, Infallible>(response)

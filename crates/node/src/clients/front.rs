@@ -49,8 +49,8 @@ pub(crate) struct Front {
     gateway: Arc<RwLock<Option<Gateway>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
-    /// The memory limit for grown buffers and windows. Used while there is no gateway, and therefore no fanout to
-    /// account for them.
+    /// The memory limit for socket buffers and flow control windows that have grown. Used while there is no gateway,
+    /// and therefore no fanout to account for that memory.
     memory: Arc<SocketShare>,
     /// The HTTP access rules for client ports. Used while there is no gateway to enforce them.
     access: Arc<AccessControl>,

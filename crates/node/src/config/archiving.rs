@@ -66,7 +66,7 @@ impl Archiving {
             ));
         }
         let interval = flags.archive_interval.unwrap_or(Writer::INTERVAL);
-        // With a longer interval, a restore would mistake a running cluster for a lost one.
+        // With an interval longer than the heartbeat, a restore would mistake a running cluster for a lost one.
         if !(INTERVAL_MIN..=heartbeat).contains(&interval) {
             return Err(format!("--archive-interval must be from {INTERVAL_MIN:?} to {heartbeat:?}"));
         }

@@ -323,7 +323,8 @@ impl FanoutNode {
             let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
             given_up.look(&snapshot, MemberId(source));
             if snapshot.leader.is_none() || report.is_leaderless {
-                // A frame announces the new leader, but the age is updated only by a later heartbeat.
+                // Keep treating the cell as leaderless for a while. A new leader is announced in a tail frame, but the
+                // age of this node's data is updated only by a later heartbeat.
                 leaderless_until = looked + silence_max;
             }
             let silence = started.remote.silence().unwrap_or(silence_max);

@@ -17,7 +17,7 @@ pub(crate) const STUCK: &str = "tailwater: this node is stuck behind the leader;
 /// How often a member without a leader queries the other members, and the timeout for each query.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// If a node's age exceeds this limit, the leader it reports may be out of date.
+/// If a node's data is older than this, the leader that the node reports may be out of date.
 const LED_AGE_MAX: Duration = Duration::from_millis(1500);
 
 /// Whether a node's description shows that its cell has a leader.
@@ -25,7 +25,8 @@ pub(crate) fn is_led(described: &ClusterReport) -> bool {
     described.leader.is_some() && described.node.core_age <= LED_AGE_MAX
 }
 
-/// Sets the gauge for this node's age. If the age is unknown, uses the time since `started` as a lower bound.
+/// Sets the gauge for the age of this node's data. If the age is unknown, uses the time since `started` as a lower
+/// bound.
 pub(crate) fn export_age(report: &FreshnessReport, started: Instant) {
     metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(report.age.unwrap_or_else(|| started.elapsed()));
 }

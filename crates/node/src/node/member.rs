@@ -123,8 +123,8 @@ impl MemberNode {
                 self.open()?;
                 self.host.tell_ready(None);
                 let own = MemberId(self.identity.member_id);
-                // A mirror's source and the home cell each compact according to their own settings. Returning revision
-                // 0 prevents a compaction here.
+                // A mirror follows the compactions of its source, and other cells follow those of the home cell. In
+                // both cases, report revision 0 so that this member doesn't start a compaction of its own.
                 let views = self.consensus.mirror();
                 let newest = || {
                     if views.borrow().state.takes_writes() && self.consensus.is_home() {

@@ -8,8 +8,8 @@ use tailwater_fanout::Fanout;
 use crate::metrics::process::resident_bytes;
 use crate::rounds::next_round;
 
-/// The minimum interval between checks, and roughly the maximum number of bytes that lists can load per core in that
-/// time.
+/// `PERIOD` is the minimum interval between checks. `PERIOD_BYTES` is roughly the most that range requests can load
+/// into memory per core in that time.
 const PERIOD: Duration = Duration::from_millis(100);
 const PERIOD_BYTES: u64 = 100_000_000;
 /// Number of periods between checks while memory use is far below the limit.

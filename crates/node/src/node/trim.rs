@@ -12,8 +12,8 @@ const IDLE_CORES: f64 = 0.02;
 /// A period in which the process uses more than this fraction of a core counts as a burst. The gap between the idle and
 /// burst thresholds keeps a steady light load from causing trims.
 const BURST_CORES: f64 = 0.1;
-/// Trim after these numbers of idle periods: first when the memtables have been flushed, and again when the window has
-/// shrunk.
+/// Trim after these numbers of idle periods: first when the memtables have been flushed, and again when the in-memory
+/// window of recent events has shrunk.
 const TRIM_AFTER: [u32; 2] = [1, 22];
 
 /// Counts the idle periods since the last burst.

@@ -23,7 +23,7 @@ pub(crate) async fn choose(config: &Config, found: &Found) -> Vec<String> {
     if !upstreams.first().is_some_and(|(_, first)| is_member(first)) {
         return Vec::new();
     }
-    // A relay is known only to the member that it follows.
+    // Ask the other members too, because a relay is known only to the member that it follows.
     let others = found.members.iter().filter(|member| upstreams.iter().all(|(_, it)| it.node.id != member.id));
     let others = ask(
         config,

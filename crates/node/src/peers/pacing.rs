@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 const PERIOD: Duration = Duration::from_millis(100);
 const RATE_MAX: u64 = 2 << 30;
-/// The delay may rise to twice its lowest value plus this allowance for timer and scheduling jitter.
+/// The rate is halved when the delay exceeds twice its lowest value plus this allowance for timer and scheduling
+/// jitter.
 const SLACK: Duration = Duration::from_millis(3);
 
 struct Pace {

@@ -361,7 +361,8 @@ async fn catch_up(consensus: Consensus, peers: Peers, link: LinkConfig) {
         match copied.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => {
                 tracing::info!(position = wish.position.0, "caught up with the state of another member");
-                // The replica takes a moment to withdraw its request, which must not trigger a second copy.
+                // The replica takes a moment to withdraw its request. Wait for that, so that the old request doesn't
+                // trigger a second copy.
                 let _ = tokio::time::timeout(COPY_PAUSE, wanted.wait_for(Option::is_none)).await;
             }
             Err(error) => {

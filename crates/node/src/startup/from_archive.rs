@@ -14,7 +14,8 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, move_contents};
 use crate::node::archiving::now_ms;
 
-/// The subdirectory of the data directory in which a restored store is staged under its final name.
+/// The subdirectory of the data directory in which a restored store is staged. Inside it, the store already has its
+/// final name, `STATE`.
 const FOLDER: &str = "state.from-archive";
 const STATE: &str = "state";
 

@@ -16,7 +16,7 @@ const STACK_BYTES: usize = 64 << 10;
 /// # Errors
 /// Fails if the thread limit is too low.
 pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
-    // These are in addition to one client thread per CPU.
+    // The number of threads that each role needs, in addition to one client thread per CPU.
     let own = match roles {
         Roles::All => 15,
         Roles::Consensus => 9,

@@ -16,7 +16,8 @@ use crate::data_dir::Identity;
 /// Fails if the flags belong to another member.
 pub(crate) fn check(config: &Config, identity: Identity, members: &[Member]) -> anyhow::Result<()> {
     let has_url = |member: &Member| member.peer_urls.iter().any(|url| config.peer_urls.contains(url));
-    // A member list from before this member joined may still contain its predecessor.
+    // Skip the check if this member isn't listed. A member list from before it joined may still contain its
+    // predecessor.
     let own = members.iter().find(|member| member.id.0 == identity.member_id);
     let Some(own) = own.filter(|own| !has_url(own)) else { return Ok(()) };
     let mut namesakes = members.iter().filter(|member| member.id != own.id && member.name == config.name);

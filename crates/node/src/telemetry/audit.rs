@@ -19,7 +19,7 @@ use crate::config::roles::Roles;
 use crate::flags::Flags;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// The assumed total size of the old files, if rotation doesn't limit it.
+/// The assumed total size of the rotated log files, if the rotation settings don't limit it.
 const KEPT_BYTES: u64 = 1000 << 20;
 /// File names that stand for standard output.
 const STDOUT: [&str; 3] = ["stdout", "/dev/stdout", "-"];
@@ -182,7 +182,7 @@ impl Auditor for AuditLog {
         self.config.level
     }
 
-    /// A call without keys may still delete keys by revoking their lease.
+    /// A call that names no keys is always wanted, because it may still delete keys by revoking their lease.
     fn wants(&self, call: &CallRecord) -> bool {
         let read = call.compared.iter().filter(|_| self.config.level == AuditLevel::All);
         call.keys.is_empty() || call.keys.iter().chain(read).any(|keys| self.is_audited(keys))

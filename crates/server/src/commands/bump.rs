@@ -46,7 +46,8 @@ pub(super) fn prepare_for_others(bump: Bump, data_dir: &Path, founding: &Foundin
 fn at(now_ms: u64, restored: u64, highest: u64) -> anyhow::Result<u64> {
     let clock = now_ms.saturating_mul(1000);
     let known = restored.max(highest);
-    // Exceed the clock value only if necessary, because the next restore could then get a lower revision than this one.
+    // Exceed the clock value only if necessary. If this restore gets ahead of the clock, the next one could get a lower
+    // revision.
     let revision = if clock > known { clock } else { known.saturating_add(MARGIN) };
     ensure!(
         revision <= REVISION_MAX,

@@ -84,8 +84,8 @@ async fn wait(flags: &StatusFlags) -> anyhow::Result<(ClusterStatus, Asking)> {
 }
 
 fn asking(server_names: &[String], connection: &Connection) -> Asking {
-    // Accept the endpoints' host names in other nodes' certificates, since any node with such a name could have
-    // answered at the endpoint.
+    // Accept the endpoints' host names in other nodes' certificates. This trusts no additional nodes, because any node
+    // whose certificate has such a name could have answered at the endpoint itself.
     let hosts = connection.urls().into_iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
     let names = hosts.filter(|host| host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('['));
     let names = names.chain(server_names.iter().cloned()).collect();

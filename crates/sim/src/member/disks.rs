@@ -65,8 +65,8 @@ impl Member {
         // Opening the log truncates it, so use a copy.
         let scratch = shortened.kill();
         let Ok((_, recovered)) = RaftLog::open(Arc::new(scratch), RaftLogConfig::default()) else { return false };
-        // The partial record must be more than a torn mark, because a torn mark alone would not make the member suspect
-        // data loss.
+        // The partial record must be more than a torn sync mark (the record of how much of the log is synced), because
+        // that alone would not make the member suspect data loss.
         let Some(cut) = recovered.cut.filter(|_| recovered.doubtful) else { return false };
         let state =
             EventLogConfig { path: self.dir.join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };

@@ -175,7 +175,7 @@ async fn lessee(world: Arc<World>) {
         }
         world.write(id).await;
         for _ in 0..world.index(5) {
-            // After the longer waits, the lease's remaining TTL is less than a standby's maximum renewal lag.
+            // After the longer of these waits, the lease has less time left than the standby's renewals may lag by.
             sleep(world.millis(500, 3800)).await;
             let asked = Instant::now();
             let renew = |mirror: Mirror| async move {

@@ -26,7 +26,8 @@ pub(super) fn burst(random: &mut Random, favourite: usize) -> Vec<Command> {
             let sizes = (0..random.index(4200)).step_by(56 + random.index(11));
             sizes.flat_map(|bytes| numbers.clone().map(move |it| Command::Put(put(key(it), bytes)))).collect()
         }
-        // One value that is rewritten in a loop. At first it grows in steps small enough to count as renewals.
+        // One value that is rewritten in a loop. At first it grows in steps small enough for the quota to exempt the
+        // puts as leader lease renewals.
         2 | 3 => {
             let number = random.index(3);
             let bytes = [0, 1990, 1990, 1990, 4096][random.index(5)];

@@ -139,7 +139,8 @@ impl World {
         self.send_request(gateway, number, Ask::Propose(command))
     }
 
-    /// Sends a burst of no-op commands, so that the last voter always has something to sync.
+    /// Sends a burst of no-op commands while the cell shrinks to one voter, so that this voter always has log entries
+    /// to sync.
     fn burst(&mut self, gateway: At) {
         let Some(to) = self.leading() else { return };
         for _ in 0..BURST {

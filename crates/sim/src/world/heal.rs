@@ -22,8 +22,8 @@ use crate::violation::{Checked, Guarantee, Violation, check};
 
 /// Interval between checks of a healing member, in microseconds.
 const LOOK: u64 = 300_000;
-/// If a lost disk comes back, any claim to replace its member has either reached the leader's log or been dropped
-/// within this time.
+/// How long a claim to replace a member may stay in flight after the member's lost disk comes back. By then, the claim
+/// has either reached the leader's log or been dropped.
 const CLAIM_LIFE: u64 = 4_000_000;
 /// How long the disks are missing during an outage.
 const OUTAGE: u64 = 6_000_000;

@@ -289,8 +289,8 @@ impl World {
                 if !running.fanout.is_ready() {
                     self.is_transferring(node);
                     // Break the link on purpose, because a transfer takes only a few turns and other faults would
-                    // seldom interrupt one. The next source is chosen later, after more writes and merges into the
-                    // base.
+                    // seldom interrupt one. The next source is chosen later, so that there are more writes, and more
+                    // merges into the `base` column family, before the transfer resumes.
                     if may_break && node + 1 == self.nodes.len() && self.random.chance(BROKEN_TRANSFERS) {
                         self.connect(node, None);
                     }

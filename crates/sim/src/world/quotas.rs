@@ -28,7 +28,8 @@ const LEASE_BYTES: usize = 25;
 pub(crate) const CEILINGS_LEVEL: u32 = 9;
 const PUT_EXTRA_BYTES: u64 = 48;
 
-/// Proposes a command, spreading the proposals over several flows. Lease grants alternate between two owners.
+/// Proposes a command, spreading the proposals over several flows (client connections). Lease grants alternate between
+/// two owners.
 pub(super) async fn propose(leader: &Consensus, operation: u64, command: Command) -> Result<Applied, ProposeError> {
     let user = format!("u{}", operation % 2);
     let flow = flow_of(&command, Flow::new(user.as_bytes(), (operation % 3) as u32));

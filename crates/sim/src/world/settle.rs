@@ -129,8 +129,8 @@ impl World {
             {
                 return Err(format!("node {index} is at {cursor:?}, below {:?}", running.upstream));
             }
-            // After a rollback, a node without a source may happen to be at the members' position while still holding
-            // the old data.
+            // Also require a source that has caught up. After a rollback, a node without a source may happen to be at
+            // the members' position while still holding the old data.
             running.link.history(truth.revision()).map_err(|error| format!("node {index}: {error}"))?;
         }
         if let Some(busy) = self.clients.iter().position(|client| !client.is_idle()) {

@@ -20,8 +20,8 @@ use crate::violation::{Checked, Guarantee, Violation, broken};
 
 /// Number of client operations in each stage.
 const OPERATIONS: u64 = 30;
-/// How long all members stay down, in microseconds. Terms have a resolution of one second, and a real rollback takes
-/// longer than that.
+/// How long all members stay down, in microseconds. Terms are derived from the wall clock in whole seconds, and a real
+/// rollback takes longer than a second.
 const AWAY: u64 = 2_000_000;
 /// Polling interval while waiting for the other members to advance.
 const LOOK: u64 = 200_000;

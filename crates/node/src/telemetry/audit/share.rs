@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Map, Value, json};
 use tailwater_model::readable;
 
-/// The refill interval. Each refill gives back a fraction of the used bytes: one over the number of refills per day.
+/// The refill interval. Each refill gives back `1 / STEPS_A_DAY` of the used bytes.
 const STEP: Duration = Duration::from_secs(60);
 const STEPS_A_DAY: u64 = 24 * 60;
 /// Maximum number of clients that are tracked separately.

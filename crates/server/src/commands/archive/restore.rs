@@ -44,8 +44,8 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
             Bump::Auto => automatic(Revision(replayed.mark.revision), archive.highest_revision().await?)?,
         };
         let bump = match replayed.part()?.filter(|_| flags.snapshot.is_none()) {
-            // The cell's revision is raised again when it is added to the table of cells, but the archive may be the
-            // only record of its highest revision.
+            // The cell's revision is raised again when it is added to the table of cells. Still raise it above the
+            // archive's here, because the archive may be the only record of the cell's highest revision.
             Some(table) => {
                 remark(&format!("The cell {} {AWAITS_PLACE}.", escaped(table.message().part.as_bytes())));
                 bump_above(Revision(replayed.mark.revision), archive.highest_revision().await?, asked.max(CELL_BUMP))

@@ -250,7 +250,8 @@ impl<'a> PutBack<'a> {
     /// Applies the repairs, and returns any keys that clients have modified in the meantime.
     async fn apply<'p>(&self, plan: &'p Plan) -> anyhow::Result<Vec<&'p Bytes>> {
         if let Some(key) = plan.repairs.keys().next() {
-            // No key has this revision, so the call only checks the user's permissions.
+            // No key has this revision, so the comparison fails and nothing is deleted. The call only checks the user's
+            // permissions.
             let checked = self.client.compare_and_delete(key.clone(), i64::MAX).await;
             checked.with_context(|| unwritable(key) + ", so nothing was written")?;
         }

@@ -161,8 +161,8 @@ pub(in crate::commands) fn open(path: &Path, skips_hash_check: bool) -> anyhow::
     let (path, is_snapshot) = database(path);
     let named = || path.display().to_string();
     let file = File::open(&path).with_context(named)?;
-    // A running etcd locks its database and keeps writing to it. If the file system has no locks, etcd can't be running
-    // on it.
+    // A running etcd locks its database and keeps writing to it. Other lock errors are ignored, because etcd can't be
+    // running on a file system that has no locks.
     if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         bail!(
             "{} is in use by another process; stop etcd first, or take a snapshot of the running etcd",

@@ -147,8 +147,8 @@ impl Source {
         let client = connection.builder(QUESTION_TIMEOUT).build()?;
         let status = timeout(QUESTION_TIMEOUT, client.status(pb::StatusRequest {})).await;
         let header = status.ok().and_then(|status| status.ok()?.header);
-        // With `--without`, skip the check: a snapshot of several cells is always confirmed to be up to date, and this
-        // node may belong to the omitted cell.
+        // With `--without`, don't check that this node is up to date. It may belong to the omitted cell, and a snapshot
+        // of several cells is always confirmed to be up to date anyway.
         let mut is_current = !flags.without.is_empty();
         if !is_current && header.is_some() && state(flags).is_none() {
             let members = client.member_list(pb::MemberListRequest { linearizable: true });

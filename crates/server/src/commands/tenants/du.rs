@@ -84,7 +84,8 @@ fn others(total: &Size, listed: &[Size]) -> Option<Size> {
     (others.versions > 0).then_some(others)
 }
 
-/// The file is ordered by revision, so this function keeps all key names in memory.
+/// Computes the usage from a snapshot file. The file is ordered by revision rather than by key, so this function keeps
+/// all key names in memory.
 fn of_file(path: &Path, prefix: Bytes) -> anyhow::Result<UsageResponse> {
     let reader = SnapshotReader::open(std::fs::File::open(path)?, Limits::default())?;
     if reader.has_trailer() {

@@ -103,7 +103,7 @@ pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
     };
     let mut cluster = common.connect(if change.is_some() { Purpose::Change } else { Purpose::Read }).await?;
     let mut answer: QuotasResponse = cluster.ask(QUOTAS, &QuotasRequest { change: None }).await?;
-    // The change is sent only once, so the list call above first finds a working endpoint.
+    // The change is never retried, so it relies on the list call above to find a working endpoint.
     if change.is_some() {
         answer = cluster.ask_once(QUOTAS, &QuotasRequest { change }).await?;
     }
