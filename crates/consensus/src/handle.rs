@@ -209,8 +209,8 @@ impl Consensus {
     /// `LeaderChanged` if the leader changes meanwhile, `TooManyRequests` if the queue is full, or `Stopped` if this
     /// member is stopping.
     pub async fn barrier(&self) -> Result<Position, ProposeError> {
-        // The order matters: the second load sees every write that was acknowledged, or visible in the tail, before the
-        // first load.
+        // Load `serves_alone` before `shown`. The position then covers every write that had been acknowledged, or was
+        // visible in the tail, when `serves_alone` was loaded.
         if self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping() {
             return Ok(Position(self.shared.shown.load(Ordering::Acquire)));
         }

@@ -49,8 +49,8 @@ pub const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
 /// Counter: heartbeats that this member, as leader, sent more than one interval late.
 pub const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
 
-/// Registers these metrics and those of the raft log at startup. Computing a rate requires an initial sample, and
-/// anything that happens before that sample would be missed.
+/// Registers these metrics and those of the raft log at startup, because a rate query misses any increase before a
+/// metric's first sample.
 pub(crate) fn register() {
     let counters = [LEADER_CHANGES, PUTS, DELETES, TXNS, LEASES_GRANTED, LEASES_REVOKED, SLOW_APPLIES, LATE_HEARTBEATS];
     for name in counters.into_iter().chain([MEMBERS_ADMITTED, raft_log::WRITTEN_BYTES]) {

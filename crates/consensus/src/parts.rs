@@ -67,9 +67,9 @@ impl Parts {
     }
 
     /// Like [`step_replica`](Self::step_replica), but interrupts the step to run one step of the upkeep and log
-    /// threads. The replica thread first makes `reads` reads of the raft log's files on `disk`, and is interrupted just
-    /// before the next read. Real threads can interleave anywhere, but this point matters most. Returns `false` if
-    /// there was no next read.
+    /// threads. The replica thread may read the raft log's files on `disk` `reads` times, and is interrupted just
+    /// before its next read. Real threads can interleave anywhere, but an interruption between two reads is the most
+    /// important case. Returns `false` if there was no next read.
     ///
     /// # Errors
     /// Fails if the member must stop. The error gives the reason.

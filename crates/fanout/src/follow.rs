@@ -419,8 +419,8 @@ impl Follower {
 
     /// Runs one eviction step after `added` events have entered the window.
     fn evict(&mut self, added: usize, window_bytes_max: usize) {
-        // Also evict as many events as were added, to keep pace with ordinary batches. Only a huge revision exceeds the
-        // cap on `added`.
+        // To keep pace with ordinary batches, raise the limit by the number of events that were added. That increase is
+        // capped, but only a huge revision reaches the cap.
         let events_max = EVICTED_EVENTS_MAX + added.min(8 * EVICTED_EVENTS_MAX);
         self.is_evicting = self.store.evict(&self.hub.window, window_bytes_max, events_max);
         metrics::window(self.hub.window.bytes(), self.store.cursor().revision.0);

@@ -112,9 +112,9 @@ impl RelaySource {
         Ok(published.snapshot.compacted)
     }
 
-    /// Handles values that are not in memory by reading the transfer's rows from the source at the published revision.
-    /// Forwarding the transfer itself would be wrong if the source is behind this fanout, and would interfere with this
-    /// fanout's own transfer.
+    /// Reads the transfer's next rows from this fanout's own source, at the published revision. Used when their values
+    /// aren't in memory. Simply forwarding the transfer call would be wrong if that source is behind this fanout, and
+    /// would interfere with this fanout's own transfer.
     fn transfer_of_source(
         &self,
         published: &Published,
@@ -132,7 +132,8 @@ impl RelaySource {
         };
         let chunk = self.hub.source.state_at(&query).map_err(|error| match error {
             HistoryError::Storage(error) => SourceError::Storage(error),
-            // A retry also helps after a compaction, since a newer revision will be published.
+            // Have the reader retry. That also works if the revision was compacted, since a newer one will be
+            // published.
             error => SourceError::Unavailable(error.to_string()),
         })?;
         let mut events = chunk.events;
@@ -263,8 +264,9 @@ impl Source for RelaySource {
         published.max(Revision(self.seen.load(Ordering::Relaxed)))
     }
 
-    /// Returns the newest version of each key, published or not. The reader waits until its tail has passed the highest
-    /// revision seen, including tombstones, so the transfer doesn't depend on the size of the window.
+    /// Returns the newest version of each key, published or not. Older versions aren't needed, because the reader
+    /// follows the tail past the highest revision seen here, including tombstones, before it uses the state. So the
+    /// transfer doesn't depend on the size of the window.
     fn transfer(
         &self,
         range: &KeyRange,

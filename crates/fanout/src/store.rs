@@ -88,8 +88,8 @@ impl Store {
         store
     }
 
-    /// Adopts the source's delete summary. A source that runs an older release sends no summary, and doesn't report
-    /// whether it was restored from a backup either.
+    /// Adopts the source's delete summary. A source that runs an older release sends no summary. It also doesn't report
+    /// whether it was restored from a backup, so revisions are then assumed to be reused.
     pub(crate) fn begin_deletes(&mut self, summary: Option<DeleteSummary>) {
         let is_unknown = summary.is_none();
         *self.deletes.lock() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));
@@ -232,8 +232,9 @@ impl Store {
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
             Fact::Cells(table) => {
                 let before = snapshot.cells.replace(table.clone());
-                // This cell has left its cluster, which has since advanced to higher revisions. A table of cells has no
-                // ID while its cell is being added.
+                // A different table ID means that this cell has left its cluster. That cluster has since advanced to
+                // higher revisions, which this cell will now reuse. Ignore ID 0: a table has no ID while its cell is
+                // being added.
                 if table.id() != 0 && before.is_some_and(|before| ![0, table.id()].contains(&before.id())) {
                     self.note_reused_revisions();
                 }

@@ -75,8 +75,8 @@ impl DeleteSummary {
     }
 
     /// Records that revisions already seen by clients may now be reused for other events, for example after a restore.
-    /// A revision supplied by a client can't be trusted until a compaction has passed the highest reused revision,
-    /// which is unknown.
+    /// A client's revision is then ambiguous until a compaction has passed the highest reused revision. That revision
+    /// is unknown, so for a fixed period, every compaction raises the floor.
     pub fn note_reuse(&mut self, compacted: Revision, now: SystemTime) {
         self.reused_until = self.reused_until.max(unix_seconds(now + REUSE_PERIOD));
         self.note_compaction(compacted, now);
@@ -123,8 +123,9 @@ impl DeleteSummary {
         }
     }
 
-    /// Merges a quarter of the intervals into their predecessors, choosing those whose neighbours have the longest
-    /// common prefix. This way, a busy folder collapses into one interval without affecting a quiet folder next to it.
+    /// Merges a quarter of the intervals into their predecessors. It chooses the narrowest: those whose two neighbours
+    /// start with the longest common prefix. This way, a prefix with many deletes collapses into one interval, without
+    /// affecting a quiet prefix next to it.
     fn merge(&mut self) {
         let intervals: Vec<_> = std::mem::take(&mut self.intervals).into_iter().collect();
         let shared = |at: usize| {

@@ -154,8 +154,8 @@ impl<T> FairQueue<T> {
 }
 
 /// Extra capacity beyond a queue's limit, so that a client that has filled the queue can't lock out the others. The
-/// reserve is an eighth of that limit. One client may use an eighth of the reserve, or up to half for connections that
-/// hold only a few small calls.
+/// reserve is an eighth of that limit. One client may use an eighth of the reserve. It may use up to half, but only on
+/// connections that each hold just a few small calls.
 #[derive(Clone, Debug, Default)]
 pub struct Reserve(Arc<Mutex<BTreeMap<Holder, usize>>>);
 

@@ -77,8 +77,9 @@ impl Freshness {
         if let Some(at) = report.age.and_then(|age| now.checked_sub(age)) {
             self.add_pending(report.position, at);
         }
-        // A source that reports no leader may just be cut off, while another source has the missing entries. So the
-        // lack of a leader ends a stall only if no source has reported missing entries for a while.
+        // Time without a leader normally doesn't count as a stall. But a source that reports no leader may just be cut
+        // off, while another source has entries that this node lacks. So reset the stall only if no report has shown
+        // this node to be behind for a while.
         if report.committed > self.applied {
             self.behind_at = Some(now);
         } else if report.is_leaderless && self.behind_at.is_none_or(|at| now - at >= self.stuck_timeout / 2) {

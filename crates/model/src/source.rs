@@ -56,8 +56,8 @@ pub trait Source: History {
 
     /// Returns the revision that storage has reached, which may be ahead of the tail. Call it after the last row.
     ///
-    /// A key that was deleted during the transfer left no row, so the reader can serve history only from this revision
-    /// on.
+    /// A key that was deleted during the transfer may be missing from the rows, although it was live at earlier
+    /// revisions. So the reader can serve history only from the returned revision on.
     fn transfer_end(&self) -> Revision;
 
     /// Returns the live keys after `resume_after`. Their versions may be newer than the transfer's cursor.

@@ -1,8 +1,8 @@
 //! State transfers that send rows in the member's storage order.
 //!
-//! A member keeps the rows up to its merge point in key order, and the later ones in revision order. Each member merges
-//! into the base on its own schedule, so progress is expressed in revisions and keys, which mean the same on every
-//! member.
+//! A member stores its older rows in key order (the *base*), and the later ones in revision order. The revision that
+//! separates the two is its *merge point*. Each member moves that point on its own schedule, so a transfer's progress
+//! is expressed in revisions and keys, which mean the same on every member.
 
 use bytes::Bytes;
 

@@ -98,7 +98,8 @@ impl FoundLog {
             failed: false,
         };
         if has_lost {
-            // The last trim point may have been lost too, and the segments below it have already been removed.
+            // Write the trim point again. Its record may have been lost too, although the segments below it have
+            // already been removed.
             log.write_numbers(Kind::Trim, &[trim.index, trim.term])?;
         }
         log.sync_and_mark()?;

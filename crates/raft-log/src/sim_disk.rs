@@ -391,8 +391,8 @@ impl DiskFile for SimFile {
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut content = self.content.lock();
         let now = content.visible.len();
-        // Preallocating the full amount would make tests copy lots of zeros. On real disks, too, the preallocated space
-        // can end in the middle of a record.
+        // Preallocate only a little, or tests would copy lots of zeros. This is still realistic, because on a real disk
+        // the preallocated space can also end in the middle of a record.
         let len = len.min(now + RESERVED_BYTES_MAX).max(now);
         content.same = content.same.min(now);
         content.visible.resize(len, 0);

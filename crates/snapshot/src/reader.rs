@@ -14,8 +14,8 @@ use crate::writer::TRAILER_BYTES;
 /// Maximum size of the metadata (`Facts`) held in memory. A Tailwater cluster's users and roles take at most half of
 /// this limit.
 const FACTS_BYTES_MAX: usize = 1 << 30;
-/// The database size is always a multiple of this value, so etcd detects a snapshot's checksum trailer by taking the
-/// file size modulo this value.
+/// The database size is always a multiple of this value. etcd relies on that to detect a snapshot's checksum trailer:
+/// any remainder must be the trailer.
 const SECTOR_BYTES: u64 = 512;
 
 /// Why a snapshot can't be read.

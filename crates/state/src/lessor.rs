@@ -208,7 +208,8 @@ impl Lessor {
             let Some((_, id)) = self.by_checkpoint.first().copied().filter(|(at, _)| *at <= self.now) else { break };
             let left = self.left(self.leases[&id].expiry, u64::div_ceil);
             let lease = self.leases.get_mut(&id).expect("each scheduled lease is known");
-            // Set this now rather than on apply, because a renewal in between must clear the checkpoint.
+            // Record the checkpoint now, not when it is applied. A renewal that arrives in between must know that there
+            // is a checkpoint to clear.
             lease.checkpointed = left;
             due.push((id, left));
             self.schedule_checkpoint(id);
@@ -217,8 +218,8 @@ impl Lessor {
     }
 
     /// Keeps a lease from expiring for up to `ticks_max` while a keepalive waits for leadership confirmation. The
-    /// caller must then call [`Lessor::give_up`], possibly much later, because a keepalive only makes progress while
-    /// its client reads responses.
+    /// caller must call [`Lessor::give_up`] when the keepalive ends. That may be much later, because a keepalive only
+    /// makes progress while its client reads responses.
     pub fn announce(&mut self, id: LeaseId, ticks_max: u64) {
         let announced = self.announced.entry(id).or_insert(Announced { count: 0, until: 0 });
         announced.count += 1;

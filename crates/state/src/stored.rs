@@ -56,7 +56,8 @@ impl StoredState {
         })
     }
 
-    /// If the rows belong to a cell of a multi-cell cluster, returns the table of cells with all other cells left out.
+    /// If the rows belong to a cell of a multi-cell cluster, returns the table of cells, with all other cells marked as
+    /// left out of the snapshot.
     ///
     /// # Errors
     /// Fails if a row can't be decoded.

@@ -13,8 +13,8 @@ use tailwater_model::Member;
 use super::cell::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 
-/// How long a tentative decision must stay unchanged before the member acts on it. This also gives members that run
-/// older versions time to apply the entries they knew about before a restart.
+/// How long a tentative decision must stay unchanged before the member acts on it. Members that run older versions
+/// don't report whether they have caught up after a restart, so they are assumed to have done so after this long.
 pub(super) const SETTLING: Duration = Duration::from_secs(2);
 
 /// A storage outage can leave every member with an empty volume. In that case, the members must not create an empty
@@ -164,8 +164,8 @@ impl FirstStart {
         }
     }
 
-    /// Whether a [`Claim`](crate::Claim) could resolve a [`Step::Refuse`]. This requires that the member has made no
-    /// commitment to other members from this directory, and that all running members belong to one cluster.
+    /// Whether a [`Claim`](crate::Claim) could resolve a [`Step::Refuse`]. This requires that the member hasn't
+    /// persisted a list of founders in this directory, and that all running members belong to one cluster.
     #[must_use]
     pub fn may_claim(&self) -> bool {
         let mut clusters = self.running().filter(|(_, one)| one.group.has_history).map(|(_, one)| one.group.cluster_id);
@@ -180,8 +180,9 @@ impl FirstStart {
         leading.max_by_key(|(_, group)| group.term).map(|(urls, _)| urls.as_slice())
     }
 
-    /// Whether another member follows a leader that has this member's peer URLs. That leader has just lost its disk, or
-    /// is another process. [`FirstStart::leader`] never returns it, because a member doesn't poll its own URLs.
+    /// Whether another member follows a leader that has this member's peer URLs. Either this member was that leader and
+    /// has just lost its disk, or another process has the same URLs. [`FirstStart::leader`] never returns such a
+    /// leader, because a member doesn't poll its own URLs.
     #[must_use]
     pub fn has_address_of_leader(&self) -> bool {
         self.running().any(|(_, Running { group, .. })| {
@@ -207,8 +208,9 @@ impl FirstStart {
         }
         let holds = !self.told.founders.is_empty();
         if holds && self.running().any(|(_, running)| running.founders == self.told.founders) {
-            // A founder has started, so every founder has persisted this list. If this member had already published its
-            // name and URLs, it would have a stored identity, unless its disk was rolled back.
+            // A founder has started, so every founder has persisted this list, and this member may start too. The
+            // exception is if the cell already knows this member's client URLs. The member has then run before, and can
+            // only lack a stored identity because its disk was rolled back.
             let mut refusals = self.running().filter_map(|(_, one)| cell::has_published(&one.group, &self.own));
             return (refusals.next().map_or_else(|| self.found(), Step::Refuse), true);
         }

@@ -70,7 +70,7 @@ impl MemberFreshness {
         let is_current = status.leader != MemberId(0) && status.term == report.term;
         let is_new = std::mem::replace(&mut self.report_number, report.number) != report.number;
         let LeaderReport { committed, upstream, .. } = if is_current { report } else { LeaderReport::default() };
-        // A new report may have arrived just after the last update.
+        // A new report may have arrived at any time since the last update, so assume that it is that old.
         let waited = now - std::mem::replace(&mut self.updated, now);
         if is_new && upstream.age.is_some() {
             self.confirmed = self.confirmed.max(now.checked_sub(upstream.stalled + waited));
@@ -90,8 +90,9 @@ impl MemberFreshness {
             // A leader can't confirm freshness before it has committed an entry.
             is_leaderless: status.leader == MemberId(0) || is_new && upstream.age.is_none() || upstream.is_unreachable,
         };
-        // A node only adopts a reported stall once it has reached the report's position. Clear that position, or each
-        // new entry would make the permissions look valid again.
+        // `Freshness` only takes on a report's stall time once the node has applied the report's position. Set that
+        // position to 0, so that the stall always counts. Otherwise each new entry would make the permissions look
+        // valid again.
         let report = if stalled >= UNCONFIRMED_MIN && consensus.has_mirrored_rights() {
             FreshnessReport { position: Position(0), age: None, ..report }
         } else {

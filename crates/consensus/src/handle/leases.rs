@@ -28,8 +28,8 @@ impl Consensus {
 
     /// Renews leases in the leader's memory, after a single leadership confirmation for all of them. Writes no raft
     /// entry unless a lease went unrenewed long enough to be checkpointed. Returns the granted TTLs in seconds, in
-    /// request order, with `None` for leases that don't exist. A lease that exists, and isn't being revoked, never waits
-    /// for the apply thread.
+    /// request order, with `None` for leases that don't exist. The call doesn't wait for the apply thread if all the
+    /// leases exist and none is being revoked.
     ///
     /// # Errors
     /// See [`Consensus::barrier`].
@@ -38,7 +38,8 @@ impl Consensus {
         let is_alone = self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping();
         let revoked = if is_alone { Vec::new() } else { self.confirm(|inbox| &mut inbox.renewals).await? };
         let mut renewals = announced.renew();
-        // Another member may have applied a grant or a revocation before this member did, and exposed it to clients.
+        // Another member may already have applied a grant or a revocation, and shown it to clients. So if a lease is
+        // unknown or is being revoked, catch up and try again.
         let may_be_stale = |(id, renewal)| revoked.contains(id) || matches!(renewal, &Renewal::Unknown);
         if !is_alone && announced.ids.iter().zip(&renewals).any(may_be_stale) {
             self.barrier().await?;

@@ -30,8 +30,8 @@ impl Consensus {
         })
     }
 
-    /// Waits briefly for the pending format level upgrade, if all members support it. Otherwise the level is raised
-    /// once they do.
+    /// If all members support the pending format level, requests it and waits briefly for it. Otherwise returns
+    /// immediately, and the level is raised once they all support it.
     pub(super) async fn hasten_level(&self) {
         let level = self.shared.due_level.load(Ordering::Relaxed);
         if self.want_level(level, None).is_err_and(|behind| behind.is_empty()) {

@@ -30,7 +30,7 @@ impl Plane for Consensus {
             }
             Request::Leases => reply(ready(Ok(self.leases())), Response::Leases),
             Request::MoveLeader(to) => reply(self.move_leader(to), |()| Response::MoveLeader),
-            // The replica itself never runs a move from etcd.
+            // A mirror handles requests about a migration from etcd. The replica itself has nothing to report.
             Request::Move(_) => reply(ready(Ok(Box::default())), Response::Move),
             Request::Cells(request) => reply(self.ask_cells(*request), |it| Response::Cells(it.into())),
             Request::Tenants(request) => reply(self.ask_tenants(*request), |it| Response::Tenants(it.into())),

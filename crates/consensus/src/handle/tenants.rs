@@ -101,7 +101,8 @@ impl Consensus {
             self.reach_level(QUOTAS_LEVEL, "quotas").await?;
             self.propose(Command::Quotas(request.clone().into())).await?;
             while self.read_machine(Machine::is_counting).await? {
-                // `NoLeader` would tell the caller that the change had no effect and is safe to retry.
+                // The change is already applied, so don't return `NoLeader`. That would tell the caller that the change
+                // had no effect and is safe to retry.
                 self.propose(Command::Quotas(Box::default())).await.map_err(|error| match error {
                     ProposeError::NoLeader => ProposeError::LeaderChanged,
                     error => error,
@@ -157,8 +158,8 @@ impl Consensus {
     fn keep_activity(&self, report: NodeActivity) {
         self.forget_old_reports();
         let mut reports = self.shared.activity.lock();
-        // Most rows in the previous report only count a client's open resources, and the new report supersedes those
-        // rows.
+        // Most rows in this node's previous report show no traffic, and only count a client's open watches and
+        // connections. The new report supersedes those rows, so drop them.
         if let Some((_, last)) = reports.iter_mut().rev().find(|(_, last)| last.node_id == report.node_id) {
             let clients = &mut Arc::make_mut(last).clients;
             clients.retain(|row| row.calls + row.bytes_out > 0);
@@ -167,8 +168,8 @@ impl Consensus {
         reports.push_back((self.shared.ticks.load(Ordering::Relaxed), report.into()));
     }
 
-    /// Returns the reports, newest first, each with a flag indicating whether its open resource counts are still
-    /// current.
+    /// Returns the reports, newest first. Each comes with a flag that says whether its counts of open watches,
+    /// connections and unread bytes are still current.
     fn reports(&self) -> Vec<(Arc<NodeActivity>, bool)> {
         self.forget_old_reports();
         let (reports, mut nodes) = (self.shared.activity.lock().clone(), BTreeSet::new());
@@ -197,8 +198,8 @@ impl Consensus {
     }
 }
 
-/// Connections are identified only by address. If there is a single user at that address, they are counted in that
-/// user's row.
+/// Attributes connections to users. Connections are reported by address only, so they are added to a user's row only if
+/// that user is the only one at the address.
 fn with_named_connections(clients: &[Activity]) -> Vec<Activity> {
     let rows = clients.iter().map(|row| {
         let mut users = clients.iter().filter(|other| other.address == row.address && !other.name.is_empty());

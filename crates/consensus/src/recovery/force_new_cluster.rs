@@ -54,7 +54,7 @@ pub(crate) fn go_on_alone(
     view.stage(std::slice::from_ref(&entry));
     log.append(&[entry], Some(&hard_state)).map_err(raft_log_error)?;
     log.sync().map_err(raft_log_error)?;
-    // No remaining member can depend on this member's earlier acknowledgements.
+    // This member is now alone, so it no longer matters whether it lost entries that it had acknowledged.
     log.settle().map_err(raft_log_error)?;
     recovered.hard_state = hard_state;
     recovered.doubtful = false;

@@ -75,7 +75,8 @@ pub(crate) fn refuse_loss(
 /// Returns the index of the last entry that can belong to the same log history as `state`.
 ///
 /// The log files still contain entries that a later leader has replaced. If the replacements are lost, the old entries
-/// reappear. They were never committed, and if the state has applied a replacement, the terms reveal the mismatch.
+/// reappear, although they were never committed. This shows when the log and the state have different terms at the
+/// applied position. The log is then only valid up to its commit index.
 fn valid_end(view: &RaftLogView, state: LogState) -> u64 {
     let applied = state.applied.0;
     let committed = view.hard_state().commit;

@@ -301,8 +301,8 @@ impl Applier {
         if !waiter.work.is_plain() {
             self.charge(&waiter, began, answer.as_ref().ok());
         }
-        // Disk usage differs between members, so the command that exceeds the quota is still applied. Only its response
-        // reports the error.
+        // All members must apply the same commands, but their disk usage differs. So a command that exceeds this
+        // member's quota is still applied, and only its response reports the error.
         if cost > 0 && answer.is_ok() && self.shared.quota.refuses(&self.events, 0) {
             raise_no_space(&self.shared);
             answer = Err(ApplyError::NoSpace);

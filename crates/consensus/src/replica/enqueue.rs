@@ -19,8 +19,8 @@ use crate::{Applied, ConsensusConfig, ProposeError};
 /// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
 /// a generated lease ID.
 const ENVELOPE_BYTES_MAX: usize = 64;
-/// Raft copies a command several times. Commands above this size are left to the replica thread, so that the copying
-/// doesn't block other clients.
+/// Raft copies a command several times. For a command above this size, the caller wakes the replica thread instead of
+/// running the driver itself, so that the copying doesn't block other clients.
 const OWN_TURN_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;

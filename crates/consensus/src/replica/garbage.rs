@@ -29,8 +29,8 @@ const PAUSE_STEP: Duration = Duration::from_millis(50);
 
 /// Whether there is enough garbage to justify merging the whole store.
 fn is_worthwhile(Space { counted, on_disk, dropped }: Space, quota: u64) -> bool {
-    // In a compressed store, the size that counts against the quota includes garbage, so the difference to the size on
-    // disk underestimates it. `dropped` is an upper bound instead.
+    // Garbage is normally the size on disk minus the size that counts against the quota. In a compressed store, the
+    // counted size itself includes garbage, so that estimate is too low. `dropped` gives an upper bound instead.
     let is_nearly_full = quota > 0 && counted > quota / 4 * 3;
     let hides_garbage = is_nearly_full && counted >= on_disk && dropped >= counted / 2;
     let garbage = dropped.min(on_disk.saturating_sub(counted));

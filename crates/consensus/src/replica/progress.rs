@@ -23,7 +23,8 @@ impl Progress {
     /// Advances the counter. Returns `true` if the caller must wake the replica thread.
     #[must_use]
     pub(crate) fn raise(&self, reached: u64) -> bool {
-        // Each side writes its own field before it reads the other's, so at least one of them notices the pending work.
+        // This thread writes `reached` and then reads `awaited`, and the replica thread does the opposite. So at least
+        // one of them sees the other's write, and no wake-up is lost.
         self.reached.store(reached, Ordering::SeqCst);
         self.awaited.load(Ordering::SeqCst)
     }

@@ -1,7 +1,8 @@
 //! The storage quota, and this member's NOSPACE alarm.
 //!
-//! A member only clears an alarm that it raised itself. The log shows who raised an alarm: a client's command always
-//! includes a caller, and a member's never does. The member records this locally, outside the replicated state.
+//! A member only clears an alarm that it raised itself. It can tell from the command: a client's command always
+//! includes a caller, and a member's never does. The member stores who raised the alarm locally, outside the replicated
+//! state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,8 +59,8 @@ impl Quota {
         Command::Alarm(pb::AlarmRequest { action, member_id: self.member.0, alarm })
     }
 
-    /// Returns whether the alarm will count as raised by this member once `request` is applied, or `None` if that
-    /// doesn't change.
+    /// Returns whether, once `request` is applied, this member counts as having raised its alarm itself. Returns `None`
+    /// if the request doesn't affect that.
     pub(crate) fn owner_after(
         &self,
         machine: &Machine,

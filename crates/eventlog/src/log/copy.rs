@@ -20,11 +20,11 @@ use crate::{HistoryId, Revision};
 pub struct CopyPoint {
     /// The source's history ID.
     pub history: HistoryId,
-    /// The `base` column family holds the versions that are live at this revision, apart from the exception described
-    /// for `compacted`. The log starts above this revision.
+    /// The `base` column family holds the versions that are live at this revision, though it may lack some (see
+    /// `compacted`). The log starts above this revision.
     pub fold_point: Revision,
     /// The `base` column family may lack versions that were superseded at or below this revision. So a copy that uses
-    /// its rows must not end with a lower compacted revision.
+    /// these `base` rows must be compacted to at least this revision when it is finished.
     pub compacted: Revision,
 }
 
@@ -103,8 +103,8 @@ impl EventLog {
             bytes += row.len();
             rows.push(row);
         }
-        // Check after reading the rows. This detects a moved merge point, and the removal of rows that are still
-        // readable at the copy's compacted revision.
+        // After reading the rows, check that the merge point hasn't moved, and that no rows were removed that must
+        // still be readable at the copy's compacted revision.
         let now = stored_point(&current)?;
         if now.is_at(point) && current.cleared() <= point.compacted { Ok(rows) } else { Err(CopyError::Moved(now)) }
     }

@@ -2,8 +2,8 @@
 //!
 //! The summary is stored in the same batch as each compaction, so it includes every delete that a merge into the base
 //! may drop. Startup adds the deletes that are still in the log. Older releases ignore the summary's row and may
-//! advance the merge point without updating the row. So that this can be detected, the row records its history ID and
-//! revision.
+//! advance the merge point without updating the row. The row therefore records its history ID and revision, which show
+//! whether it is out of date.
 
 use std::time::SystemTime;
 
@@ -30,8 +30,8 @@ impl Deletes {
         let stored = stored.and_then(|value| wire::StoredDeletes::decode(value).ok());
         let is_reused = match &stored {
             Some(stored) => HistoryId(stored.history_id) != state.history,
-            // The store was restored without a revision bump, or was used by an older release that may have restored it
-            // without one.
+            // A store that has data but no summary was either restored without a revision bump, or used by an older
+            // release, which may have done the same. Assume that revisions are being reused.
             None => state.revision > Revision(1),
         };
         let (known, summary) = stored.map_or((Revision(0), None), |it| (Revision(it.revision), it.summary));

@@ -76,7 +76,8 @@ pub(super) fn parse_log_key(key: &[u8]) -> Result<(Revision, u32), StorageError>
 }
 
 /// Whether the log row `row` at `next` can directly follow the row at `last`. A sub-revision of `u32::MAX` in `last`
-/// means that the reader has every record up to that revision, which may lie inside a jump.
+/// means that the reader has every record up to that revision. The revision itself need not have a record, because
+/// revisions may have jumped over it.
 pub(super) fn follows(last: (Revision, u32), next: (Revision, u32), row: &[u8]) -> bool {
     if next.0 == last.0 {
         return last.1.checked_add(1) == Some(next.1);

@@ -97,8 +97,8 @@ impl Founder {
         Ok(Self { engine, config, fold_point, last, index, batch, newest, deletes: None })
     }
 
-    /// Records the revision bump: how far the store's revision will be above the backup's. If the bump is large, no
-    /// client can have seen a higher revision.
+    /// Records the revision bump: how far the store's revision will be above the backup's. If the bump is large, the
+    /// store is assumed to start above every revision that clients have seen, so none is reused.
     #[doc(hidden)]
     pub fn note_raised_revision(&mut self, by: u64) {
         self.deletes = (by >= SAFE_BUMP_MIN).then(DeleteSummary::default);

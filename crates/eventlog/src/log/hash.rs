@@ -123,7 +123,7 @@ struct Held<'a> {
 }
 
 /// Maps each key changed between the merge point and the compacted revision to the (revision, sub) of its last version,
-/// or to `None` if it was deleted. Covers only one revision once merging into the base has caught up.
+/// or to `None` if it was deleted. Once merging into the base has caught up, that span is a single revision.
 type Superseding = BTreeMap<Bytes, Option<(Revision, u32)>>;
 
 fn superseding(log: &Generation, state: &LogState) -> Result<Superseding, StorageError> {

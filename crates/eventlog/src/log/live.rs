@@ -104,8 +104,8 @@ pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk
             bytes += event.bytes().len();
             chunk.events.push(event);
         }
-        // Doubling ensures that, regardless of value size, the last lookup reads no more than roughly all earlier ones
-        // combined.
+        // The size of the values isn't known in advance, so start small and double. The last lookup then reads no more
+        // than roughly all earlier ones combined.
         per_lookup = (2 * per_lookup).min(KEYS_PER_LOOKUP);
     }
     if versions.peek().is_some() {

@@ -79,8 +79,9 @@ fn merge(
 ) -> Result<(usize, Revision), StorageError> {
     let engine = &log.engine;
     let target = Revision(state.compacted.0 - 1);
-    // The index is complete up to the compacted revision, which is already written. Use a snapshot, because this thread
-    // may be preempted during a lookup. The index may have dropped versions that a newer compaction made unreadable.
+    // The index is complete up to the compacted revision, which is already written. However, it may have dropped
+    // versions that a newer compaction made unreadable. Use a snapshot of it instead of holding the lock, because this
+    // thread may be preempted during a lookup.
     let tree = log.tree.lock().clone();
     let newest = |event: &Event, at| tree.get(event.key())?.newest_at(at).map(|newest| (newest.revision, newest.sub));
     let mut merged = 0;

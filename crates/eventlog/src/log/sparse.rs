@@ -26,12 +26,13 @@ impl Places {
     }
 }
 
-/// Locates the events in `ranges` from `from` through `to`. Returns `None` if a full scan is about as cheap, or if the
-/// index may be unreliable: it drops tombstones at the compacted revision, and events above the newest revision aren't
-/// written yet.
+/// Locates the events in `ranges` from `from` through `to`. Returns `None` if a full scan is about as cheap. Also
+/// returns `None` where the index may not match the log: at the compacted revision, whose tombstones the index drops,
+/// and above the newest revision, whose events aren't written yet.
 pub(super) fn places(log: &Generation, ranges: &[KeyRange], from: HistoryPoint, to: Revision) -> Option<Places> {
-    // The order matters. Reading the revision first ensures that the tree has every event up to it (and maybe unwritten
-    // ones). Reading the compacted revision last covers everything that the tree has dropped.
+    // The order matters. Read the newest revision before taking the snapshot, so that the tree has every event up to it
+    // (and maybe unwritten ones). Read the compacted revision afterwards, so that it accounts for every version that
+    // the tree has dropped.
     let newest = log.state().revision;
     let tree = log.tree.lock().clone();
     if ranges.is_empty() || to > newest || log.state().compacted >= from.revision {

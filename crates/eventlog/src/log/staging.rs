@@ -200,8 +200,8 @@ impl Staging {
             self.start_over(point)?;
         }
         if !self.progress.base_done {
-            // This source may have removed more superseded versions from its base. Its compacted revision is stored
-            // along with its first rows.
+            // This source may have removed more superseded versions from its base than the previous one, so use its
+            // compacted revision. That revision is persisted with the first rows from this source.
             self.progress.point.compacted = point.compacted;
         }
         Ok(self.next_step())
@@ -357,7 +357,8 @@ impl Staging {
             )));
         };
         let Self { engine, config, number, progress, claim, .. } = self;
-        // The source may report revisions without a record as complete, so check that the last record has arrived.
+        // The source's `complete` revision may be one that has no record, so it doesn't prove that the newest record
+        // has arrived. Check that separately.
         let copied = progress.log_last.map_or(progress.point.fold_point.max(Revision(1)), |last| last.0);
         let newest = super::open::read_last_record(&engine)?.unwrap_or(state.revision);
         if copied < newest {

@@ -3,8 +3,8 @@
 //! Only versions up to the transfer's first revision are sent. The reader gets all later ones from the tail.
 //!
 //! Rows may be merged into the base between two chunks, or the transfer may resume at a member with a higher merge
-//! point. The remaining revisions up to the merge point are then read by key too. So a transfer needs no hold, and
-//! never has to restart.
+//! point. The unsent revisions up to the new merge point are then also read in key order. So a transfer doesn't need to
+//! pause merging, and never has to restart.
 
 use bytes::Bytes;
 use tailwater_model::{StoredChunk, TransferPoint, stride};
@@ -19,9 +19,9 @@ const RECORDS_PER_LOOKUP: i64 = 4;
 /// The rows that were read, and the point at which to continue.
 type Read = (Vec<Bytes>, TransferPoint);
 
-/// The revisions at which the live keys of a range were last changed. One walk of the index finds them all, whereas a
-/// lookup for each row would take a third of a transfer's time. A key that changes later gets a newer revision, never
-/// one from this set.
+/// The set of revisions at which the live keys of a range were last changed. It is built in one walk of the index,
+/// because looking up each row in the index would take a third of a transfer's time. If a key changes later, its new
+/// revision is never in this set.
 pub(crate) struct LiveRevisions {
     range: KeyRange,
     /// The range of revisions that `bits` covers. The start is exclusive and the end is inclusive.

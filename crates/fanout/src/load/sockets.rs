@@ -69,8 +69,8 @@ impl SocketShare {
         self.resize_within(extra, 7)
     }
 
-    /// Like [`SocketShare::resize`], but for bytes that have already arrived. A sixteenth of the limit is reserved for
-    /// such bytes.
+    /// Like [`SocketShare::resize`], but for bytes that have already arrived. They may use an additional sixteenth of
+    /// the memory limit, which `resize` leaves free.
     pub fn resize_urgently(&mut self, extra: usize) -> bool {
         self.resize_within(extra, 8)
     }

@@ -150,8 +150,8 @@ impl Window {
 
     /// Looks up the versions of the keys in the ranges, sorted by revision. This is faster than a scan if, for example,
     /// a watcher resumes after a minute and watches only a few of the keys written since. Returns `None` if the lookup
-    /// would cost about as much as scanning all events, or as much as one scan step. The second limit matters when the
-    /// result takes several reads, because each read would collect all remaining versions again.
+    /// would cost about as much as scanning all the events. The cost is also limited to that of one scan step, because
+    /// a large result takes several reads, and each of them would look up all remaining versions again.
     fn collect(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Vec<Arc<Version>>> {
         let mut left = self.events_from(query.from.revision).min(SCAN_EVENTS_MAX) / EVENTS_PER_KEY;
         let live: usize = query.ranges.iter().map(|range| keys.count(range)).sum();

@@ -240,7 +240,8 @@ impl Delivery {
         let next = if create.start.0 == 0 { reached.next() } else { create.start };
         let is_future = next > reached.next();
         if create.start <= reached {
-            // "From now on" starts at the response's header revision, which is where clients resume.
+            // A watch without a start revision begins after the revision in the `created` response's header. Clients
+            // resume from that revision, so it counts as reported.
             self.progress.tell(if create.start.0 == 0 { reached } else { create.start });
         }
         let watcher = Watcher {
@@ -260,7 +261,8 @@ impl Delivery {
         if is_future {
             self.hub.wakeups.wait_for(before(next), watch_id, &self.inbox);
         }
-        // A new group misses any batch that has already been matched but not yet published.
+        // A new group misses any batch that has already been matched but not yet published, so that batch won't wake
+        // this watcher. Request a wake-up for when it is published.
         if self.hub.published.load().revision() < matched {
             self.hub.wakeups.wait_for(matched, watch_id, &self.inbox);
             if self.hub.published.load().revision() >= matched {

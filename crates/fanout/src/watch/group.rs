@@ -361,8 +361,8 @@ impl Recent {
         self.dropped.push(range);
         self.dropped.sort_unstable();
         if self.dropped.len() > DROPPED_MAX {
-            // Merge across the smallest gap. A long quiet period must remain a gap, or a watcher that was idle during
-            // it would appear to have fallen behind the compacted revision.
+            // Merge the two ranges that are closest together. Merging across a long period without events would make a
+            // watcher that was idle during that period appear to have fallen behind the compacted revision.
             let gap = |i: &usize| self.dropped[*i].0.0 - self.dropped[*i - 1].1.0;
             let at = (1..self.dropped.len()).min_by_key(gap).expect("there are several");
             let (_, last) = self.dropped.remove(at);

@@ -7,8 +7,8 @@ use crate::Position;
 
 /// How many bytes of frames to keep for reconnecting readers, even after every reader has read them.
 pub(super) const SPARE_BYTES: usize = 2 << 20;
-/// After a reader misses frames, the tail uses its full memory limit until it has published this many times the limit
-/// in new bytes.
+/// After a reader misses frames, the tail uses its full memory limit for a while: until the newly published frames add
+/// up to this multiple of the limit.
 const LIMITS_AFTER_MISS: usize = 16;
 
 /// How far one reader has read. While the bookmark exists, the tail keeps all later frames, up to its memory limit.

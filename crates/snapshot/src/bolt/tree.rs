@@ -178,8 +178,8 @@ impl Level {
 
     /// Returns the entries of this level's last one or two pages.
     fn finish(mut self) -> Vec<Vec<Entry>> {
-        // A branch needs at least two entries. If the last page would have only one, move a second entry to it, or keep
-        // all three in one page.
+        // A branch needs at least two entries. If the last page would have only one, move an entry over from the
+        // previous page. If that page has only two, keep all three in one page instead.
         if self.entries.len() - self.fitting == 1 && self.fitting > 2 {
             let last = self.entries.split_off(self.fitting - 1);
             return vec![self.entries, last];

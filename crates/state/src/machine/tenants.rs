@@ -235,7 +235,8 @@ impl Machine {
             prefix.counting.counted_through = Some(Bytes::new());
             self.tenants.unfinished.insert(quota.prefix.clone());
         }
-        // When the limit is lowered, the old count may be above the new ceiling, which would block renewals.
+        // Restart the history counter if the limit is new or lower. The old count may be above the new ceiling, which
+        // would block renewals.
         let is_lowered = |old| self.level >= CEILINGS_LEVEL && prefix.limits.history_bytes.is_some_and(|new| new < old);
         if before.and_then(|limits| limits.history_bytes).is_none_or(is_lowered) {
             prefix.history_bytes = 0;
@@ -279,8 +280,8 @@ impl Machine {
         if self.level >= CEILINGS_LEVEL { PUT_EXTRA_BYTES } else { 0 }
     }
 
-    /// Resets each history counter whose starting revision is now compacted. As a result, the log holds at most two
-    /// counting periods' worth of history.
+    /// Resets each history counter whose starting revision is now compacted. The uncompacted history therefore only
+    /// contains writes counted since the last reset, and writes counted between the last two resets.
     pub(super) fn restart_history(&mut self) {
         self.restart_history_up_to(self.state.compacted);
     }

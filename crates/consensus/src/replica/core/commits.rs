@@ -34,8 +34,8 @@ impl ReplicaCore {
     }
 
     /// Releases committed entries to be applied, up to the first membership change. That entry and all later ones wait
-    /// until their commit index is durable. Otherwise all remaining members could forget that the change was committed,
-    /// and the departed member would no longer be there to tell them.
+    /// until their commit index is durable. Otherwise, after a member's removal, all remaining members could restart
+    /// without knowing that the removal was committed, and the removed member would no longer be there to tell them.
     pub(super) fn hold_changes(&mut self, number: u64, mut committed: Vec<Entry>, free: &mut Vec<Entry>) {
         if self.committed.is_empty() {
             let held = committed.iter().position(changes_cell).unwrap_or(committed.len());

@@ -54,8 +54,8 @@ impl Divergence {
         let committed = raft.raft_log.committed;
         match message.msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                // Raft would accept any log with a higher last term. It already rejects a shorter log with the same
-                // term.
+                // Raft already rejects a candidate with a shorter log and the same last term. But it would vote for any
+                // candidate with a higher last term, even one whose log ends below this member's commit index.
                 let replaces = message.index < committed && message.log_term > raft.raft_log.last_term();
                 return replaces || self.is_quarantined;
             }
@@ -199,18 +199,18 @@ fn committed_anywhere(raft: &Raft<RaftStore>) -> u64 {
     if raft.commit_to_current_term() { raft.raft_log.committed } else { raft.raft_log.last_index().saturating_sub(1) }
 }
 
-/// Adds a term to each heartbeat. A heartbeat carries the highest committed index that its receiver has
-/// acknowledged, and the term distinguishes that entry from others at the same index.
+/// Sets each heartbeat's `log_term` to the term of the entry at its commit index. That index is the highest committed
+/// one that the receiver has acknowledged, and the term lets the receiver check that it still has the same entry there.
 pub(super) fn name_terms(raft: &Raft<RaftStore>, messages: &mut [Message]) {
     for message in messages.iter_mut().filter(|message| message.msg_type() == MessageType::MsgHeartbeat) {
         message.log_term = raft.store().view.term_at(message.commit).map_or(0, |term| term.0);
     }
 }
 
-/// Keeps a heartbeat without a term from committing an entry that the leader may have replaced. A leader sends no
-/// term if it has trimmed the entry, or runs the first release. This member's disk may have been rolled back since
-/// it acknowledged that index, so only an entry of the leader's own term is sure to match. An append or a state
-/// copy commits the others.
+/// Keeps a heartbeat without a `log_term` from committing a local entry that differs from the leader's. A leader omits
+/// `log_term` if it has trimmed the entry, or runs the first release. This member's disk may have been rolled back
+/// since it acknowledged that index, so its entry is only sure to match if it is from the leader's current term. Other
+/// entries are committed later, by an append or a state copy.
 pub(super) fn limit_commit(raft: &Raft<RaftStore>, heartbeat: &mut Message) {
     let is_leaders_own = || raft.raft_log.match_term(heartbeat.commit, heartbeat.term);
     if heartbeat.log_term == 0 && !is_leaders_own() {

@@ -50,8 +50,8 @@ impl ReplicaCore {
             }
             self.call_raft(RawNode::tick);
         } else {
-            // Count the tick without letting raft campaign. If the timeout expires, raft campaigns on the first tick
-            // that it gets.
+            // Count the tick without letting raft campaign. If the timeout expires meanwhile, raft campaigns as soon as
+            // ticks are forwarded to it again.
             self.node.raft.election_elapsed += 1;
         }
     }
@@ -74,8 +74,8 @@ impl ReplicaCore {
         raft.set_randomized_election_timeout(ticks + spread % ticks + patience);
     }
 
-    /// Makes a raft call that may turn this member into a candidate, and gives a new candidate a unique term. No
-    /// message has been sent yet, so no peer sees the term that raft chose.
+    /// Makes a raft call that may turn this member into a candidate. If it does, replaces the term that raft chose with
+    /// a unique one. The vote requests haven't been sent yet, so no peer sees raft's choice.
     pub(super) fn call_raft<T>(&mut self, call: impl FnOnce(&mut RawNode<RaftStore>) -> T) -> T {
         let before = self.node.raft.term;
         let result = call(&mut self.node);
@@ -93,8 +93,9 @@ impl ReplicaCore {
         result
     }
 
-    /// Raises the term in advance for a sole voter, which wins as soon as it campaigns and then leads in its current
-    /// term plus one. Returns `true` if this member is the sole voter and isn't the leader yet.
+    /// Prepares a sole voter to lead in a unique term. Such a voter wins as soon as it campaigns, so its term can't be
+    /// replaced afterwards. Instead, the term is set to one below the unique term, and raft increments it. Returns
+    /// `true` if this member is the sole voter and isn't the leader yet.
     fn prepare_to_win(&mut self) -> bool {
         let next = next_term(self.node.raft.term, self.now, self.config.seed);
         let raft = &mut self.node.raft;

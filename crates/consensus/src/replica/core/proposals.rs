@@ -120,9 +120,9 @@ impl ReplicaCore {
     /// Proposes queued commands, one batch at a time. Commands that arrive while a batch is being synced form the next
     /// batch.
     ///
-    /// A pending append without entries doesn't block a batch. If the disk hangs on such an append, only new entries
-    /// can reveal that the followers are ahead and that one of them should lead. Raft accepts no proposals during a
-    /// leadership transfer, so queued commands wait for its outcome.
+    /// A pending append without entries doesn't block a batch. If the disk hangs on such an append, the leader must
+    /// keep proposing: it only detects its slow disk, and hands over to a follower, when that follower persists new
+    /// entries first. Raft accepts no proposals during a leadership transfer, so queued commands wait for its outcome.
     pub(super) fn propose_queued(&mut self) {
         if self.costs.has_waiting() {
             self.costs.release(&mut self.queue);

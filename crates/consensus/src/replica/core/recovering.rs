@@ -93,9 +93,9 @@ impl ReplicaCore {
             }
             MessageType::MsgTimeoutNow => None,
             MessageType::MsgHeartbeat => {
-                // The leader's commit index relies on acknowledged entries that may be lost, so it may only advance
-                // ours to an entry from this leader. If it couldn't advance ours at all, recovery would last until the
-                // next write.
+                // The leader assumes that this member still has the entries it acknowledged, but they may be lost. So
+                // accept the heartbeat's commit index only if the local entry at that index is from this leader's term.
+                // Ignoring the commit index altogether would make recovery last until the next write.
                 if !self.node.raft.raft_log.match_term(message.commit, message.term) {
                     message.commit = message.commit.min(self.committed());
                 }
@@ -184,8 +184,8 @@ impl ReplicaCore {
     }
 
     /// Handles a request from a member that may have lost entries. The leader responds after its next leadership
-    /// confirmation. Any other member reports where its log ends. A vote request would carry the same information, but
-    /// a member that doesn't know yet that it is a voter never sends one.
+    /// confirmation. Any other member reports where its log ends. Vote requests also report that, but they aren't
+    /// enough, because a member never sends one until it knows that it is a voter.
     pub(super) fn on_recovery_request(&mut self, question: Message) {
         if question.entries.is_empty() {
             // An empty request asks whether the sender was removed. The transport answers such requests.

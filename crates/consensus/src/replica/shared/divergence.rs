@@ -41,7 +41,8 @@ impl Shared {
         let is_told = is_told || before.is_some_and(|heard| heard.is_told);
         let mut led_at = tick;
         if let Some(before) = before.filter(|_| peer.past.rank == Rank::default()) {
-            // This member must not resume serving just because the other cell is holding an election.
+            // The other cell has no leader, and so no rank. Keep its previous rank for a while, because this member
+            // must not resume serving just because that cell is holding an election.
             led_at = before.led_at;
             if self.is_recent(led_at) {
                 peer.past.rank = before.peer.past.rank;

@@ -21,8 +21,9 @@ pub(super) struct Progress {
     /// The highest revision reported to the client, whether in an event, as a watcher's start revision, or in a
     /// progress notification.
     told: Revision,
-    /// The highest revision that a request or a follow-up has asked for. `told` can't be used instead, because clients
-    /// such as kube-apiserver ignore the header of a response with events.
+    /// The highest revision that a progress request or a follow-up has asked for. It is tracked separately from `told`,
+    /// which also counts responses with events. Clients such as kube-apiserver ignore the header of those responses, so
+    /// they still need a progress notification.
     asked: Revision,
     request: Option<Request>,
     /// Requests that arrive while another is pending share one response, at or above the newest request's revision.
@@ -52,9 +53,9 @@ impl Request {
     /// Raises the request's target to `told`, the highest revision reported to the client. Called when all watchers
     /// have reached `revision`, but some are already past it.
     ///
-    /// A watcher with a long backlog should not stall the others. So the watchers that are ahead are paused only if the
-    /// target rises by a small amount, or by more than half of its previous increase, which means that the gap is
-    /// closing too slowly. This also bounds the response time.
+    /// A watcher with a long backlog should not stall the others. So the watchers that are ahead are paused in only two
+    /// cases: the target rises by a small amount, or the gap is closing too slowly, meaning that the target rises by
+    /// more than half as much as last time. This also bounds the response time.
     fn raise(&mut self, told: Revision) {
         let raised = told.0 - self.revision.0;
         let holds = self.holds || raised <= HELD_REVISIONS_MAX || raised > self.raised / 2;

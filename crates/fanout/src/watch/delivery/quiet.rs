@@ -38,8 +38,8 @@ impl Since {
             return Self::Unknown;
         }
         let live = published.keys.count(range);
-        // If a key is live, it must have been put again after any deletion, so the imprecise delete summary can be
-        // ignored.
+        // For a single key that is live, the imprecise delete summary can be ignored. If the key was deleted, it has
+        // been put again since, and the check for puts below detects that.
         let is_live_key = matches!(range, KeyRange::Key(_)) && live == 1;
         if last_delete >= start && !is_live_key {
             return Self::Changed;

@@ -10,8 +10,9 @@ use tailwater_model::{LeaseId, StorageError};
 use crate::machine::{LeaseChange, LeaseRecord, Machine, Values, encode};
 
 impl Machine {
-    /// Applies the new records, and stops at the first one that is inconsistent with the local keys. The leader then
-    /// notices that the revision is too low, and copies the source again.
+    /// Applies the source's new records (the events of one revision each), and stops at the first one that is
+    /// inconsistent with the local keys. In that case, the leader notices that the mirror hasn't reached the expected
+    /// revision, and copies the source again.
     pub(super) fn repeat(&mut self, values: &dyn Values, events: &[Event]) -> Result<(), StorageError> {
         for record in events.chunk_by(|one, other| one.revision() == other.revision()) {
             let revision = record[0].revision();

@@ -48,10 +48,11 @@ impl Prefix {
                 && (!has_large_value || fits(self.history_bytes, effect.added.1, self.limits.history_bytes))
     }
 
-    /// Returns how many bytes to add to the renewal ceiling if the prefix was already over that ceiling when the limit
-    /// was set. The size of a Kubernetes Lease varies by a few bytes, so renewing it needs some headroom.
+    /// Returns how far to raise the byte ceiling for renewals. This is only needed if the prefix was already over that
+    /// ceiling when the limit was set. The size of a Kubernetes Lease varies by a few bytes, so renewing it needs some
+    /// headroom even then.
     ///
-    /// Allowed commands never exceed the ceiling, so they can only lower the excess.
+    /// An allowed command never exceeds the raised ceiling, so it can lower this amount but never increase it.
     pub(super) fn excess_bytes(&self) -> u64 {
         let Some(limit) = self.limits.bytes else { return 0 };
         let stored = self.counting.excess_bytes;
