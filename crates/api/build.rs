@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "tailwater/tail.proto",
         "tailwater/peer.proto",
         "tailwater/mirror.proto",
+        "tailwater/cell_move.proto",
         "tailwater/cell_repair.proto",
         "tailwater/cells.proto",
         "tailwater/archive.proto",

@@ -22,7 +22,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("state", &["api", "model", "eventlog"]),
     ("raft-log", &["model"]),
     ("plane", &["api", "model", "state"]),
-    ("consensus", &["api", "model", "eventlog", "state", "plane", "raft-log"]),
+    ("consensus", &["api", "text", "model", "eventlog", "state", "plane", "raft-log"]),
     ("fanout", &["api", "model"]),
     ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
     // These two know only the interface to the leader, so a change to raft doesn't compile them again.

@@ -45,6 +45,10 @@ pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
 pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, resume elsewhere";
 /// A cell was asked for keys that another cell holds, or the table of cells has changed. The call had no effect.
 pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";
+/// A change to the table of cells has to wait for a move.
+#[doc(hidden)]
+pub const MOVE_UNDER_WAY: &str = "keys are moving between two cells; wait until `tailwater cells show` lists no move, \
+                                  or stop it with `tailwater cells move --cancel`";
 /// Prefix of every error from a detached cell. A cell stays detached until an operator intervenes.
 pub const DETACHED: &str = "tailwater: a cell is detached";
 /// Prefix of Tailwater's own messages. An UNAVAILABLE error with this prefix affects only one node, so a read may be

@@ -56,10 +56,26 @@ impl crate::tenants::QuotasRequest {
 }
 
 impl crate::cells::Table {
-    /// A version that orders a cluster's tables of cells. It increases whenever a cell is added, replaced or removed.
+    /// A version that orders a cluster's tables of cells. It increases whenever a cell is added, replaced or removed,
+    /// and with each step of a move.
     #[must_use]
     pub fn generation(&self) -> (u64, i64, usize) {
-        (self.epoch, self.version, self.cells.len())
+        (self.epoch, self.version, self.changes())
+    }
+
+    /// The number of cells plus the steps of all moves. It rises whenever keys get another owner, except in a repair.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self) -> usize {
+        self.cells.len().saturating_add(usize::try_from(self.step).unwrap_or(usize::MAX))
+    }
+
+    /// Returns the table without any trace of moves. A restored cell doesn't need them, because it has no history and
+    /// only its own keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_moves(self) -> Self {
+        Self { step: 0, moving: None, last_move: None, moved: Vec::new(), ..self }
     }
 }
 

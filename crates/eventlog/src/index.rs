@@ -97,6 +97,13 @@ impl KeyIndex {
         self.tree.lock().get(key)?.live_at(at).map(|version| version.meta(key.to_vec()))
     }
 
+    /// Returns a copy that later changes don't affect. It shares the tree's nodes, so it costs nothing to take.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        Self { tree: Arc::new(Mutex::new(self.tree.lock().clone())), newest: self.newest, ..Self::default() }
+    }
+
     /// Speeds up upcoming reads and writes of `keys`; see [`CountedTree::prefetch`].
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.tree.lock().prefetch(keys, KeyHistory::touch);

@@ -91,7 +91,8 @@ impl LocalSource {
         let (events, is_end) = read.map_err(failed)?;
         if let Some(revision) = events.last().map(|last| last.revision()).filter(|_| !is_end) {
             let Cursor { position, term, .. } = cursor;
-            return Ok(vec![Arc::new(Frame { position, term, revision, events, ..Frame::default() })]);
+            let facts = Fact::for_catch_up(facts);
+            return Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })]);
         }
         if events.is_empty() && cursor.revision < end.revision && !log.has_jumps() {
             return Err(TailError::Behind(cursor));
@@ -184,6 +185,39 @@ impl LocalSource {
     }
 }
 
+impl EventLog {
+    /// Does [`History::read`] for a caller that has no tail.
+    ///
+    /// # Errors
+    /// See [`History::read`].
+    #[doc(hidden)]
+    pub fn history(
+        &self,
+        ranges: &[KeyRange],
+        from: HistoryPoint,
+        to: Revision,
+        with_prev: bool,
+        bytes_max: usize,
+    ) -> Result<HistoryChunk, HistoryError> {
+        let log = self.current();
+        let compacted = log.state().compacted;
+        if from.revision < compacted {
+            return Err(HistoryError::Compacted(compacted));
+        }
+        let (events, next) = match log.places(ranges, from, to) {
+            Some(places) => LocalSource::read_places(&log, &places, with_prev, bytes_max)?,
+            None => LocalSource::scan(&log, ranges, (from, to), with_prev, bytes_max)?,
+        };
+        // The rows that were read may have been compacted since, or this member may have installed another member's
+        // state.
+        let compacted = log.state().compacted.max(self.state().compacted);
+        if from.revision < compacted {
+            return Err(HistoryError::Compacted(compacted));
+        }
+        Ok(HistoryChunk { events, next, compacted })
+    }
+}
+
 impl History for LocalSource {
     fn read(
         &self,
@@ -193,22 +227,7 @@ impl History for LocalSource {
         with_prev: bool,
         bytes_max: usize,
     ) -> Result<HistoryChunk, HistoryError> {
-        let log = self.log.current();
-        let compacted = log.state().compacted;
-        if from.revision < compacted {
-            return Err(HistoryError::Compacted(compacted));
-        }
-        let (events, next) = match log.places(ranges, from, to) {
-            Some(places) => Self::read_places(&log, &places, with_prev, bytes_max)?,
-            None => Self::scan(&log, ranges, (from, to), with_prev, bytes_max)?,
-        };
-        // The rows that were read may have been compacted since, or this member may have installed another member's
-        // state.
-        let compacted = log.state().compacted.max(self.log.state().compacted);
-        if from.revision < compacted {
-            return Err(HistoryError::Compacted(compacted));
-        }
-        Ok(HistoryChunk { events, next, compacted })
+        self.log.history(ranges, from, to, with_prev, bytes_max)
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {

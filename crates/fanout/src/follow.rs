@@ -304,11 +304,12 @@ impl Follower {
         self.change_status(|reached| (reached.position, reached.ready) = (position, true));
     }
 
-    /// Publishes the store. If keys have moved to another cell, ends all streams, so that their watchers are routed
-    /// again.
+    /// Publishes the store. If the set of cells has changed, ends all streams, so that their watchers are routed again.
+    /// After a step of a move, each stream checks its own watchers.
     fn publish(&mut self) {
         let published = Arc::new(self.store.publish());
         let ownership = published.snapshot.ownership();
+        let move_step = published.snapshot.move_step();
         let compacted = published.snapshot.compacted;
         let leader = published.snapshot.leader;
         let auth = Arc::clone(&published.snapshot.auth);
@@ -321,6 +322,8 @@ impl Follower {
         }
         if before.serves && before.snapshot.ownership() != ownership {
             self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into()));
+        } else if before.snapshot.move_step() != move_step {
+            self.hub.wakeups.wake_all();
         }
     }
 

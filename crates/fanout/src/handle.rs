@@ -61,9 +61,23 @@ impl ReadSnapshot {
         self.cells.as_ref().map_or(own, |table| table.cells()[Slot::HOME.0].cluster_id)
     }
 
-    /// Changes whenever keys move to another cell, or this cell stops serving them.
+    /// Changes whenever a cell is added, replaced or removed, or this cell stops serving keys.
     pub(crate) fn ownership(&self) -> Ownership {
-        self.cells.as_ref().map(|table| (table.generation(), table.is_detached()))
+        let table = self.cells.as_ref()?;
+        let message = table.message();
+        Some(((message.epoch, message.version, message.cells.len()), table.is_detached()))
+    }
+
+    /// Changes with each step of a move between cells.
+    pub(crate) fn move_step(&self) -> u64 {
+        self.cells.as_ref().map_or(0, |table| table.message().step)
+    }
+
+    /// See [`CellTable::moved_at`].
+    pub(crate) fn moved_at(&self, range: &KeyRange) -> Revision {
+        let Some(table) = &self.cells else { return Revision(0) };
+        let (key, range_end) = range.to_etcd();
+        table.moved_at(&key, &range_end)
     }
 }
 

@@ -85,7 +85,8 @@ impl RelaySource {
             if is_whole && bytes >= bytes_max {
                 let revision = Revision(next.revision.0 - 1);
                 let Cursor { position, term, .. } = cursor;
-                return Ok(vec![Arc::new(Frame { position, term, revision, events, ..Frame::default() })]);
+                let facts = Fact::for_catch_up(facts);
+                return Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })]);
             }
         }
         let revision = end.revision;

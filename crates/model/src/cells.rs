@@ -1,5 +1,7 @@
 //! The table of cells, which determines the keys that each cell in a cluster holds and the revisions it may use.
 
+mod moves;
+
 use std::fmt;
 
 use bytes::{Buf as _, Bytes};
@@ -8,6 +10,7 @@ use tailwater_api::cells::{Cell, Detached, Span, Table};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
 
 use crate::{KeyRange, Revision};
+pub use moves::{Keys, OpenMove};
 
 /// The maximum number of cells. A cell's revisions equal its slot modulo this number, so no two cells share a revision.
 pub const CELLS_MAX: usize = 64;
@@ -35,6 +38,7 @@ pub struct CellTable {
     /// row's key is empty.
     rows: Vec<(Bytes, Slot)>,
     id: u64,
+    open_move: Option<OpenMove>,
 }
 
 impl Slot {
@@ -123,7 +127,8 @@ impl CellTable {
         }
         let is_hashed = message.id == 0 && !message.secret.is_empty();
         let id = if is_hashed { (&Sha256::digest(&message.secret)[..]).get_u64() } else { message.id };
-        Ok(Self { message, rows, id })
+        let open_move = message.moving.as_ref().map(|it| OpenMove::new(it, message.cells.len())).transpose()?;
+        Ok(Self { message, rows, id, open_move })
     }
 
     /// The table as it is stored and sent between nodes.
@@ -312,6 +317,17 @@ impl Eq for CellTable {}
 impl fmt::Debug for CellTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.cells()).finish()
+    }
+}
+
+impl From<&KeyRange> for Span {
+    fn from(range: &KeyRange) -> Self {
+        let end = match range {
+            KeyRange::Key(key) => [key, &b"\0"[..]].concat().into(),
+            KeyRange::Span(_, end) => end.clone(),
+            KeyRange::From(_) => Bytes::new(),
+        };
+        Self { start: range.start().clone(), end }
     }
 }
 

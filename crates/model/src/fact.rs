@@ -42,6 +42,15 @@ impl Fact {
         };
         size_of::<Self>() + held
     }
+
+    /// Keeps those of a source's current facts that belong in every frame that it reads from history. Without the table
+    /// of cells, a reader would send the deletes that clean up after a move to its watchers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_catch_up(mut facts: Vec<Self>) -> Vec<Self> {
+        facts.retain(|fact| matches!(fact, Self::Cells(table) if table.has_moves()));
+        facts
+    }
 }
 
 /// The newest fact of each kind.
@@ -65,6 +74,12 @@ impl LatestFacts {
                 Fact::Downgrade(_) => 6,
                 Fact::Cells(_) => 7,
             };
+            // A reader that caught up from the log has a table from beyond its position; see `Fact::for_catch_up`.
+            if let (Fact::Cells(table), Some(Fact::Cells(known))) = (fact, &self.places[place])
+                && table.lacks_steps_of(known)
+            {
+                continue;
+            }
             self.places[place] = Some(fact.clone());
         }
     }

@@ -47,6 +47,8 @@ mod tree;
 pub mod usage;
 
 pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
+#[doc(hidden)]
+pub use cells::{Keys, OpenMove};
 pub use cursor::Cursor;
 pub use deletes::DeleteSummary;
 pub use event::{Envelope, Event, EventKind, RowError};

@@ -49,6 +49,8 @@ use tailwater_model::{
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 pub use attached_keys::AttachedKeys;
+#[doc(hidden)]
+pub use cells::RangeCopy;
 pub use cells::Verdict;
 use encode::PREFIXES;
 pub use encode::{ARCHIVED, NOTE, note_key};
@@ -56,8 +58,8 @@ pub use journal::archived;
 pub(crate) use lease::LeaseRecord;
 pub use lease::{EndedLease, LeaseChange};
 pub use level::{
-    CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, JOURNAL_LEVEL, MIRROR_AUTH_LEVEL, QUOTAS_LEVEL, REPAIRS_LEVEL,
-    USUAL_LEVEL,
+    CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, JOURNAL_LEVEL, MIRROR_AUTH_LEVEL, MOVES_LEVEL, QUOTAS_LEVEL,
+    REPAIRS_LEVEL, USUAL_LEVEL,
 };
 pub use members::{Cell, conf_state_of, member_message};
 pub use rows_of::{part_rows, quota_rows, quotas_in, table_in};
@@ -282,9 +284,18 @@ impl Machine {
         self.auth.to_facts()
     }
 
-    /// Returns the keys attached to a lease in sorted order, or `None` if the lease doesn't exist.
+    /// Returns the keys attached to a lease in sorted order, or `None` if the lease doesn't exist. Leaves out this
+    /// cell's copies of another cell's keys.
     pub fn lease_keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
-        self.leases.contains_key(&id).then(|| self.attached.read().get(&id).into_iter().flatten().cloned().collect())
+        let attached = self.attached.read();
+        let keys = attached.get(&id).into_iter().flatten().filter(|key| !self.is_foreign(key));
+        self.leases.contains_key(&id).then(|| keys.cloned().collect())
+    }
+
+    /// Whether this cell holds a lease, or a copy of it.
+    #[doc(hidden)]
+    pub fn has_lease(&self, id: LeaseId) -> bool {
+        self.leases.contains_key(&id)
     }
 
     /// Returns a handle through which other threads can read every lease's keys. It stays up to date as this machine

@@ -2,6 +2,10 @@
 
 mod contact;
 mod inspection;
+mod move_calls;
+mod move_plan;
+mod move_tasks;
+mod mover;
 mod repair;
 mod replace;
 
@@ -14,7 +18,7 @@ use tailwater_api::cells::{
 };
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Position, Slot};
-use tailwater_state::machine::{CELLS_LEVEL, REPAIRS_LEVEL};
+use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, REPAIRS_LEVEL};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -113,6 +117,7 @@ impl Consensus {
             Request::Inspect(request) => response.inspected = Some(Box::pin(self.inspect(request)).await?),
             Request::Repair(request) => response.repair = Some(Box::pin(self.repair(request)).await?),
             Request::Links(_) => response.links = Some(self.links()?),
+            Request::Moving(request) => response.moving = Some(Box::pin(self.do_move_task(request)).await?),
         }
         Ok(response)
     }
@@ -121,6 +126,16 @@ impl Consensus {
     /// by an earlier release stays at its level until a step requires a higher one, so that its members can still roll
     /// back to that release.
     pub(super) async fn admit_step(&self, step: &Step) -> Result<(), ProposeError> {
+        let table = match &step.change {
+            Some(Change::Hear(word)) => word.table.as_ref(),
+            Some(Change::Meet(contact)) => contact.table.as_ref(),
+            Some(Change::Install(install)) => install.table.as_ref(),
+            Some(Change::Attach(attach)) => attach.table.as_ref(),
+            _ => None,
+        };
+        if matches!(step.change, Some(Change::Moving(_))) || table.is_some_and(|table| table.step > 0) {
+            return self.reach_moves().await;
+        }
         let is_released = match &step.change {
             Some(Change::Init(_) | Change::Join(_)) => self.current_table().is_some(),
             Some(Change::Hear(word)) => word.table.as_ref().is_none_or(|table| table.version == 0),
@@ -132,6 +147,10 @@ impl Consensus {
 
     async fn reach_repairs(&self) -> Result<(), ProposeError> {
         self.reach_level(REPAIRS_LEVEL, "`cells replace`").await
+    }
+
+    async fn reach_moves(&self) -> Result<(), ProposeError> {
+        self.reach_level(MOVES_LEVEL, "`cells move`").await
     }
 
     async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {

@@ -88,7 +88,7 @@ impl Consensus {
         let Some((granted_ttl, remaining_ttl)) = times else { return Ok(None) };
         let mut info = LeaseInfo { id, granted_ttl, remaining_ttl, keys: Vec::new() };
         if keys {
-            match self.ask_apply(|reply| Question::LeaseKeys(id, reply)).await? {
+            match self.ask_apply(|reply| Question::LeaseKeys(id, reply)).await?? {
                 Some(keys) => info.keys = keys,
                 None => return Ok(None),
             }

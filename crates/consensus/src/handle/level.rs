@@ -22,12 +22,14 @@ impl Consensus {
             self.barrier().await?;
             tokio::time::sleep(config.heartbeat_interval).await;
         }
-        self.want_level(level, None).map_err(|members| {
-            let behind = if members.is_empty() { "try again".into() } else { format!("check {}", members.join(", ")) };
-            let reason =
-                format!("every member of a cell must be up and running a release that has {feature}; {behind}");
-            ApplyError::TableRefused(reason).into()
-        })
+        self.want_level(level, None).map_err(|members| unsupported(feature, &members))
+    }
+
+    /// Fails if a member doesn't support `level`. Doesn't raise the level.
+    pub(super) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+        let behind = self.members_behind(level, &[self.member_id()]);
+        let is_reached = self.shared.level.load(Ordering::Relaxed) >= level;
+        if is_reached || behind.is_empty() { Ok(()) } else { Err(unsupported(feature, &behind)) }
     }
 
     /// If all members support the pending format level, requests it and waits briefly for it. Otherwise returns
@@ -56,9 +58,21 @@ impl Consensus {
             wishes.excused.extend(excused.map(|id| (id, until)));
             wishes.excused.keys().copied().chain([shared.config.member_id]).collect()
         };
-        let (members, peers) = (shared.cell.lock().members.clone(), self.peers.upgrade());
+        Err(self.members_behind(level, &excused))
+    }
+
+    /// Returns the names of the members that aren't known to support `level`.
+    fn members_behind(&self, level: u32, excused: &[MemberId]) -> Vec<String> {
+        let members = self.shared.cell.lock().members.clone();
+        let peers = self.peers.upgrade();
         let is_behind = |member: &Member| peers.as_ref().is_some_and(|peers| peers.format_level(member.id) < level);
         let behind = members.into_iter().filter(|member| !excused.contains(&member.id) && is_behind(member));
-        Err(behind.map(|one| if one.name.is_empty() { format!("{:x}", one.id.0) } else { one.name }).collect())
+        behind.map(|one| if one.name.is_empty() { format!("{:x}", one.id.0) } else { one.name }).collect()
     }
+}
+
+fn unsupported(feature: &str, members: &[String]) -> ProposeError {
+    let behind = if members.is_empty() { "try again".into() } else { format!("check {}", members.join(", ")) };
+    let reason = format!("every member of a cell must be up and running a release that has {feature}; {behind}");
+    ApplyError::TableRefused(reason).into()
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_api::cells::{Cell, Links, Point};
+use tailwater_api::cells::{Cell, Links, MoveProgress, Point};
 use tailwater_model::{CellTable, Position};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
@@ -38,6 +38,8 @@ pub(crate) struct CellsState {
     pub(crate) links: Mutex<Links>,
     /// Held during a repair.
     pub(crate) repairing: tokio::sync::Mutex<()>,
+    /// What this member has done for the latest move that it drove.
+    pub(crate) progress: Mutex<MoveProgress>,
 }
 
 impl CellsState {
@@ -54,6 +56,7 @@ impl CellsState {
             points: Mutex::default(),
             links: Mutex::default(),
             repairing: tokio::sync::Mutex::default(),
+            progress: Mutex::default(),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{ApplyError, Right};
 /// A query, with the channel for its result.
 pub(crate) enum Question {
     /// Which keys are attached to a lease.
-    LeaseKeys(LeaseId, oneshot::Sender<Option<Vec<Bytes>>>),
+    LeaseKeys(LeaseId, oneshot::Sender<Result<Option<Vec<Bytes>>, ApplyError>>),
     /// The revision, and all leases at that revision.
     LeaseTable(oneshot::Sender<(Revision, Vec<Lease>)>),
     /// This cell's request for the home state.
@@ -31,7 +31,11 @@ impl Question {
     pub(super) fn answer(self, machine: &Machine) {
         match self {
             Self::Read(read) => read(machine),
-            Self::LeaseKeys(id, reply) => drop(reply.send(machine.lease_keys(id))),
+            // While a range is frozen, its keys may already have another owner, so the client must ask again.
+            Self::LeaseKeys(_, reply) if machine.table().is_some_and(|table| table.frozen().is_some()) => {
+                drop(reply.send(Err(ApplyError::OtherCell)));
+            }
+            Self::LeaseKeys(id, reply) => drop(reply.send(Ok(machine.lease_keys(id)))),
             Self::LeaseTable(reply) => {
                 let leases = machine.lease_times().map(|(id, ttl, _)| Lease { id: id.0, ttl }).collect();
                 drop(reply.send((machine.state().revision, leases)));

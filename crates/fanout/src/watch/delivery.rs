@@ -29,6 +29,7 @@ use crate::watch::group::{GroupKey, SharedGroup, Take, Taken};
 use crate::watch::inbox::{Inbox, Mail};
 use crate::{CreateWatch, StreamEnd, WatchFilter};
 
+mod cells;
 mod diverged;
 mod progress;
 pub(crate) mod quiet;
@@ -141,6 +142,8 @@ pub(crate) struct Delivery {
     ids: NodeIds,
     /// The version of the table of cells when the stream was opened, and whether the cell was detached.
     ownership: crate::handle::Ownership,
+    /// The last step of a move after which this cell was found to serve all of the stream's watchers.
+    move_step: u64,
     /// Watchers that ended because the fanout discarded its state, and whose cancel responses haven't been sent yet.
     given_up: Vec<i64>,
     closed: bool,
@@ -166,6 +169,7 @@ impl Delivery {
             slices: Vec::new(),
             history_number: snapshot.past,
             ownership: snapshot.ownership(),
+            move_step: snapshot.move_step(),
             given_up: Vec::new(),
             closed: false,
         }
@@ -193,9 +197,12 @@ impl Delivery {
         head.watch_id = if create.watch_id == 0 { self.assign_id() } else { create.watch_id };
         let watch_id = head.watch_id;
         self.answer(head);
-        if create.start.0 > 0 && create.start < published.snapshot.compacted {
-            if !self.has_missed_nothing(&create, &published) {
-                let head = compacted_cancel(&published, watch_id, published.snapshot.compacted);
+        let moved_at = published.snapshot.moved_at(&create.range);
+        let compacted = published.snapshot.compacted.max(moved_at);
+        if create.start.0 > 0 && create.start < compacted {
+            // This cell can't know what happened to the keys before they moved here.
+            if create.start < moved_at || !self.has_missed_nothing(&create, &published) {
+                let head = compacted_cancel(&published, watch_id, compacted);
                 self.hub.flow.ended(Ended::Compacted, 1);
                 self.keep_id(watch_id);
                 return self.answer(head);
@@ -411,13 +418,14 @@ impl Delivery {
         // Load the published state before draining, so that progress at its revision is correct once everything has
         // been sent.
         let published = self.hub.published.load_full();
-        if published.snapshot.ownership() != self.ownership && self.under_way.is_empty() && self.message.is_none() {
+        let has_lost_keys = self.has_lost_keys(&published.snapshot);
+        if has_lost_keys && self.under_way.is_empty() && self.message.is_none() {
             // Some of the watched keys may now belong to another cell, so this stream must stop serving them.
             let end = StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into());
             self.close(Ended::by(&end));
             return Next::Ended(end);
         }
-        if mail.tick && published.snapshot.ownership() == self.ownership {
+        if mail.tick && !has_lost_keys {
             self.tick(&published);
         }
         if mail.compacted {
@@ -440,7 +448,7 @@ impl Delivery {
                     }
                 }
                 self.continue_message(&published, chunk)
-            } else if published.snapshot.ownership() != self.ownership {
+            } else if has_lost_keys {
                 break;
             } else {
                 self.put_answers(&mut out, chunk);

@@ -33,6 +33,8 @@ struct Work {
     compacted: bool,
     /// Whether the leader or the permissions have changed.
     reviews: bool,
+    /// Whether all streams must be woken.
+    wakes_all: bool,
     /// If set, all streams must end with this status.
     end: Option<StreamEnd>,
     stopped: bool,
@@ -40,8 +42,8 @@ struct Work {
 
 impl Work {
     fn is_empty(&self) -> bool {
-        let Self { groups, published, compacted, reviews, end, stopped } = self;
-        groups.is_empty() && end.is_none() && !(*published || *compacted || *reviews || *stopped)
+        let Self { groups, published, compacted, reviews, wakes_all, end, stopped } = self;
+        groups.is_empty() && end.is_none() && !(*published || *compacted || *reviews || *wakes_all || *stopped)
     }
 }
 
@@ -130,6 +132,12 @@ impl Wakeups {
     /// have changed.
     pub(crate) fn review(&self) {
         self.queued.lock().work.reviews = true;
+        self.changed.notify_one();
+    }
+
+    /// Queues wake-ups for all streams.
+    pub(crate) fn wake_all(&self) {
+        self.queued.lock().work.wakes_all = true;
         self.changed.notify_one();
     }
 
@@ -230,8 +238,8 @@ impl Wakeups {
                 stream.inbox.compacted();
             }
         }
-        if work.reviews {
-            for stream in self.streams.lock().values().filter(|stream| stream.requires_leader) {
+        if work.reviews || work.wakes_all {
+            for stream in self.streams.lock().values().filter(|stream| work.wakes_all || stream.requires_leader) {
                 stream.inbox.wake();
             }
         }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tailwater_api::cells::{Cell, ConsultResponse, Table};
 use tailwater_model::{CellTable, Slot};
 use tailwater_tls::ClientTls;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Forwarder;
@@ -33,6 +33,7 @@ mod calls;
 mod client;
 mod health;
 mod list;
+mod moves;
 mod reply;
 mod txn;
 
@@ -74,6 +75,10 @@ struct Shared {
     followed: ArcSwapOption<CellTable>,
     /// This field's lock also serializes changes to `routes`.
     others: watch::Sender<Vec<(Cell, Forwarder)>>,
+    /// Signals each new table. `others` doesn't signal the steps of a move.
+    tables: watch::Sender<()>,
+    /// Notified when a cell has refused a call for its keys, so that this node asks the home for its table.
+    refused: Notify,
     /// Whether all reachable cells have reported their revision at least once.
     has_heard: AtomicBool,
     /// Whether auth is enabled, according to the latest report from a cell.
@@ -136,6 +141,8 @@ impl Cells {
             routes: ArcSwapOption::empty(),
             followed: ArcSwapOption::empty(),
             others: watch::Sender::default(),
+            tables: watch::Sender::default(),
+            refused: Notify::new(),
             has_heard: AtomicBool::new(false),
             has_auth: AtomicBool::new(false),
             told: Mutex::default(),
@@ -192,6 +199,10 @@ impl Cells {
 
     /// Keeps track of every cell's revision. Runs until dropped.
     pub async fn run(&self) {
+        futures_util::future::join(self.poll_cells(), self.follow_moves()).await;
+    }
+
+    async fn poll_cells(&self) {
         let mut closed = Instant::now();
         loop {
             self.first_table().await;
@@ -303,7 +314,10 @@ impl Cells {
     fn change(&self, choose: impl FnOnce(Option<&CellTable>) -> Option<Option<Arc<CellTable>>>) {
         let (own_id, own) = &self.shared.own;
         self.shared.others.send_if_modified(|others| {
-            let Some(table) = choose(self.routes().as_ref().map(|routes| &*routes.table)) else { return false };
+            let known = self.routes().map(|routes| routes.table.clone());
+            let Some(table) = choose(known.as_deref()) else { return false };
+            let is_step =
+                known.as_deref().zip(table.as_deref()).is_some_and(|(known, next)| moves::is_step(known, next));
             let forwarder = |cell: &Cell| match others.iter().find(|(other, _)| other.cluster_id == cell.cluster_id) {
                 Some((_, known)) => known.clone(),
                 None if cell.cluster_id == *own_id => own.clone(),
@@ -321,13 +335,17 @@ impl Cells {
                 .zip(forwarders.clone())
                 .filter(|(cell, _)| cell.cluster_id != *own_id && !cell.is_removed)
                 .collect();
-            tracing::info!(cells = forwarders.len(), "routing by the table of cells");
+            if !is_step {
+                tracing::info!(cells = forwarders.len(), "routing by the table of cells");
+            }
             self.shared.routes.store(table.map(|table| {
                 let own = table.slot_of(*own_id);
                 let routing_headers = RoutingHeaders::new(&table);
                 Arc::new(Routes { cells: self.clone(), table, forwarders, own, routing_headers })
             }));
-            true
+            self.shared.tables.send_replace(());
+            // Listeners connect to all cells again, which would lengthen the pause of a move.
+            !is_step
         });
     }
 }

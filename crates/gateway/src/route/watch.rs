@@ -140,6 +140,8 @@ enum Done {
     Reached(usize, u64),
     /// The cells have been queried about the deferred create request's start revision.
     Admitted,
+    /// The deferred create request's range was frozen, and there is a newer table now.
+    Thawed,
 }
 
 /// The outcome of trying to handle a request.
@@ -201,6 +203,7 @@ impl WatchBody {
                         }
                     }
                     Done::Admitted => self.is_admitted = true,
+                    Done::Thawed => {}
                 }
             }
             let request = match self.deferred.take() {

@@ -1,6 +1,7 @@
 //! The replica side of a multi-cell cluster: a node serves only its cell's keys, and raises the cell's revision before
 //! responding at a higher one. The other side is [`crate::Cells`], which routes calls to the cells.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use tailwater_api::cells::{
     self, ConsultRequest, ConsultResponse, RepairRequest, RepairResponse, SteerRequest, SteerResponse,
 };
 use tailwater_api::cells::{leader_request, steer_request, step::Change};
-use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
+use tailwater_api::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_fanout::ReadSnapshot;
-use tailwater_model::{AlarmKind, CellTable, LeaseId, Position, Revision, Slot, Slots};
+use tailwater_model::{AlarmKind, CellTable, Keys, LeaseId, Position, Revision, Slot, Slots};
 use tailwater_plane as plane;
 use tailwater_state::{Auth, Right};
 
@@ -65,19 +66,29 @@ impl Gateway {
         Ok(())
     }
 
-    /// The number of cells in this replica's table.
-    pub(crate) fn cell_count(&self) -> usize {
-        self.fanout().peek().cells.as_ref().map_or(0, |table| table.cells().len())
+    /// See [`cells::Table::changes`].
+    pub(crate) fn table_changes(&self) -> usize {
+        self.fanout().peek().cells.as_ref().map_or(0, |table| table.message().changes())
     }
 
-    /// Fails unless this node's cell holds all of a request's keys. `owners` returns the cells that hold them.
-    pub(crate) fn check_cell(&self, owners: impl Fn(&CellTable) -> Slots) -> Result<(), Fault> {
-        match &self.fanout().peek().cells {
-            Some(table) if !owners(table).is_within(table.slot_of(self.config().cluster_id)) => {
-                Err(Fault::other_cell())
-            }
-            _ => Ok(()),
+    /// Fails unless this node's cell serves all of a request's keys. After a read, pass the newest revision of the
+    /// state that was read, because the keys may have moved here since.
+    pub(crate) fn check_cell(&self, keys: Keys<'_>, read: Option<Revision>) -> Result<(), Fault> {
+        let snapshot = self.fanout().peek();
+        let Some(table) = &snapshot.cells else { return Ok(()) };
+        let own = table.slot_of(self.config().cluster_id);
+        if table.serves(own, read.unwrap_or(snapshot.cursor.revision), keys) {
+            Ok(())
+        } else {
+            Err(Fault::other_cell())
         }
+    }
+
+    /// Fails if a request names a revision from before its keys last moved. Call this after the read.
+    pub(crate) fn check_not_moved(&self, request: &RangeRequest) -> Result<(), Fault> {
+        let is_lost = |table: &Arc<CellTable>| request.revision < table.moved_at(&request.key, &request.range_end).0;
+        let is_compacted = request.revision > 0 && self.fanout().peek().cells.as_ref().is_some_and(is_lost);
+        if is_compacted { Err(Fault::Compacted) } else { Ok(()) }
     }
 
     /// Returns an error if a delete or a writing txn touches several cells.
@@ -95,12 +106,7 @@ impl Gateway {
     /// Like [`Gateway::settle`], but for key reads. A linearizable read must not return a lower revision than this node
     /// has seen in any cell, and every read must wait for the revision that it specifies (`named`). Call
     /// [`Gateway::check_cell`] again after the read.
-    pub(crate) async fn settle_keys(
-        &self,
-        serializable: bool,
-        named: i64,
-        owners: impl Fn(&CellTable) -> Slots,
-    ) -> Result<(), Fault> {
+    pub(crate) async fn settle_keys(&self, serializable: bool, named: i64, keys: Keys<'_>) -> Result<(), Fault> {
         let seen = self.seen().get();
         let floor = if serializable { seen.min(Revision(named)) } else { seen };
         if floor <= self.fanout().peek().cursor.revision {
@@ -108,7 +114,7 @@ impl Gateway {
         } else {
             Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
         }
-        self.check_cell(owners)
+        self.check_cell(keys, None)
     }
 
     /// Waits until this node has reached the revision `floor`. If no write gets it there, asks the cell to close that
@@ -207,7 +213,7 @@ impl Gateway {
         let health = if request.with_health { self.health_of_cell().await } else { ConsultResponse::default() };
         let snapshot = self.fanout().snapshot();
         // The cell may have detached in the meantime.
-        self.check_cell(|_| Slots::default())?;
+        self.check_cell(Keys::Txn(&TxnRequest::default()), None)?;
         self.remember();
         Ok(ConsultResponse {
             revision: snapshot.cursor.revision.0,

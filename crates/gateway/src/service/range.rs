@@ -14,7 +14,7 @@ use tailwater_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, SortBy};
-use tailwater_model::{CellTable, Event, KeyRange, Revision, Stage};
+use tailwater_model::{Event, KeyRange, Keys, Revision, Stage};
 
 use crate::Gateway;
 use crate::service::auth::Credentials;
@@ -73,8 +73,8 @@ impl Gateway {
     }
 
     async fn list(&self, credentials: &Credentials, request: &pb::RangeRequest) -> Result<RangeMessage, Fault> {
-        let owners = |table: &CellTable| table.owners(&request.key, &request.range_end);
-        let settled = self.settle_keys(request.serializable, request.revision, owners).await;
+        let keys = Keys::Range(&request.key, &request.range_end);
+        let settled = self.settle_keys(request.serializable, request.revision, keys).await;
         credentials.stages.mark(Stage::Barrier, Instant::now());
         settled?;
         let may =
@@ -83,7 +83,7 @@ impl Gateway {
         let revision = (request.revision > 0).then_some(Revision(request.revision));
         let answer = self.read(credentials, request, revision, 0).await?;
         self.recheck(&view, credentials, may)?;
-        self.check_cell(owners)?;
+        self.check_cell(keys, Some(answer.header_revision))?;
         self.remember();
         let header = self.header(answer.header_revision);
         Ok(RangeMessage::new(header, answer, request.keys_only))
@@ -114,6 +114,7 @@ impl Gateway {
             ),
         };
         let mut answer = self.range_in_turn(by, query, beside).await?;
+        self.check_not_moved(request)?;
         if let Some(by) = plan.sort_after {
             sort(&mut answer.events, by);
             answer.more = answer.events.len() > plan.limit;

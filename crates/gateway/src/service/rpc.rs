@@ -46,7 +46,7 @@ impl Gateway {
         }
         let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
         if has_routing_header {
-            routing_header::tell(response.headers_mut(), self.current_header().revision, self.cell_count());
+            routing_header::tell(response.headers_mut(), self.current_header().revision, self.table_changes());
         }
         response
     }

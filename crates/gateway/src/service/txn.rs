@@ -8,7 +8,7 @@ use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_fanout::RangeQuery;
-use tailwater_model::{CellTable, Event, KeyRange, Revision, Stage};
+use tailwater_model::{Event, KeyRange, Keys, Revision, Stage};
 use tailwater_state::Auth;
 
 use crate::Gateway;
@@ -74,8 +74,7 @@ fn ranges<'a>(ops: impl Iterator<Item = &'a pb::RequestOp>) -> impl Iterator<Ite
 impl Gateway {
     /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
     pub(crate) async fn read_txn(&self, credentials: &Credentials, request: &pb::TxnRequest) -> Result<Answer, Fault> {
-        let owners = |table: &CellTable| table.owners_of_txn(request);
-        self.settle_keys(is_serializable(request), named_revision(request), owners).await?;
+        self.settle_keys(is_serializable(request), named_revision(request), Keys::Txn(request)).await?;
         credentials.stages.mark(Stage::Barrier, std::time::Instant::now());
         let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, request, &|_| None);
         let (_, view) = self.authorize_settled(credentials, may).await?;
@@ -90,7 +89,7 @@ impl Gateway {
                 continue;
             }
             self.recheck(&view, credentials, may)?;
-            self.check_cell(owners)?;
+            self.check_cell(Keys::Txn(request), Some(snapshot.cursor.revision))?;
             return answer;
         }
     }

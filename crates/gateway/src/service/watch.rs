@@ -20,7 +20,7 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{FrameError, RequestStream};
 use tailwater_api::write::Caller;
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_model::{KeyRange, Keys, Revision};
 use tailwater_state::{Auth, Right};
 use tokio::time::{Instant, Sleep};
 
@@ -275,7 +275,7 @@ impl WatchCall {
     fn begin(&mut self, create: CreateWatch, replaces: Option<i64>) -> Result<(), Fault> {
         self.recheck();
         let (key, range_end) = create.range.to_etcd();
-        self.gateway.check_cell(|table| table.owners(&key, &range_end))?;
+        self.gateway.check_cell(Keys::Range(&key, &range_end), None)?;
         if let Some(old) = replaces.filter(|&watch_id| self.may_swap(watch_id, &create.range)) {
             self.count.on_swap(old, create.watch_id);
             self.control.create(create, None);

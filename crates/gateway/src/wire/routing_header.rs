@@ -16,12 +16,12 @@ pub(crate) const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater
 /// Response header: a revision that is at least as high as the one in the response.
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
 
-/// Response header: the number of cells in the replica's table when it responded.
+/// Response header: the number of cells in the replica's table when it responded, plus the steps of all moves.
 pub(crate) const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
 
 /// The value of [`CELLS`]. It is stored as a response extension, so that it isn't sent to clients.
 #[derive(Clone, Copy)]
-pub(crate) struct CellCount(pub(crate) usize);
+pub(crate) struct TableChanges(pub(crate) usize);
 
 /// Creates the routing headers for one table.
 pub(crate) struct RoutingHeaders(String);
@@ -53,16 +53,16 @@ pub(crate) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     Some(floor)
 }
 
-/// Reports a revision and the size of the table to the routing node.
+/// Reports a revision and the value of [`CELLS`] to the routing node.
 pub(crate) fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
     headers.insert(REVISION, formatted(format_args!("{revision}")));
     headers.insert(CELLS, formatted(format_args!("{cells}")));
 }
 
-/// Removes and returns the revision and cell count from a replica's response headers. A missing value is returned as 0.
-pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, CellCount) {
+/// Removes and returns the revision and [`CELLS`] from a replica's response headers. A missing value is returned as 0.
+pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, TableChanges) {
     let mut take = |name| headers.remove(name).and_then(|told| told.to_str().ok()?.parse::<i64>().ok()).unwrap_or(0);
-    (take(REVISION), CellCount(usize::try_from(take(CELLS)).unwrap_or(0)))
+    (take(REVISION), TableChanges(usize::try_from(take(CELLS)).unwrap_or(0)))
 }
 
 #[cfg(test)]

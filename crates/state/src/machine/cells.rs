@@ -5,22 +5,27 @@
 //! revision, its *floor*, to which the cell's revision is raised. Because this goes through the raft log, a closed
 //! revision is durable and the same on all members.
 
+mod carry;
 mod home_state;
 mod identity;
+mod moving;
+mod range_copy;
 mod repair;
 
 use std::sync::Arc;
 
 use prost::Message as _;
 use tailwater_api::cells::{self, Add, Cell, Init, Join, Point, Table, step::Change};
+use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_model::{CellTable, Fact, HistoryId, KeyRange, Position, Revision, Slot, Slots};
+use tailwater_model::{CellTable, Fact, HistoryId, KeyRange, Keys, Position, Revision, Slot};
 
 use super::{LeaseChange, Machine, MachineError, REPAIRS_LEVEL, encode};
 use crate::{Answer, ApplyError};
 use home_state::Delta;
 pub use identity::Verdict;
+pub use range_copy::RangeCopy;
 
 /// A floor may be at most this far above the current revision, so that a faulty node can't exhaust the revision
 /// numbers.
@@ -46,6 +51,8 @@ pub(super) struct Membership {
     points: Vec<Point>,
     /// The table ID of the cluster that this cell left, or 0 if it hasn't left one.
     left: u64,
+    /// The step of a move in which this cell last applied a seal.
+    sealed: u64,
 }
 
 impl Membership {
@@ -53,7 +60,7 @@ impl Membership {
     pub(super) fn load(state: cells::State) -> Option<Self> {
         let table = Arc::new(CellTable::new(state.table?).ok()?);
         let heard = (HistoryId(state.heard_history), Position(state.heard));
-        Some(Self { table, slot: None, heard, points: state.points, left: state.left })
+        Some(Self { table, slot: None, heard, points: state.points, left: state.left, sealed: state.sealed })
     }
 }
 
@@ -102,19 +109,24 @@ impl Machine {
     #[inline]
     pub(super) fn check_cell(&self, command: &Command) -> Result<(), ApplyError> {
         let Some(Membership { table, slot, .. }) = &self.cells.membership else { return Ok(()) };
-        let owners = match command {
-            Command::Put(put) => Slots::of(table.owner(&put.key)),
-            Command::DeleteRange(delete) => table.owners(&delete.key, &delete.range_end),
-            Command::Txn(txn) => table.owners_of_txn(txn),
+        let serves = |keys| table.serves(*slot, self.state.revision, keys);
+        let is_own = match command {
+            Command::Put(put) => serves(Keys::Range(&put.key, &[])),
+            Command::DeleteRange(delete) => serves(Keys::Range(&delete.key, &delete.range_end)),
+            Command::Txn(txn) => serves(Keys::Txn(txn)),
             Command::Quotas(request) => {
-                request.changed().map(|it| table.owners_of_quota(&it.prefix)).unwrap_or_default()
+                let prefix = request.changed().map(|quota| &quota.prefix);
+                prefix.map_or(Ok(()), |prefix| moving::check_not_moving(table, prefix, request))?;
+                prefix.map(|prefix| table.owners_of_quota(prefix)).unwrap_or_default().is_within(*slot)
             }
+            // The end of a lease would delete keys of the frozen range. Both commands are retried.
+            Command::LeaseRevoke(_) | Command::LeaseExpire(_) if table.frozen().is_some() => false,
             // The operator must be able to log in to a restored cell.
-            Command::AuthTokenSecret(_) if table.is_detached() => return Ok(()),
-            command if super::changes_data(command) || super::changes_auth(command) => Slots::of(Slot::HOME),
-            _ => return Ok(()),
+            Command::AuthTokenSecret(_) if table.is_detached() => true,
+            command if super::changes_data(command) || super::changes_auth(command) => *slot == Some(Slot::HOME),
+            _ => true,
         };
-        if owners.is_within(*slot) { Ok(()) } else { Err(ApplyError::OtherCell) }
+        if is_own { Ok(()) } else { Err(ApplyError::OtherCell) }
     }
 
     pub(super) fn cells_step(&mut self, step: cells::Step) -> Result<Answer, MachineError> {
@@ -134,6 +146,7 @@ impl Machine {
             Change::Attach(attach) => self.attach_to(attach)?,
             Change::Retire(retire) => self.retire(retire)?,
             Change::Leave(init) => self.leave(init)?,
+            Change::Moving(step) => self.move_step(step.step, step.change.ok_or(MachineError::Unknown)?)?,
         }
         Ok(Answer::Done)
     }
@@ -197,14 +210,16 @@ impl Machine {
             let text = format!("the table has the cell {} already, with other members or other ranges", known.name);
             return if is_same { Ok(()) } else { Err(refused(text)) };
         }
+        if table.moving.is_some() {
+            return Err(refused(MOVE_UNDER_WAY));
+        }
         let since = self.fresh_revision(Revision(revision))?;
-        let held = cell.spans.iter();
-        let held = held.into_iter().find_map(|span| self.first_key(&span.into()));
+        let held = cell.spans.iter().find_map(|span| self.first_key(&span.into()));
         cell.since = since.0;
         table.cells.push(cell);
         let table = checked_table(table)?;
         if let Some(key) = held {
-            let remedy = "Only empty ranges can be assigned to a cell; restore a snapshot to split existing keys";
+            let remedy = "Add the cell without ranges, and then run `tailwater cells move`";
             return Err(refused(format!("the range is not empty: the home cell holds the key \"{key}\". {remedy}")));
         }
         self.check_quotas_stay(&table, Slot::HOME)?;
@@ -215,7 +230,12 @@ impl Machine {
 
     /// Fails if this cell has a key or a quota outside the ranges that `planned` gives to `slot`.
     fn check_fits(&self, planned: &CellTable, slot: Slot) -> Result<(), ApplyError> {
-        let mut others = planned.split(&KeyRange::all()).into_iter().filter(|(owner, _)| *owner != slot);
+        // A cell may still have its copy of a range that is moving. The sweep deletes that copy.
+        let with_copy = planned.open_move().filter(|open| open.other() == slot);
+        let with_copy = with_copy.map(|open| checked_table(planned.with_moved(&open.range, slot, Revision(0))));
+        let allowed = with_copy.transpose()?;
+        let parts = allowed.as_ref().unwrap_or(planned).split(&KeyRange::all());
+        let mut others = parts.into_iter().filter(|(owner, _)| *owner != slot);
         if let Some(key) = others.find_map(|(_, range)| self.first_key(&range)) {
             return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
         }
@@ -270,21 +290,33 @@ impl Machine {
     fn set_table(&mut self, table: CellTable) {
         let table = Arc::new(table);
         let before = self.cells.membership.take();
-        let (heard, mut points, left) = before.map(|it| (it.heard, it.points, it.left)).unwrap_or_default();
-        points.retain(|point| identity::slot_at(&table, point).is_some());
+        let slot = table.slot_of(self.cluster_id);
+        // Each step of a move starts at a revision of its own, above all that this cell has served under the old table.
+        if slot.is_some() && before.as_ref().is_some_and(|it| it.table.message().step != table.message().step) {
+            self.state.revision = self.state.revision.next().max(table.last_moved_at());
+        }
         self.output.facts.push(Fact::Cells(table.clone()));
-        self.cells.membership = Some(Membership { slot: table.slot_of(self.cluster_id), table, heard, points, left });
+        let mut cells = match before {
+            Some(before) => Membership { table, slot, ..before },
+            None => Membership { table, slot, heard: Default::default(), points: Vec::new(), left: 0, sealed: 0 },
+        };
+        cells.points.retain(|point| identity::slot_at(&cells.table, point).is_some());
+        self.cells.membership = Some(cells);
         self.store_cells();
         self.store_layout();
     }
 
     fn store_cells(&mut self) {
-        let Some(Membership { table, heard: (history, heard), points, left, .. }) = &self.cells.membership else {
-            return;
+        let Some(cells) = &self.cells.membership else { return };
+        let (history, heard) = cells.heard;
+        let state = cells::State {
+            table: Some(cells.table.message().clone()),
+            heard: heard.0,
+            heard_history: history.0,
+            points: cells.points.clone(),
+            left: cells.left,
+            sealed: cells.sealed,
         };
-        let table = Some(table.message().clone());
-        let points = points.clone();
-        let state = cells::State { table, heard: heard.0, heard_history: history.0, points, left: *left };
         self.store(encode::CELLS.to_vec(), Some(encode::sealed(state.encode_to_vec())));
     }
 

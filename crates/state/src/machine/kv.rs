@@ -13,7 +13,7 @@ pub(super) struct Step {
     /// The previous revision.
     pub(super) begin: Revision,
     /// The revision of the events.
-    next: Revision,
+    pub(super) next: Revision,
     /// Sub-revision of the next event; also the number of events so far.
     pub(super) sub: u32,
 }

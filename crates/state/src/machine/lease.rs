@@ -121,11 +121,12 @@ impl Machine {
         let Some(lease) = self.leases.remove(&id) else { return false };
         self.tenants.count_lease(&lease.owner, -1);
         let mut step = self.begin();
-        let keys = self.attached.take(id);
+        let mut keys = self.attached.take(id);
         for key in &keys {
             let meta = self.index.latest(key).expect("an attached key is live");
             self.delete_key(&mut step, &meta);
         }
+        keys.retain(|key| !self.is_foreign(key));
         let revision = self.end(&step);
         if let Some(ended) = &mut self.ended_leases {
             ended.push(EndedLease { id, keys, revision });

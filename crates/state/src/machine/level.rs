@@ -12,6 +12,7 @@
 //! | 7 | quotas, and the owners of leases |
 //! | 8 | cells that detach and are replaced or removed, the TTLs of their leases, and the table of cells in the metadata journal |
 //! | 9 | ceilings for the exceptions of quotas, and limits on history for all puts |
+//! | 10 | moves of key ranges between cells: their steps, and their fields in the table of cells |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`], or
 //! to level 9 if the cell has quotas. A mirror starts at level 3, and a cell moves to a higher level when it first uses
@@ -30,7 +31,10 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this build supports.
-pub const FORMAT_LEVEL: u32 = 9;
+pub const FORMAT_LEVEL: u32 = 10;
+/// The level that introduced moves of key ranges between cells.
+#[doc(hidden)]
+pub const MOVES_LEVEL: u32 = 10;
 /// From this level onwards, no put can take a prefix past the hard limits (ceilings) of its quota.
 pub(super) const CEILINGS_LEVEL: u32 = 9;
 /// The level that introduced repairs and archives for multi-cell clusters.

@@ -26,7 +26,8 @@ impl Machine {
             0 => i64::MIN,
             compacted => compacted,
         };
-        if request.revision < compacted {
+        let moved_at = self.table().map_or(0, |table| table.moved_at(&request.key, &request.range_end).0);
+        if request.revision < compacted || (1..moved_at).contains(&request.revision) {
             return Err(ApplyError::Compacted.into());
         }
         Ok(())

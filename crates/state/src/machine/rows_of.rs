@@ -79,7 +79,7 @@ pub fn table_in(rows: &BTreeMap<Bytes, Bytes>) -> Result<Option<Table>, DecodeEr
 /// Returns the rows that turn a restored store into the detached cell `table.part`. `revision` is the backup's
 /// revision. These rows must be written after all others.
 pub fn part_rows(table: Table, revision: Revision) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let table = Table { detached: Detached::Restored.into(), restored_at: revision.0, ..table };
+    let table = Table { detached: Detached::Restored.into(), restored_at: revision.0, ..table.without_moves() };
     let state = encode::sealed(State { table: Some(table), ..State::default() }.encode_to_vec());
     vec![(encode::CELLS.to_vec(), state), (encode::LEVEL.to_vec(), encode::level(super::REPAIRS_LEVEL))]
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use tailwater_api::cells::{Cell, Close, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
 use tailwater_api::cells::{leader_request::Request, step::Change};
 use tailwater_model::{CellTable, MemberId, Revision, Slot, Slots};
@@ -21,7 +21,8 @@ const STORING_ROUNDS: usize = 20;
 const UNCONFIRMED_PAUSE: Duration = Duration::from_millis(20);
 
 impl Consensus {
-    /// Contacts the other cells periodically while this member is the leader. Runs until dropped.
+    /// Contacts the other cells periodically while this member is the leader. The home's leader also drives moves.
+    /// Runs until dropped.
     pub async fn contact_cells(&self) {
         drop(self.table().wait_for(Option::is_some).await);
         // A repair uses the same timeout to decide that a cell is lost.
@@ -33,7 +34,7 @@ impl Consensus {
                 sleep(pause_max / 4).await;
             }
         };
-        join(notice_pauses, self.contact_rounds()).await;
+        join3(notice_pauses, self.contact_rounds(), Box::pin(self.drive_moves())).await;
     }
 
     fn contact_timeout(&self) -> Duration {
@@ -180,7 +181,8 @@ impl Consensus {
 
     pub(super) fn links(&self) -> Result<Links, ProposeError> {
         let links = self.leads().then(|| self.shared.cells.links.lock().clone()).ok_or(ProposeError::NoLeader)?;
-        Ok(Links { archive: self.archive_url(), absent: self.absent_members(), ..links })
+        let progress = Some(self.shared.cells.progress.lock().clone()).filter(|progress| progress.id != 0);
+        Ok(Links { archive: self.archive_url(), absent: self.absent_members(), progress, ..links })
     }
 
     pub(super) fn absent_members(&self) -> Vec<String> {
@@ -201,7 +203,11 @@ impl Consensus {
     /// Sends a request to a cell's leader. A leader running an earlier release responds to unknown requests with
     /// `OtherCell`.
     pub(super) async fn ask_cell(&self, cell: &Cell, request: Request) -> Result<LeaderResponse, ProposeError> {
-        let is_slow = matches!(&request, Request::Inspect(it) if it.upgrade || it.with_state || it.call_back.is_some());
+        let is_slow = match &request {
+            Request::Inspect(it) => it.upgrade || it.with_state || it.call_back.is_some(),
+            Request::Moving(it) => it.task.is_some(),
+            _ => false,
+        };
         let patience = if is_slow { self.shared.config.request_timeout } else { self.contact_timeout() };
         let leader = self.dial(cell).ok_or(ProposeError::Timeout)?;
         let asking = leader.ask_leader(plane::Request::Cells(LeaderRequest { request: Some(request) }.into()));

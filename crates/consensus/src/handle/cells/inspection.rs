@@ -87,9 +87,7 @@ impl Consensus {
     async fn try_inspect(&self, cell: &Cell, request: Inspect) -> Result<Option<Inspected>, ProposeError> {
         match self.ask_cell(cell, Request::Inspect(request)).await {
             Ok(response) => Ok(response.inspected),
-            Err(ProposeError::Refused(ApplyError::OtherCell)) => {
-                Err(refused(format!("the cell {} runs an earlier release; upgrade all nodes first", cell.name)))
-            }
+            Err(ProposeError::Refused(ApplyError::OtherCell)) => Err(earlier_release(cell)),
             Err(error @ ProposeError::Refused(_)) => Err(from_cell(cell, error)),
             Err(_) => Ok(None),
         }
@@ -121,9 +119,13 @@ pub(super) fn unreachable(cell: &Cell) -> ProposeError {
     ))
 }
 
+pub(super) fn earlier_release(cell: &Cell) -> ProposeError {
+    refused(format!("the cell {} runs an earlier release; upgrade all nodes first", cell.name))
+}
+
 /// Converts an error from another cell. Callers must not mistake it for a local error, or they would start looking for
 /// this cell's new leader.
-fn from_cell(cell: &Cell, error: ProposeError) -> ProposeError {
+pub(super) fn from_cell(cell: &Cell, error: ProposeError) -> ProposeError {
     match error {
         ProposeError::Refused(reason) => refused(format!("cell {}: {reason}", cell.name)),
         _ => ProposeError::Timeout,

@@ -3,14 +3,15 @@
 
 use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, RepairRequest, RepairResponse, Retire, Table};
 use tailwater_api::cells::{leader_request::Request, repair_request::Action, step::Change};
-use tailwater_model::{CellTable, Slot};
+use tailwater_api::errors::MOVE_UNDER_WAY;
+use tailwater_model::{CellTable, OpenMove, Slot};
 
 use super::inspection::{is_cell, table_of, unreachable};
 use super::refused;
 use super::replace::{JUMP, SPREAD, misplaced_archive, one_way};
 use crate::{ApplyError, Consensus, ProposeError};
 
-type Repaired = Result<RepairResponse, ProposeError>;
+pub(super) type Repaired = Result<RepairResponse, ProposeError>;
 
 /// Whether the plan should be carried out.
 pub(super) fn allows(request: &RepairRequest, plan: &RepairResponse) -> Result<bool, ProposeError> {
@@ -21,7 +22,7 @@ pub(super) fn allows(request: &RepairRequest, plan: &RepairResponse) -> Result<b
 }
 
 pub(super) fn planned(plan: impl Into<Vec<String>>, is_lossy: bool) -> RepairResponse {
-    RepairResponse { plan: plan.into(), is_lossy, own: None }
+    RepairResponse { plan: plan.into(), is_lossy, ..RepairResponse::default() }
 }
 
 impl Consensus {
@@ -41,11 +42,19 @@ impl Consensus {
             Action::Upgrade => self.upgrade(&request, &table).await,
             Action::Locate => self.locate(&request, &table, &cell).await,
             Action::Remove => self.remove(&request, table, &cell.name).await,
+            Action::Move => Box::pin(self.begin_move(&request, &table, &cell)).await,
+            Action::CancelMove => Box::pin(self.cancel_move(&request, &table)).await,
         }
     }
 
     /// Checks a new cluster before it joins. Runs in the home cell.
     async fn check_new(&self, table: &CellTable, cell: &Cell) -> Repaired {
+        if table.open_move().is_some() {
+            return Err(refused(MOVE_UNDER_WAY));
+        }
+        if table.has_moves() {
+            self.check_supports_moves(cell).await?;
+        }
         let home = &table[Slot::HOME];
         let mut planned = table.without_secret();
         planned.cells.push(cell.clone());
@@ -122,6 +131,13 @@ impl Consensus {
             slot => slot.map_err(refused)?,
         };
         let home = inspection.require(Slot::HOME, "start or replace it first")?;
+        // A lost cell can't be swept, so removing it is the only way to end a move that has left it with a copy.
+        let ends_move =
+            |open: &OpenMove| open.is_decided() && open.other() == slot && inspection.healthy(slot).is_none();
+        if table.open_move().is_some_and(|open| !ends_move(open)) {
+            return Err(refused(MOVE_UNDER_WAY));
+        }
+        let has_ranges = !table[slot].spans.is_empty();
         let is_retired =
             |answer: &&_| table_of(answer).is_some_and(|its| its.message().detached() == Detached::Removed);
         let keys =
@@ -139,14 +155,26 @@ impl Consensus {
             "Reassign its ranges to the home cell, without their keys.",
             "Compact all cells, so every watcher has to list its keys again.",
         ];
-        let plan = planned([loss, rest[0].into(), rest[1].into()], keys != Some(0));
+        let plan = if has_ranges {
+            planned([loss, rest[0].into(), rest[1].into()], keys != Some(0))
+        } else {
+            let is_last_copy = table.open_move().is_some_and(|open| open.is_held);
+            planned([format!("Take the cell {name} out of the cluster. It has no ranges.")], is_last_copy)
+        };
         if allows(request, &plan)? {
             self.upgrade_cells(inspection.all_healthy().map(|(slot, _)| &table[slot]).collect()).await?;
             if inspection.healthy(slot).is_some() {
-                self.step_at(&table[slot], Change::Retire(Retire { accept_loss: request.accept_loss })).await?;
+                let accept_loss = request.accept_loss || !has_ranges;
+                self.step_at(&table[slot], Change::Retire(Retire { accept_loss })).await?;
             }
-            let since = inspection.revision() + JUMP;
-            let mut next = Table { version: since, secret: home.secret.clone(), ..table.without_secret() };
+            let version = inspection.revision() + JUMP;
+            let mut next = Table { version, secret: home.secret.clone(), ..table.without_secret() };
+            if next.moving.is_some() {
+                next.last_move = next.moving.take();
+                next.step += 1;
+            }
+            // All cells compact at a removed cell's `since`, which is only needed if keys disappear with the cell.
+            let since = if has_ranges { version } else { 0 };
             next.cells[slot.0] = Cell { name: name.into(), since, is_removed: true, ..Cell::default() };
             let install = Install { table: Some(next), after: Some(table.without_secret()) };
             self.step_at(&table[Slot::HOME], Change::Install(install)).await?;

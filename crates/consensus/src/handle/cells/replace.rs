@@ -12,6 +12,7 @@ use tailwater_api::cells::{repair_request::Action, step::Change};
 use tailwater_model::{CellTable, Slot};
 
 use super::inspection::{Inspection, revision_of, table_of};
+use super::move_plan::interrupt_move;
 use super::refused;
 use super::repair::{allows, not_serving, planned};
 use crate::{Consensus, ProposeError};
@@ -47,7 +48,12 @@ impl Consensus {
         let is_home = slots.contains(&Slot::HOME);
         let staying =
             inspection.table.all().iter().filter(|slot| !slots.contains(slot) && (is_home || *slot == Slot::HOME));
-        let staying: Vec<_> = staying.collect();
+        let mut staying: Vec<_> = staying.collect();
+        // The old home may still switch a move that the new table cancels. The target must refuse one of the two tables
+        // before the source accepts the new one, and the source must do so before any other cell can pass it on.
+        if let Some(open) = inspection.table.open_move() {
+            staying.sort_by_key(|slot| (*slot != open.target, *slot != open.source));
+        }
         staying.iter().try_for_each(|slot| {
             inspection.require(*slot, "start it, or specify a replacement cluster for it too").map(drop)
         })?;
@@ -87,7 +93,8 @@ impl Consensus {
             next.cells[slot.0].since = next.version;
         }
         let kept = self.inspect_all(&next, &staying, with_state()).await?;
-        let plan = describe(&next, &new, &kept, request.action() == Action::Replace);
+        let mut plan = describe(&next, &new, &kept, request.action() == Action::Replace);
+        plan.plan.extend(interrupt_move(&inspection.table, &mut next, &slots));
         if allows(request, &plan)? {
             let healthy = inspection.all_healthy().map(|(slot, _)| slot);
             self.upgrade_cells(healthy.chain(slots).map(|slot| &next.cells[slot.0]).collect()).await?;
@@ -141,13 +148,8 @@ fn with_state() -> Inspect {
 /// attached.
 fn next_table(request: &RepairRequest, inspection: &Inspection) -> Result<(Table, Vec<Slot>), ProposeError> {
     let secret = inspection.all_healthy().next().map_or(&request.secret, |(_, cell)| &cell.secret).clone();
-    let mut next = Table {
-        cells: inspection.table.cells().to_vec(),
-        id: inspection.table.id(),
-        epoch: inspection.table.message().epoch,
-        secret,
-        ..Table::default()
-    };
+    let Table { cells, id, epoch, step, moving, last_move, moved, .. } = inspection.table.without_secret();
+    let mut next = Table { cells, id, epoch, step, moving, last_move, moved, secret, ..Table::default() };
     let mut slots = Vec::new();
     let mut named = BTreeSet::new();
     for Cell { name, cluster_id, peer_urls, .. } in &request.cells {

@@ -22,9 +22,8 @@ use tailwater_api::cells::{ConsultRequest, RepairRequest, SteerRequest, SteerRes
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse, UsageRequest};
 use tailwater_api::{errors, etcdserverpb as pb, grpc};
 use tailwater_model::usage::Usage;
-use tailwater_model::{Slot, Slots};
+use tailwater_model::{OpenMove, Slot, Slots};
 
-use super::client::RETRY_PAUSE;
 use super::reply::{reply, streaming};
 use super::{Client, Routes};
 use crate::Gateway;
@@ -38,7 +37,7 @@ use crate::wire::call::{Decoded, Input, decode, with_prefix};
 use crate::wire::checks;
 use crate::wire::methods::{Kind, Method};
 use crate::wire::origin::Origin;
-use crate::wire::routing_header::CellCount;
+use crate::wire::routing_header::TableChanges;
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::Verdict;
 
@@ -88,9 +87,7 @@ impl Routes {
                 return Err(Fault::Other(Code::Unavailable, text));
             }
             attempts += 1;
-            tokio::time::sleep(RETRY_PAUSE).await;
-            Box::pin(routes.client(head)?.refresh()).await;
-            routes = routes.cells.routes().unwrap_or(routes);
+            routes = Box::pin(routes.after_refusal()).await?;
         }
     }
 
@@ -168,7 +165,7 @@ impl Call<'_> {
     async fn repair(&self, action: Action) -> Result<Response<Body>, Fault> {
         match action {
             Action::Identify | Action::Leave => self.send_to_own().await,
-            Action::Check => self.send(Slot::HOME).await,
+            Action::Check | Action::Move | Action::CancelMove => self.send(Slot::HOME).await,
             // A failed repair may still have taken effect, so it isn't retried on another cell.
             _ => self.send(self.first_in_reach().await?).await,
         }
@@ -196,24 +193,29 @@ impl Call<'_> {
         // must cover every cell with keys under the prefix, including a cell that this node has only just learned of.
         let below =
             if is_newest { self.routes.table.owners_below(&request.key).without(slot) } else { Slots::default() };
+        // The target of a frozen range may already be taking writes.
+        if is_newest && self.routes.table.frozen().is_some_and(|open| is_moving_below(open, &request.key)) {
+            return Err(Fault::other_cell());
+        }
         if below != Slots::default() {
             let barrier = ConsultRequest { linearizable: true, ..ConsultRequest::default() };
             Box::pin(self.client()?.gather(below, &barrier)).await?;
         }
         let response =
             self.send_decoded(slot, if is_stream { Decoded::Nothing } else { Decoded::Range(request) }).await?;
-        if is_newest && self.has_missed_a_cell(&response) { Err(Fault::other_cell()) } else { Ok(response) }
+        if is_newest && self.has_missed_a_change(&response) { Err(Fault::other_cell()) } else { Ok(response) }
     }
 
-    /// Whether a cell has been added since this call was routed, according to this node or the responding replica.
-    fn has_missed_a_cell(&self, response: &Response<Body>) -> bool {
+    /// Whether a cell has been added or a move has advanced since this call was routed, according to this node or the
+    /// responding replica.
+    fn has_missed_a_change(&self, response: &Response<Body>) -> bool {
         let cells = &self.routes.cells;
         let counts = [
-            response.extensions().get().map(|CellCount(told)| *told),
-            cells.shared.here.as_ref().map(Gateway::cell_count),
-            cells.shared.routes.load().as_ref().map(|routes| routes.forwarders.len()),
+            response.extensions().get().map(|TableChanges(told)| *told),
+            cells.shared.here.as_ref().map(Gateway::table_changes),
+            cells.shared.routes.load().as_ref().map(|routes| routes.table.message().changes()),
         ];
-        counts.into_iter().any(|count| count > Some(self.routes.forwarders.len()))
+        counts.into_iter().any(|count| count > Some(self.routes.table.message().changes()))
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<Response<Body>, Fault> {
@@ -234,7 +236,9 @@ impl Call<'_> {
         let sole = owners.sole();
         let answer = self.send_decoded(sole.or(self.routes.own).unwrap_or_default(), request).await;
         // A replica from an earlier release only reports that the keys belong to another cell.
-        if sole.is_none() && is_misrouted(&answer) { Err(over_two_cells(&self.routes.table, owners)) } else { answer }
+        // After a move, the keys may be in one cell again.
+        let is_refused = sole.is_none() && is_misrouted(&answer) && !self.routes.table.has_moves();
+        if is_refused { Err(over_two_cells(&self.routes.table, owners)) } else { answer }
     }
 
     /// Sends a change to the home cell, and then propagates it to the other cells.
@@ -314,6 +318,8 @@ impl Call<'_> {
                 .keys
                 .extend(try_join_all(self.others().iter().map(ask)).await?.into_iter().flat_map(|copy| copy.keys));
             lease.keys.sort();
+            // Two cells list the same key if it moves between their answers.
+            lease.keys.dedup();
         }
         Ok(reply(&lease))
     }
@@ -525,6 +531,12 @@ impl Call<'_> {
     fn request<M: Message + Default>(&self) -> Result<M, Fault> {
         decode(self.message.clone())
     }
+}
+
+/// Whether a move affects keys in the folder `path`, which may end with a slash.
+fn is_moving_below(open: &OpenMove, path: &[u8]) -> bool {
+    let path = path.strip_suffix(b"/").unwrap_or(path);
+    open.overlaps(&[path, b"/"].concat(), &[path, b"0"].concat())
 }
 
 /// Returns the status code of a call that failed before its first response message.

@@ -91,6 +91,10 @@ impl Client {
             };
             let read_at = revision;
             (revision, compacted) = self.gather(owners, request).await?;
+            // Keys that have moved since have no history at that revision. The call must be routed again.
+            if self.routes.cells.routes().is_some_and(|newest| newest.table.last_moved_at() > read_at) {
+                return Err(Fault::other_cell());
+            }
             if compacted <= read_at {
                 return Err(fault);
             }
@@ -159,6 +163,10 @@ impl Client {
     /// the client's pace.
     pub(super) async fn range_stream(&self, owners: Slots, request: pb::RangeRequest) -> Result<Response<Body>, Fault> {
         let (revision, _) = self.gather(owners, &barrier(&request)).await?;
+        // Once the response has begun, the call can't be routed again.
+        if self.is_moving(&request.key, &request.range_end) {
+            return Err(Fault::other_cell());
+        }
         let parts = self.parts(&request).into();
         let request = at(&request, revision);
         let call =

@@ -34,6 +34,9 @@ impl WatchBody {
     /// Fails if the client's stream must end immediately.
     pub(super) fn on_upstream_end(&mut self, at: usize, fault: Fault) -> Result<(), Fault> {
         self.upstreams[at].has_ended = true;
+        if let Some(client) = self.cells.as_ref().filter(|_| fault == Fault::other_cell()) {
+            client.note_refusal();
+        }
         let is_replica_closing = match &self.upstreams[at].lane {
             Lane::Replica(_, shared) => shared.link.has_progress_on_close,
             Lane::Cells(merge) => merge.has_progress_on_close(),

@@ -29,7 +29,7 @@ impl WatchBody {
             let reason = decode_create(create.clone()).refusal(None, true).unwrap_or_default();
             return self.refuse(create, reason);
         }
-        if self.must_admit(&create) {
+        if self.must_await_move(&create) || self.must_admit(&create) {
             return later(create);
         }
         let at = match taken.map_or_else(|| self.upstream_for(&create), |(at, _)| Ok(Some(at))) {
@@ -59,6 +59,19 @@ impl WatchBody {
         }
         self.send(at, RequestUnion::CreateRequest(create));
         Turn::Done
+    }
+
+    /// Starts waiting for the next table if the watcher's range is frozen. Returns whether a wait was started.
+    fn must_await_move(&mut self, create: &pb::WatchCreateRequest) -> bool {
+        let Some(client) = &mut self.cells else { return false };
+        client.follow_moves();
+        let (key, range_end) = range_of(create).to_etcd();
+        let is_frozen = client.table().frozen().is_some_and(|open| open.overlaps(&key, &range_end));
+        if is_frozen {
+            let waiting = client.clone().await_next_table();
+            self.step = Some(Box::pin(async move { waiting.await.map(|()| Done::Thawed) }));
+        }
+        is_frozen
     }
 
     /// Starts querying the cells if the start revision is one that this node hasn't seen yet. Returns whether a query

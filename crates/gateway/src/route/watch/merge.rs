@@ -113,6 +113,7 @@ impl Merge {
                 // Discard leftover responses: if the previous watcher was cancelled twice, the second response may
                 // still be queued.
                 self.out.clear();
+                self.client.follow_moves();
                 self.opening = Some(Box::pin(open(self.client.clone(), create)));
             }
             RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }) => {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::Caller;
 use tailwater_fanout::{ListChunk, ListQuery, ListStream};
-use tailwater_model::{CellTable, KeyRange, Revision};
+use tailwater_model::{KeyRange, Keys, Revision};
 use tailwater_state::{Auth, AuthError, Right};
 
 use super::{RangeChunks, RangeMessage};
@@ -38,18 +38,20 @@ impl Gateway {
 
     async fn begin_list(&self, credentials: &Credentials, request: pb::RangeRequest) -> Result<RangeStreamCall, Fault> {
         let range = (request.key.clone(), request.range_end.clone());
-        let owners = |table: &CellTable| table.owners(&range.0, &range.1);
-        self.settle_keys(request.serializable, request.revision, owners).await?;
+        let keys = Keys::Range(&request.key, &request.range_end);
+        self.settle_keys(request.serializable, request.revision, keys).await?;
         let (caller, view) = self.authorize_settled(credentials, may_read(&range)).await?;
         let keys_only = request.keys_only;
+        let revision = self.fanout().peek().cursor.revision;
         let list = self.fanout().list(ListQuery {
-            range: KeyRange::from_etcd(request.key, request.range_end),
+            range: KeyRange::from_etcd(request.key.clone(), request.range_end.clone()),
             revision: (request.revision > 0).then_some(Revision(request.revision)),
             limit: usize::try_from(request.limit).unwrap_or(0),
             keys_only,
             count_only: request.count_only,
         })?;
-        self.check_cell(owners)?;
+        self.check_cell(keys, Some(revision))?;
+        self.check_not_moved(&request)?;
         self.remember();
         let guard = Guard { credentials: credentials.clone(), caller, range, view };
         Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })

@@ -1,0 +1,197 @@
+//! The leader's side of `tailwater cells move`: its checks, its plan, and the step that begins or cancels a move.
+
+use futures_util::future::try_join_all;
+use tailwater_api::cells::range_move::Phase;
+use tailwater_api::cells::{
+    Cell, MoveRequest, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span, Table,
+};
+use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change};
+use tailwater_api::errors::MOVE_UNDER_WAY;
+use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot, readable};
+use tailwater_text::size;
+
+use super::inspection::earlier_release;
+use super::refused;
+use super::repair::{Repaired, allows, planned};
+use crate::{ApplyError, Consensus, ProposeError};
+
+/// What the move costs the clients of the moved keys.
+const PRICE: [&str; 4] = [
+    "Reads, writes and watches of these keys pause for a moment, and for at most a second while the home has a leader.",
+    "Their history counts as compacted, so their watchers list them again.",
+    "Each key gets a new mod revision, so a compare with an earlier one fails once.",
+    "A txn that writes must keep to the keys of one cell.",
+];
+
+impl Consensus {
+    /// Begins to move the first of `wanted.spans` that the cell `wanted.name` doesn't own yet.
+    pub(super) async fn begin_move(&self, request: &RepairRequest, table: &CellTable, wanted: &Cell) -> Repaired {
+        self.check_home()?;
+        let target = table.named(&wanted.name).map_err(refused)?;
+        let ranges: Vec<_> = wanted.spans.iter().map(KeyRange::from).collect();
+        if ranges.is_empty() || ranges.iter().any(|range| range.is_empty() || range.start().is_empty()) {
+            return Err(refused("a range must have a first key, and end after it"));
+        }
+        let scope = Scope::new(&ranges);
+        if let Some(open) = table.open_move() {
+            if open.target != target || !scope.covers(&open.range) {
+                return Err(refused(MOVE_UNDER_WAY));
+            }
+            return self.resume_move(request, table, open).await;
+        }
+        let mut parts: Vec<_> = scope.spans().iter().flat_map(|range| table.split(range)).collect();
+        parts.retain(|(owner, _)| *owner != target);
+        let Some((source, first)) = parts.first() else { return Ok(planned([], false)) };
+        CellTable::new(table.with_moved(first, target, Revision(0))).map_err(refused)?;
+
+        let plan = planned(self.check_parts(table, &parts, target).await?, false);
+        if !allows(request, &plan)? {
+            return Ok(plan);
+        }
+        let upgrade = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare { upgrade: true })));
+        try_join_all(table.all().iter().map(upgrade)).await?;
+        let number = |slot: Slot| u32::try_from(slot.0).expect("slots are small");
+        let span = Some(Span::from(first));
+        let begun = RangeMove { span, source: number(*source), target: number(target), ..RangeMove::default() };
+        self.step_move(table, Change::Begin(begun)).await?;
+        tracing::info!(keys = describe(first), from = table[*source].name, to = wanted.name, "began a move");
+        Ok(RepairResponse { move_id: table.message().step + 1, ..plan })
+    }
+
+    /// Checks that all cells support moves, and that `parts` can leave their cells and fit into `target`. Returns the
+    /// plan.
+    async fn check_parts(
+        &self,
+        table: &CellTable,
+        parts: &[(Slot, KeyRange)],
+        target: Slot,
+    ) -> Result<Vec<String>, ProposeError> {
+        let prepare = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare::default())));
+        let (of_target, _) = futures_util::future::try_join(
+            prepare(target),
+            try_join_all(table.all().without(target).iter().map(prepare)),
+        )
+        .await?;
+        let to = &table[target].name;
+        let mut plan = Vec::new();
+        let mut needed = 0;
+        for (source, range) in parts {
+            let report = self.measure(table, *source, range, None).await?;
+            needed += report.bytes;
+            plan.push(format!(
+                "Move {} from the cell {} to the cell {to}. Keys: {}, with {}.",
+                describe(range),
+                table[*source].name,
+                report.keys,
+                size::binary(report.bytes)
+            ));
+        }
+        if let Some(room) = of_target.room.filter(|room| *room < needed) {
+            return Err(refused(format!(
+                "the keys need {}, but the cell {to} has room for {}; raise its --quota-backend-bytes, or compact",
+                size::binary(needed),
+                size::binary(room)
+            )));
+        }
+        plan.extend(PRICE.map(str::to_owned));
+        if !table.has_moves() {
+            plan.push("All cells go to format level 10, which 0.2.0 and earlier releases can't open.".into());
+        }
+        Ok(plan)
+    }
+
+    /// Answers a repeated request for the move that is under way.
+    async fn resume_move(&self, request: &RepairRequest, table: &CellTable, open: &OpenMove) -> Repaired {
+        let keys = describe(&open.range);
+        let line = match open.phase {
+            _ if open.is_held => format!(
+                "Delete the copy of {keys} in the cell {}. The cell {} was replaced, so that copy may have writes that \
+                 it lacks.",
+                table[open.other()].name,
+                table[open.owner()].name
+            ),
+            Phase::Cancelled => format!("Wait for the end of the cancelled move of {keys}."),
+            _ => format!("Wait for the move of {keys} to the cell {}, which is under way.", table[open.target].name),
+        };
+        let plan = RepairResponse { move_id: open.id, ..planned([line], open.is_held) };
+        if allows(request, &plan)? && open.is_held {
+            self.step_move(table, Change::Release(Release {})).await?;
+        }
+        Ok(plan)
+    }
+
+    pub(super) async fn cancel_move(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
+        self.check_home()?;
+        let Some(open) = table.open_move() else { return Ok(planned([], false)) };
+        let keys = describe(&open.range);
+        let source = &table[open.source].name;
+        let target = &table[open.target].name;
+        match open.phase {
+            Phase::Cancelled => return self.resume_move(request, table, open).await,
+            Phase::Moved => {
+                return Err(refused(format!(
+                    "it is too late to cancel, because the cell {target} already serves {keys}; when the move has \
+                     ended, move them back with --to {source}"
+                )));
+            }
+            Phase::Copying | Phase::Frozen => {}
+        }
+        let line = format!("Cancel the move of {keys}. The cell {source} keeps them, and {target} deletes its copy.");
+        let plan = RepairResponse { move_id: open.id, ..planned([line], false) };
+        if allows(request, &plan)? {
+            self.step_move(table, Change::Cancel("`tailwater cells move --cancel` was run".into())).await?;
+        }
+        Ok(plan)
+    }
+
+    /// Fails if a cell that is about to be added runs a release without moves.
+    pub(super) async fn check_supports_moves(&self, cell: &Cell) -> Result<(), ProposeError> {
+        let request = MoveRequest { task: Some(Task::Prepare(Prepare::default())), ..MoveRequest::default() };
+        match self.ask_cell(cell, Request::Moving(request)).await {
+            Err(ProposeError::Refused(ApplyError::OtherCell)) => Err(earlier_release(cell)),
+            Err(error @ ProposeError::Refused(_)) => Err(error),
+            // The caller's other checks report a cell that can't be reached.
+            _ => Ok(()),
+        }
+    }
+
+    fn check_home(&self) -> Result<(), ProposeError> {
+        if self.is_home() {
+            Ok(())
+        } else {
+            Err(refused("the endpoint runs an earlier release; upgrade all nodes first"))
+        }
+    }
+}
+
+/// Adapts the open move in `next` to a repair that replaces the cells in `replaced`. Returns lines for the plan.
+pub(super) fn interrupt_move(before: &CellTable, next: &mut Table, replaced: &[Slot]) -> Vec<String> {
+    let Some((open, moving)) = before.open_move().zip(next.moving.as_mut()) else { return Vec::new() };
+    let keys = describe(&open.range);
+    let mut plan = Vec::new();
+    // A replaced cell may use a version of a key again for another value, which comparing the copies wouldn't show.
+    if !open.is_decided() {
+        moving.set_phase(Phase::Cancelled);
+        moving.reason = "a cell was replaced".into();
+        plan.push(format!("The move of {keys} is cancelled."));
+    }
+    if replaced.contains(&open.owner()) && !replaced.contains(&open.other()) {
+        moving.is_held = true;
+        let other = &before[open.other()].name;
+        plan.push(format!(
+            "The cell {other} keeps its copy of {keys} until you run `tailwater cells move --accept-loss`."
+        ));
+    }
+    next.step += 1;
+    plan
+}
+
+/// Names a range for the operator.
+pub(super) fn describe(range: &KeyRange) -> String {
+    let start = readable(range.start());
+    match range {
+        _ if *range == KeyRange::prefixed(range.start().clone()) => format!("the keys that begin with {start}"),
+        KeyRange::Span(_, end) => format!("the keys from {start} up to {}", readable(end)),
+        KeyRange::From(_) | KeyRange::Key(_) => format!("the keys from {start} on"),
+    }
+}

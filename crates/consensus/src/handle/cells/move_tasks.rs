@@ -1,0 +1,228 @@
+//! What a cell's leader does for a move when the home's leader asks. It keeps no state between requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice::from_ref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tailwater_api::cells::{Carry, EventPlace, Measure, MoveRequest, MoveResponse, MoveStep, ReadChanges, Span};
+use tailwater_api::cells::{CopyReport, move_request::Task, move_step, step::Change};
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_eventlog::EventLog;
+use tailwater_model::{Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, Revision};
+use tailwater_state::machine::{MOVES_LEVEL, RangeCopy};
+
+use super::refused;
+use crate::{ApplyError, Consensus, ProposeError};
+
+/// The size of the keys and values in one carry. It bounds how long a carry delays the target's other writes.
+const CARRY_BYTES: usize = 1 << 20;
+/// The number of keys that one request adds to a report, so that a large range can't make the request time out.
+const MEASURED_KEYS: usize = 100_000;
+/// Carries leave the quota divided by this number free, so that they never cause a NOSPACE alarm.
+const RESERVED_PART: u64 = 10;
+
+type Answered = Result<MoveResponse, ProposeError>;
+
+impl Consensus {
+    pub(super) async fn do_move_task(&self, MoveRequest { step, version, task }: MoveRequest) -> Answered {
+        self.once_confirmed(self.barrier()).await?;
+        // A cluster that is about to be added has no table yet, and is asked with step 0.
+        let is_new = step == 0 && matches!(task, Some(Task::Prepare(_)));
+        if !is_new {
+            self.reach_step(version, step).await?;
+        }
+        match task {
+            None => Ok(MoveResponse::default()),
+            Some(Task::Prepare(prepare)) => self.prepare_move(prepare.upgrade).await,
+            Some(Task::Measure(measure)) => self.report_copy(measure).await,
+            Some(Task::ReadKeys(span)) => self.read_keys(span).await,
+            Some(Task::ReadChanges(read)) => self.read_changes(read).await,
+            Some(Task::Propose(step)) => self.change_copy(step).await,
+        }
+    }
+
+    /// Fails unless this cell has, or can get from the home, the table that a request was made for.
+    async fn reach_step(&self, version: i64, step: u64) -> Result<(), ProposeError> {
+        let reached = || self.attached().map(|(table, _)| (table.message().version, table.message().step));
+        if reached() < Some((version, step)) && self.home().is_some() {
+            self.hear_home(Vec::new()).await?;
+        }
+        match reached() {
+            Some(reached) if reached == (version, step) => Ok(()),
+            Some(_) => Err(refused("its table of cells differs from the home's")),
+            None => Err(refused("it isn't serving; see `tailwater cells show`")),
+        }
+    }
+
+    async fn prepare_move(&self, upgrade: bool) -> Answered {
+        if upgrade {
+            self.reach_moves().await?;
+        }
+        self.check_level(MOVES_LEVEL, "`cells move`")?;
+        Ok(MoveResponse { room: self.room_for_carries(), ..MoveResponse::default() })
+    }
+
+    fn room_for_carries(&self) -> Option<u64> {
+        let quota = self.shared.config.quota_bytes;
+        (quota > 0).then(|| (quota - quota / RESERVED_PART).saturating_sub(self.events.space().counted))
+    }
+
+    async fn report_copy(&self, Measure { span, base }: Measure) -> Answered {
+        let span = span.unwrap_or_default();
+        let range = KeyRange::from(&span);
+        let (copy, quotas) = self.read_machine(move |it| (it.range_copy(), it.check_no_quota(&range))).await?;
+        if let Err(error) = quotas {
+            return Ok(obstacle(error.to_string()));
+        }
+        let report = self.read_log(move |log| measured(log, &copy, &span, base)).await?;
+        Ok(MoveResponse { report: Some(report), ..MoveResponse::default() })
+    }
+
+    async fn read_keys(&self, mut span: Span) -> Answered {
+        // Read the revision first, so that every later change is either in the keys or above that revision.
+        let next = Some(EventPlace { revision: self.events.state().revision.next().0, sub: 0 });
+        let range = KeyRange::from(&span);
+        let live = self.read_log(move |log| Ok(log.live(&range, None, CARRY_BYTES, None)?)).await?;
+        if let Some(last) = live.resume_after {
+            span.end = Span::from(&KeyRange::Key(last)).end;
+        }
+        let carry = Carry { whole: Some(span), ..self.carry_of(live.events).await? };
+        Ok(MoveResponse { carry: Some(carry), next, ..MoveResponse::default() })
+    }
+
+    async fn read_changes(&self, ReadChanges { span, from }: ReadChanges) -> Answered {
+        let range = KeyRange::from(&span.unwrap_or_default());
+        let EventPlace { revision, sub } = from.unwrap_or_default();
+        let from = HistoryPoint { revision: Revision(revision), sub };
+        let to = self.events.state().revision;
+        if from.revision > to {
+            let next = Some(EventPlace { revision, sub });
+            return Ok(MoveResponse { carry: Some(Carry::default()), next, ..MoveResponse::default() });
+        }
+        let read = move |log: &EventLog| match log.history(&[range], from, to, false, CARRY_BYTES) {
+            Err(HistoryError::Compacted(_)) => Ok(None),
+            chunk => chunk.map(Some),
+        };
+        let Some(chunk) = self.read_log(read).await? else { return Ok(MoveResponse::default()) };
+        let next = chunk.next.unwrap_or(HistoryPoint { revision: to.next(), sub: 0 });
+        Ok(MoveResponse {
+            carry: Some(self.carry_of(chunk.events.into_iter().map(|found| found.event).collect()).await?),
+            next: Some(EventPlace { revision: next.revision.0, sub: next.sub }),
+            has_more: chunk.next.is_some(),
+            ..MoveResponse::default()
+        })
+    }
+
+    /// Returns a carry with the last of each key's `events`.
+    async fn carry_of(&self, events: Vec<Arc<Event>>) -> Result<Carry, ProposeError> {
+        let mut last = BTreeMap::new();
+        for event in &events {
+            last.insert(event.bytes().slice_ref(event.key()), event);
+        }
+        let mut carry = Carry::default();
+        for (key, event) in last {
+            match event.kind() {
+                EventKind::Put => carry.kvs.push(key_value(key, event)),
+                EventKind::Delete => carry.deleted.push(key),
+            }
+        }
+        let leases: BTreeSet<_> = carry.kvs.iter().map(|kv| kv.lease).filter(|lease| *lease != 0).collect();
+        carry.leases = self.leases_where(leases.into_iter().collect(), true).await?;
+        Ok(carry)
+    }
+
+    /// Returns those of `leases` that this cell holds, or those that it lacks.
+    async fn leases_where(&self, mut leases: Vec<i64>, is_held: bool) -> Result<Vec<i64>, ProposeError> {
+        if leases.is_empty() {
+            return Ok(leases);
+        }
+        self.read_machine(move |machine| {
+            leases.retain(|id| machine.has_lease(LeaseId(*id)) == is_held);
+            leases
+        })
+        .await
+    }
+
+    /// Proposes a step that changes this cell's copy of the range.
+    async fn change_copy(&self, step: MoveStep) -> Answered {
+        if let Some(move_step::Change::Carry(carry)) = &step.change {
+            let bytes: usize = carry.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+            if self.room_for_carries().is_some_and(|room| room < bytes as u64) {
+                return Ok(obstacle("it is nearly full; raise its --quota-backend-bytes, or compact".into()));
+            }
+            let unknown = self.leases_where(carry.leases.clone(), false).await?;
+            if !unknown.is_empty() && !self.is_home() {
+                self.hear_home(unknown).await?;
+            }
+        }
+        let is_sweep = matches!(step.change, Some(move_step::Change::Sweep(_)));
+        match self.step(Change::Moving(step)).await {
+            Err(ProposeError::Refused(ApplyError::NoSpace | ApplyError::Corrupt)) => {
+                return Ok(obstacle("it has an alarm; see `tailwater alarm list`".into()));
+            }
+            proposed => proposed?,
+        };
+        let swept = self.current_table().and_then(|table| table.open_move().cloned()).filter(|_| is_sweep);
+        let Some(swept) = swept else { return Ok(MoveResponse::default()) };
+        let keys_left = self.read_machine(move |machine| machine.range_copy().count(&swept.range)).await?;
+        Ok(MoveResponse { keys_left, ..MoveResponse::default() })
+    }
+
+    /// Reads from the disk without holding up the thread that also handles heartbeats.
+    async fn read_log<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&EventLog) -> Result<T, HistoryError> + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        let log = self.events.clone();
+        // A simulation has no threads.
+        let has_threads = self.threads.lock().is_some();
+        let result = if has_threads {
+            tokio::task::spawn_blocking(move || read(&log)).await.map_err(|_| ProposeError::Stopped)?
+        } else {
+            read(&log)
+        };
+        result.map_err(|error| refused(format!("its keys can't be read: {error}")))
+    }
+}
+
+/// Continues or updates `base`, or starts a new report if that isn't possible.
+fn measured(
+    log: &EventLog,
+    copy: &RangeCopy,
+    span: &Span,
+    base: Option<CopyReport>,
+) -> Result<CopyReport, HistoryError> {
+    let base = base.filter(|base| (copy.compacted..=copy.revision).contains(&Revision(base.revision)));
+    let mut report = base.unwrap_or_else(|| copy.begin(span));
+    copy.extend(&mut report, span, MEASURED_KEYS);
+    if report.rest.is_some() {
+        return Ok(report);
+    }
+    let range = KeyRange::from(span);
+    let mut changed = BTreeSet::new();
+    let mut next = Some(HistoryPoint { revision: Revision(report.revision).next(), sub: 0 });
+    while let Some(from) = next.filter(|from| from.revision <= copy.revision) {
+        let chunk = log.history(from_ref(&range), from, copy.revision, false, CARRY_BYTES)?;
+        changed.extend(chunk.events.iter().map(|found| Bytes::copy_from_slice(found.event.key())));
+        next = chunk.next;
+    }
+    copy.update(&mut report, changed);
+    Ok(report)
+}
+
+fn key_value(key: Bytes, event: &Event) -> KeyValue {
+    let envelope = event.envelope();
+    KeyValue {
+        key,
+        create_revision: envelope.create_revision.0,
+        mod_revision: envelope.revision.0,
+        version: envelope.version,
+        value: event.bytes().slice_ref(event.value()),
+        lease: envelope.lease.0,
+    }
+}
+
+fn obstacle(obstacle: String) -> MoveResponse {
+    MoveResponse { obstacle, ..MoveResponse::default() }
+}

@@ -1,0 +1,263 @@
+//! The home's leader drives the open move. It stores no progress, so a new leader goes by the phase alone: it copies
+//! from the start, thaws, or sweeps.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join;
+use tailwater_api::cells::range_move::Phase;
+use tailwater_api::cells::{Carry, CopyReport, EventPlace, Freeze, MoveProgress, ReadChanges, Span, Sweep, Switch};
+use tailwater_api::cells::{move_request::Task, move_step::Change};
+use tailwater_model::{CellTable, OpenMove};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::move_calls::Failure;
+use super::move_plan::describe;
+use super::refused;
+use crate::{ApplyError, Consensus, ProposeError};
+
+/// How long the range may stay frozen before it is thawed.
+const FROZEN_MAX: Duration = Duration::from_secs(1);
+/// The range is frozen once a pass over the changes is this quick. The pause takes a few times as long.
+const QUICK_PASS: Duration = Duration::from_millis(50);
+/// Over a slow network no pass is that quick, so the range is frozen after this many passes in any case.
+const PASSES_MAX: u32 = 10;
+/// How often the changes are carried while the keys are still being copied, so that a compaction doesn't drop them.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a member checks whether it has become the leader. A new leader must thaw quickly.
+const LEADER_POLL: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How far this leader has copied the range of one move.
+struct Copying {
+    id: u64,
+    /// The first key that hasn't been copied yet; `None` once all have been.
+    rest: Option<Bytes>,
+    /// The source's first change that may not have been carried; `None` until the first keys are copied.
+    changes: Option<EventPlace>,
+    caught_up_at: Instant,
+    passes: u32,
+    source: Option<CopyReport>,
+    target: Option<CopyReport>,
+}
+
+impl Copying {
+    fn new(open: &OpenMove) -> Self {
+        Self {
+            id: open.id,
+            rest: Some(open.range.start().clone()),
+            changes: None,
+            caught_up_at: Instant::now(),
+            passes: 0,
+            source: None,
+            target: None,
+        }
+    }
+}
+
+impl Consensus {
+    /// Runs until dropped.
+    pub(super) async fn drive_moves(&self) {
+        let mut tables = self.table();
+        let mut copying = None;
+        loop {
+            let table = tables.borrow_and_update().clone().filter(|_| self.is_home());
+            let Some((table, open)) = table.as_ref().and_then(|table| Some((table, table.open_move()?))) else {
+                // This can't fail, because `self` holds the sender.
+                tables.changed().await.ok();
+                continue;
+            };
+            if !self.leads() || self.shared.cells.is_unconfirmed() || open.is_held {
+                copying = None;
+                sleep(LEADER_POLL).await;
+                continue;
+            }
+            copying.take_if(|copying: &mut Copying| copying.id != open.id);
+            let done = self.advance_move(table, open, copying.get_or_insert_with(|| Copying::new(open))).await;
+            let problem = match done {
+                Ok(()) => None,
+                Err(Failure::Obstacle(reason)) if !open.is_decided() => self.give_up(reason).await.err(),
+                Err(failure) => Some(failure.into()),
+            };
+            let text = problem.as_ref().map(ToString::to_string).unwrap_or_default();
+            let before = self.note_progress(open, |progress| std::mem::replace(&mut progress.problem, text.clone()));
+            if problem.is_some() {
+                if text != before {
+                    tracing::warn!(error = text, "a move between cells is delayed; trying again");
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Does a bounded part of the move, so that the caller soon notices a new table.
+    async fn advance_move(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
+        match open.phase {
+            Phase::Copying if copying.rest.is_some() => self.copy_keys(table, open, copying).await,
+            Phase::Copying => self.copy_changes(table, open, copying).await,
+            // A freeze is normally decided by the call that began it.
+            Phase::Frozen => Ok(self.thaw(table, open, "the home's leader changed or stalled".into()).await?),
+            Phase::Moved | Phase::Cancelled => self.sweep(table, open).await,
+        }
+    }
+
+    async fn copy_keys(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
+        if copying.source.is_none() {
+            let report = self.measure(table, open.source, &open.range, None).await?;
+            self.note_progress(open, |progress| *progress = counting(open, report.keys, progress.pause_ms));
+            copying.source = Some(report);
+        }
+        if copying.caught_up_at.elapsed() > CATCH_UP_INTERVAL {
+            self.carry_changes(table, open, copying).await?;
+            return Ok(());
+        }
+        let end = Span::from(&open.range).end;
+        let rest = Span { start: copying.rest.clone().unwrap_or_default(), end: end.clone() };
+        let read = self.ask_task(table, open.source, Some(Task::ReadKeys(rest))).await?;
+        let carry = read.carry.unwrap_or_default();
+        let copied = carry.kvs.len() as u64;
+        let reached = carry.whole.clone().unwrap_or_default().end;
+        self.carry(table, open, carry).await?;
+        copying.rest = Some(reached).filter(|reached| *reached != end);
+        copying.changes = copying.changes.or(read.next);
+        self.note_progress(open, |progress| progress.done += copied);
+        Ok(())
+    }
+
+    /// Carries some changes to the keys that have been copied. Returns whether that were all changes so far.
+    async fn carry_changes(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<bool, Failure> {
+        let Some(from) = copying.changes else {
+            copying.caught_up_at = Instant::now();
+            return Ok(false);
+        };
+        let mut copied = Span::from(&open.range);
+        copied.end = copying.rest.clone().unwrap_or(copied.end);
+        let task = Task::ReadChanges(ReadChanges { span: Some(copied), from: Some(from) });
+        let read = self.ask_task(table, open.source, Some(task)).await?;
+        let Some(carry) = read.carry else {
+            *copying = Copying::new(open);
+            return Err(refused("a compaction dropped changes that hadn't been copied yet").into());
+        };
+        if !carry.kvs.is_empty() || !carry.deleted.is_empty() {
+            self.carry(table, open, carry).await?;
+        }
+        copying.changes = read.next;
+        if !read.has_more {
+            copying.caught_up_at = Instant::now();
+        }
+        Ok(!read.has_more)
+    }
+
+    /// Makes one pass over the changes, and then tries to switch if little is left to do during the freeze.
+    async fn copy_changes(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
+        let began = Instant::now();
+        if !self.carry_changes(table, open, copying).await? {
+            return Ok(());
+        }
+        let of_source = self.measure(table, open.source, &open.range, copying.source.clone());
+        let of_target = self.measure(table, open.target, &open.range, copying.target.clone());
+        let (source, target) = try_join(of_source, of_target).await?;
+        copying.source = Some(source);
+        copying.target = Some(target);
+        copying.passes += 1;
+        if began.elapsed() > QUICK_PASS && copying.passes < PASSES_MAX {
+            return Ok(());
+        }
+        copying.passes = 0;
+        self.freeze(table, open, copying).await
+    }
+
+    /// Freezes the range, and then switches or thaws it.
+    async fn freeze(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
+        let began = Instant::now();
+        self.step_move(table, Change::Freeze(Freeze {})).await?;
+        let is_next = |next: &CellTable| next.message().step == table.message().step + 1 && next.frozen().is_some();
+        let Some(frozen) = self.current_table().filter(|next| is_next(next)) else { return Ok(()) };
+        let switching = self.switch_range(&frozen, open, copying);
+        match timeout(FROZEN_MAX.saturating_sub(began.elapsed()), switching).await {
+            Ok(Ok(())) => self.announce(open).await,
+            Ok(Err(failure)) => self.thaw(&frozen, open, ProposeError::from(failure).to_string()).await?,
+            Err(_) => self.thaw(&frozen, open, "the cells didn't get ready within a second".into()).await?,
+        }
+        let pause_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.note_progress(open, |progress| progress.pause_ms = pause_ms);
+        tracing::info!(keys = describe(&open.range), pause_ms, "the keys of a move are served again");
+        Ok(())
+    }
+
+    async fn switch_range(&self, frozen: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
+        try_join(self.ask_task(frozen, open.source, None), self.ask_task(frozen, open.target, None)).await?;
+        let of_source = self.measure(frozen, open.source, &open.range, copying.source.clone());
+        let carry_rest = async {
+            while !self.carry_changes(frozen, open, copying).await? {}
+            Ok(())
+        };
+        let (source, ()) = try_join(of_source, carry_rest).await?;
+        self.propose_at(frozen, open.target, Change::Seal(source.revision)).await?;
+        let target = self.measure(frozen, open.target, &open.range, copying.target.clone()).await?;
+        // The home refuses the switch in that case. Only a new copy can find the difference.
+        if source.digest != target.digest {
+            *copying = Copying::new(open);
+        }
+        let keys = source.keys;
+        self.step_move(frozen, Change::Switch(Switch { source: Some(source), target: Some(target) })).await?;
+        self.note_progress(open, |progress| *progress = counting(open, keys, 0));
+        Ok(())
+    }
+
+    async fn thaw(&self, frozen: &CellTable, open: &OpenMove, reason: String) -> Result<(), ProposeError> {
+        tracing::warn!(keys = describe(&open.range), reason, "a move between cells failed to switch");
+        self.step_move(frozen, Change::Thaw(reason)).await?;
+        self.announce(open).await;
+        Ok(())
+    }
+
+    /// Ends the pause at once, instead of waiting until the range's owner next asks for the home state.
+    async fn announce(&self, open: &OpenMove) {
+        let Some(table) = self.current_table() else { return };
+        let owner = table.open_move().unwrap_or(open).owner();
+        // If this fails, the cell still gets the table when it next asks.
+        self.ask_task(&table, owner, None).await.ok();
+    }
+
+    async fn give_up(&self, reason: String) -> Result<(), ProposeError> {
+        tracing::warn!(reason, "cancelling a move between cells");
+        let table = self.current_table().ok_or(ApplyError::OtherCell)?;
+        self.step_move(&table, Change::Cancel(reason)).await
+    }
+
+    /// Deletes some keys of the leftover copy, and ends the move if none are left.
+    async fn sweep(&self, table: &CellTable, open: &OpenMove) -> Result<(), Failure> {
+        // The copy may be the last one, unless the owner is up and knows that it has the range.
+        self.ask_task(table, open.owner(), None).await?;
+        let left = self.propose_at(table, open.other(), Change::Sweep(Sweep {})).await?.keys_left;
+        if left > 0 {
+            self.note_progress(open, |progress| {
+                progress.keys = progress.keys.max(left);
+                progress.done = progress.keys - left;
+            });
+            return Ok(());
+        }
+        let swept = self.measure(table, open.other(), &open.range, None).await?;
+        self.step_move(table, Change::End(swept)).await?;
+        tracing::info!(keys = describe(&open.range), owner = table[open.owner()].name, "a move has ended");
+        Ok(())
+    }
+
+    async fn carry(&self, table: &CellTable, open: &OpenMove, carry: Carry) -> Result<(), Failure> {
+        self.propose_at(table, open.target, Change::Carry(Carry { id: open.id, ..carry })).await.map(drop)
+    }
+
+    fn note_progress<T>(&self, open: &OpenMove, change: impl FnOnce(&mut MoveProgress) -> T) -> T {
+        let mut progress = self.shared.cells.progress.lock();
+        if progress.id != open.id {
+            *progress = counting(open, 0, 0);
+        }
+        change(&mut progress)
+    }
+}
+
+/// Returns the progress at the start of a copy or a sweep of `keys` keys.
+fn counting(open: &OpenMove, keys: u64, pause_ms: u64) -> MoveProgress {
+    MoveProgress { id: open.id, keys, pause_ms, ..MoveProgress::default() }
+}
