@@ -125,8 +125,10 @@ impl ClusterStatus {
     pub fn unready(&self) -> Option<String> {
         let node = self.nodes.iter().find(|it| !it.answered || !it.node.ready || it.stands_aside);
         let cell = self.cells.iter().find(|cell| !matches!(&*cell.state, "" | "ready"));
+        let open_move = self.cells.iter().find_map(|cell| cell.incoming.as_ref());
         node.map(|it| format!("the node {:?} is not ready, or doesn't answer", it.node.name))
             .or_else(|| cell.map(|cell| format!("the cell {:?} is not ready", cell.name)))
+            .or_else(|| open_move.map(|open| open.problem.clone()).filter(|problem| !problem.is_empty()))
             .or_else(|| self.errors.first().map(|error| format!("no answer from {:?}", error.endpoint)))
             .or_else(|| self.leader.is_empty().then(|| "the cluster has no leader".into()))
     }

@@ -1,11 +1,15 @@
 //! `/status`: a node's description as JSON. IDs are hexadecimal as in logs, and keys are escaped. Keys and client
 //! addresses are omitted unless the caller may read keys.
 
+mod moves;
+
 use serde::{Deserialize, Serialize};
 use tailwater_api::cells::{Cell, ConsultResponse, Detached, Table};
 use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
 use tailwater_text::without_controls;
 use tailwater_transport::{ClusterReport, NodeReport, RejectedNode};
+
+pub use self::moves::MoveStatus;
 
 /// The state of a cell that serves no keys. Its nodes also report this string as the problem kind.
 pub(crate) const DETACHED: &str = "detached";
@@ -47,6 +51,12 @@ pub struct CellStatus {
     pub(crate) disk_bytes: u64,
     /// Empty for the home cell, or if the caller may not see keys.
     pub(crate) ranges: Vec<Range>,
+    /// Whether this is a cell other than the home that owns no keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_no_ranges: bool,
+    /// The move to this cell that is under way.
+    #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
+    pub(crate) incoming: Option<MoveStatus>,
     /// The client URLs of the cell's members. Empty if the cell hasn't answered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) client_urls: Vec<String>,
@@ -173,10 +183,13 @@ impl Node {
 }
 
 impl CellStatus {
-    /// Describes the cells that weren't removed. `told` is indexed by slot, and may be shorter than `cells`.
-    pub fn of_all(cells: &[Cell], told: &[Option<ConsultResponse>]) -> Vec<Self> {
+    /// Describes the cells that weren't removed. `told` is indexed by slot, and may be shorter than the table.
+    pub fn of_all(table: &Table, told: &[Option<ConsultResponse>]) -> Vec<Self> {
+        let open = MoveStatus::of(table, told);
         let describe = |(slot, cell): (usize, &Cell)| {
-            let Some(told) = told.get(slot) else { return cell.into() };
+            let has_no_ranges = slot > 0 && cell.spans.is_empty();
+            let listed = Self { has_no_ranges, incoming: open.clone().filter(|it| it.to == cell.name), ..cell.into() };
+            let Some(told) = told.get(slot) else { return listed };
             let ConsultResponse { state, problem, revision, disk_bytes, has_leader, client_urls, .. } =
                 told.clone().unwrap_or_default();
             let plain = if has_leader {
@@ -192,23 +205,23 @@ impl CellStatus {
                 revision,
                 disk_bytes,
                 client_urls,
-                ..cell.into()
+                ..listed
             }
         };
-        cells.iter().enumerate().filter(|(_, cell)| !cell.is_removed).map(describe).collect()
+        table.cells.iter().enumerate().filter(|(_, cell)| !cell.is_removed).map(describe).collect()
     }
 
     /// Describes the cells recorded in a backup, for a cluster that was restored from one of them. The other cells' IDs
     /// and URLs may have changed since.
     fn of_backup(table: &Table, cluster_id: u64) -> Vec<Self> {
-        let describe = |cell: &Cell| {
-            let named = Self { cluster_id: String::new(), peer_urls: Vec::new(), ..cell.into() };
-            if cell.name != table.part {
+        let describe = |cell: Self| {
+            let named = Self { cluster_id: String::new(), peer_urls: Vec::new(), incoming: None, ..cell };
+            if named.name != table.part {
                 return named;
             }
             Self { cluster_id: hex(cluster_id), state: DETACHED.into(), revision: table.restored_at, ..named }
         };
-        table.cells.iter().filter(|cell| !cell.is_removed).map(describe).collect()
+        Self::of_all(table, &[]).into_iter().map(describe).collect()
     }
 
     /// Whether the cell is operating as part of the cluster, even if it has an alarm.
@@ -218,12 +231,7 @@ impl CellStatus {
 
     /// Describes the cell's keys in a few words.
     pub fn keys(&self) -> String {
-        let words = |Range { start, end }: &Range| match end.as_str() {
-            "\\x00" => format!("from {start}"),
-            _ if is_prefix(start, end) => format!("{start}*"),
-            _ => format!("{start} up to {end}"),
-        };
-        self.ranges.iter().map(words).collect::<Vec<_>>().join(", ")
+        self.ranges.iter().map(Range::words).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -248,7 +256,7 @@ impl Status {
         let Some((router, table)) = cells.and_then(|cells| Some((cells, cells.table()?))) else {
             return description.into();
         };
-        let mut cells = CellStatus::of_all(table.cells(), &router.told());
+        let mut cells = CellStatus::of_all(table.message(), &router.told());
         for cell in cells.iter_mut().filter(|cell| cell.client_urls.is_empty() && cell.revision > 0) {
             cell.replica_urls = router.replica_urls(&cell.name, REPLICA_URLS_MAX);
         }
@@ -259,6 +267,9 @@ impl Status {
     pub(crate) fn without_keys(mut self) -> Self {
         for cell in self.cells.iter_mut().chain(&mut self.restored_cells) {
             cell.ranges.clear();
+            if let Some(incoming) = &mut cell.incoming {
+                incoming.hide_keys();
+            }
         }
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
@@ -282,6 +293,26 @@ impl Range {
     /// Escapes etcd's `key` and `range_end`.
     pub(crate) fn new(start: &[u8], end: &[u8]) -> Self {
         Self { start: start.escape_ascii().to_string(), end: end.escape_ascii().to_string() }
+    }
+
+    /// Undoes the escapes. Returns `None` if one is invalid.
+    pub(crate) fn keys(&self) -> Option<KeyRange> {
+        let unescape = |text: &str| {
+            // `escape_ascii` has short forms that `unescape` doesn't know. Replace doubled backslashes before them.
+            let short = [(r"\t", r"\x09"), (r"\r", r"\x0d"), (r"\n", r"\x0a"), (r"\'", "'"), ("\\\"", "\"")];
+            let text = short.iter().fold(text.replace(r"\\", r"\x5c"), |text, (from, to)| text.replace(from, to));
+            tailwater_text::prefix::unescape(&text).ok()
+        };
+        Some(KeyRange::from_etcd(unescape(&self.start)?.into(), unescape(&self.end)?.into()))
+    }
+
+    fn words(&self) -> String {
+        let Self { start, end } = self;
+        match end.as_str() {
+            "\\x00" => format!("from {start}"),
+            _ if is_prefix(start, end) => format!("{start}*"),
+            _ => format!("{start} up to {end}"),
+        }
     }
 }
 
@@ -309,7 +340,7 @@ impl From<ClusterReport> for Status {
             leader: description.leader.map(|leader| hex(leader.0)).unwrap_or_default(),
             term: description.term.0,
             turned_away: description.turned_away.into_iter().map(Rejected::from).collect(),
-            cells: description.cells.map(|table| CellStatus::of_all(table.cells(), &[])).unwrap_or_default(),
+            cells: description.cells.map(|table| CellStatus::of_all(table.message(), &[])).unwrap_or_default(),
             restored_cells,
         }
     }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tailwater_model::{KeyRange, Scope};
+
 use super::{ClusterStatus, Door, Doors};
-use crate::status::{CellStatus, DETACHED, Status};
+use crate::status::{CellStatus, DETACHED, Node, Range, Status};
 
 /// Version prefix of the releases whose fanouts can't detect that their cell is detached.
 const BEFORE_REPAIRS: &str = "0.1.";
@@ -14,7 +16,7 @@ pub(super) fn merge(answers: &BTreeMap<String, Status>) -> Vec<CellStatus> {
     let all = answers.values().map(|status| &status.cells);
     let known = |cells: &&Vec<CellStatus>| (cells.len(), cells.iter().filter(|cell| !cell.state.is_empty()).count());
     let mut cells = all.clone().max_by_key(known).cloned().unwrap_or_default();
-    for cell in cells.iter_mut().filter(|cell| cell.ranges.is_empty()) {
+    for cell in cells.iter_mut().filter(|cell| cell.ranges.is_empty() && !cell.has_no_ranges) {
         let shown = all.clone().flatten().find(|it| it.cluster_id == cell.cluster_id && !it.ranges.is_empty());
         cell.ranges = shown.map(|it| it.ranges.clone()).unwrap_or_default();
     }
@@ -52,6 +54,24 @@ impl ClusterStatus {
             format!(
                 "{}: a fanout older than 0.2.0 serves stale values once its cell is detached, replaced or removed; \
                  upgrade or stop it",
+                names.join(", ")
+            )
+        })
+    }
+
+    /// Lists the fanouts whose `--prefixes` don't cover `ranges`, or may not, if they are hidden.
+    pub fn fanouts_without(&self, ranges: &[KeyRange]) -> Option<String> {
+        let lacks_keys = |node: &&Node| {
+            let held: Vec<_> = node.ranges.iter().filter_map(Range::keys).collect();
+            node.is_partial && (held.is_empty() || !Scope::new(&held).covers_all(ranges))
+        };
+        let fanouts: Vec<_> = self.nodes.iter().map(|it| &it.node).filter(lacks_keys).collect();
+        let names: Vec<_> = fanouts.iter().map(|node| &*node.name).collect();
+        let lack = if fanouts.iter().any(|node| node.ranges.is_empty()) { "may lack" } else { "lack" };
+        (!names.is_empty()).then(|| {
+            format!(
+                "{}: the --prefixes of these fanouts {lack} the keys, so other nodes of their cell would serve all \
+                 reads and watches of them",
                 names.join(", ")
             )
         })

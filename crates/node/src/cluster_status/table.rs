@@ -163,6 +163,7 @@ pub fn render_cells(cells: &[CellStatus]) -> String {
     for (slot, cell) in cells.iter().enumerate() {
         let keys = match slot {
             0 => "all others".to_owned(),
+            _ if cell.has_no_ranges => "none".to_owned(),
             _ if cell.ranges.is_empty() => "hidden".to_owned(),
             _ => cell.keys(),
         };
@@ -175,6 +176,12 @@ pub fn render_cells(cells: &[CellStatus]) -> String {
     put_columns(&mut out, &rows);
     for cell in cells.iter().filter(|cell| !cell.problem.is_empty()) {
         put_line(&mut out, &format!("Cell {}: {}.", cell.name, cell.problem));
+    }
+    for open in cells.iter().filter_map(|cell| cell.incoming.as_ref()) {
+        put_line(&mut out, &format!("{}.", open.summary()));
+        if !open.problem.is_empty() {
+            put_line(&mut out, &format!("The move is stuck: {}.", open.problem));
+        }
     }
     out
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tailwater_model::readable;
 
 use crate::cluster_status::{ClusterStatus, ListedNode, Unanswered};
-use crate::status::Rejected;
+use crate::status::{MoveStatus, Rejected};
 
 /// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
 const STREAMS_SHOWN_MAX: usize = 10;
@@ -50,6 +50,10 @@ struct CellView<'a> {
     disk_bytes: u64,
     /// Empty for the home cell, or if the viewer may not see keys.
     keys: String,
+    has_no_ranges: bool,
+    /// The progress of the move to this cell, and what an operator must do about it. Both may be empty.
+    move_summary: String,
+    move_problem: &'a str,
 }
 
 /// A node that is excluded because its data differs or is missing.
@@ -121,6 +125,12 @@ impl<'a> Frame<'a> {
             let loads = cluster_status.prefixes(PREFIXES_SHOWN_MAX).into_iter();
             loads.map(|load| PrefixView { prefix: readable(&load.prefix), watchers: load.watchers }).collect()
         };
+        let summary = |mut open: MoveStatus| {
+            if !with_keys {
+                open.hide_keys();
+            }
+            open.summary()
+        };
         let cells = cluster_status.cells.iter().map(|cell| CellView {
             name: &cell.name,
             state: &cell.state,
@@ -128,6 +138,9 @@ impl<'a> Frame<'a> {
             revision: cell.revision,
             disk_bytes: cell.disk_bytes,
             keys: if with_keys { cell.keys() } else { String::new() },
+            has_no_ranges: cell.has_no_ranges,
+            move_summary: cell.incoming.clone().map(summary).unwrap_or_default(),
+            move_problem: cell.incoming.as_ref().map_or("", |open| &open.problem),
         });
         Self {
             at_ms: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),

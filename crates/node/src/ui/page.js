@@ -114,7 +114,8 @@ function showFacts(frame) {
   const away = (frame.cells ?? []).find(({ state, problem }) => state && state !== 'ready' && !problem);
   if (away && !alarm) alarm = `The cell ${away.name} has ${away.state === 'no leader' ? 'no leader' : 'given no answer'}.`;
   const ofCells = (frame.cells ?? []).map(({ name, problem }) => problem && `Cell ${name}: ${problem}.`);
-  alarm = [alarm, ...ofCells, ...(frame.problems ?? [])].filter(Boolean).join('\n');
+  const ofMoves = (frame.cells ?? []).map(({ move_problem }) => move_problem && `The move is stuck: ${move_problem}.`);
+  alarm = [alarm, ...ofCells, ...ofMoves, ...(frame.problems ?? [])].filter(Boolean).join('\n');
   text($('alarm'), alarm);
   $('alarm').hidden = !alarm;
   document.title = `${alarm || frame.turned_away.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
@@ -124,15 +125,18 @@ function showCells(cells) {
   const body = $('cells').querySelector('tbody');
   while (body.children.length > cells.length) body.lastElementChild.remove();
   while (body.children.length < cells.length) body.append(made('cell'));
-  cells.forEach(({ name, state, revision, disk_bytes, keys }, slot) => {
+  cells.forEach(({ name, state, revision, disk_bytes, keys, has_no_ranges }, slot) => {
     const row = body.children[slot];
     Object.assign(row.dataset, { cell: name, state: ['', 'ready', 'no answer'].includes(state) ? state : 'not ready' });
     text(row.querySelector('.name'), name);
     text(row.querySelector('.state'), state || 'not asked');
     text(row.querySelector('.revision'), revision ? whole.format(revision) : '–');
     text(row.querySelector('.disk'), disk_bytes ? bytes(disk_bytes) : '–');
-    text(row.querySelector('.url'), slot ? keys : 'all others');
+    text(row.querySelector('.url'), has_no_ranges ? 'none' : slot ? keys : 'all others');
   });
+  const move = cells.find(({ move_summary }) => move_summary);
+  text($('move'), move ? `${move.move_summary}.` : '');
+  $('move').hidden = !move;
   $('cells').hidden = !cells.length;
 }
 

@@ -1,9 +1,10 @@
-//! `tailwater cells`: sets up, shows and repairs the table of cells. The command holds no state, and every step is safe to
-//! repeat, so it can be interrupted and run again.
+//! `tailwater cells`: sets up, shows, changes and repairs the table of cells. The command holds no state, and every
+//! step is safe to repeat, so it can be interrupted and run again.
 
 mod checks;
 pub(crate) mod flags;
 pub(crate) mod layout;
+mod moving;
 mod overrides;
 mod repair;
 mod show;
@@ -65,6 +66,7 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
             Ok(render_cells(&await_cells(&mut cluster, |cells| cells.first().is_some_and(CellStatus::serves)).await?))
         }
         CellsCommand::Add(flags) => add(flags).await,
+        CellsCommand::Move(flags) => moving::run(flags).await,
         CellsCommand::Show { write_out, cluster } => {
             show::run(&connection::open(cluster, Purpose::Read).await?, write_out).await
         }
@@ -90,13 +92,16 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
 /// cell assigns its ranges.
 async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     flags.spans.warn();
-    let spans = flags.spans.spans();
-    ensure!(!spans.is_empty(), "specify the cell's keys with --prefix or --range");
+    let mut spans = flags.spans.spans();
     let connection = connection::open(&flags.cluster, Purpose::Change).await?;
     let mut cluster = connect(&connection);
     let mut cell = connect(&connection.at(&flags.cell));
     let SteerResponse { table, revision, cells, .. } = ask(&mut cluster, None).await?;
     let table = table.context(NO_TABLE)?;
+    // A cell that was added without ranges may have got some since. Repeating the command must still succeed.
+    if let Some(known) = table.cells.iter().find(|known| spans.is_empty() && known.name == flags.name) {
+        spans.clone_from(&known.spans);
+    }
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
     let found = ask(&mut cell, None).await?;
     // A cell that has left its cluster becomes a home cell with no other cells.
@@ -118,11 +123,9 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
         checks::users_stay(&mut cluster, &mut cell).await?;
     }
     if flags.dry_run {
-        return Ok(format!(
-            "The cell {} gets the keys {}.\nNothing was changed.\n",
-            flags.name,
-            CellStatus::from(&new).keys()
-        ));
+        let keys =
+            if spans.is_empty() { "no keys yet".into() } else { format!("the keys {}", CellStatus::from(&new).keys()) };
+        return Ok(format!("The cell {} gets {keys}.\nNothing was changed.\n", flags.name));
     }
     let revision = cells.iter().map(|told| told.revision).fold(revision, i64::max);
     let joined =
@@ -175,7 +178,7 @@ async fn await_cells(
 
 fn statuses(shown: &SteerResponse) -> Vec<CellStatus> {
     let told: Vec<_> = shown.cells.iter().cloned().map(Some).collect();
-    CellStatus::of_all(shown.table.as_ref().map_or(&[], |table| &table.cells), &told)
+    shown.table.as_ref().map(|table| CellStatus::of_all(table, &told)).unwrap_or_default()
 }
 
 async fn ask(cluster: &mut Endpoints, change: Option<Change>) -> anyhow::Result<SteerResponse> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use futures_util::future::join_all;
+use tailwater_model::KeyRange;
 use tailwater_node::cluster_status::{Asking, ClusterStatus, Door, ListedNode, ask_all, cells, table};
 use tailwater_node::flags::host_names;
 use tailwater_node::status::{self, CellStatus};
@@ -169,6 +170,11 @@ pub(crate) async fn outdated_fanouts(connection: &Connection) -> Vec<String> {
     let own = ask_briefly(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), connection).await;
     let others = join_all(own.other_cells().map(|cell| ask_briefly(cells::doors(cell), connection))).await;
     [&own].into_iter().chain(&others).filter_map(ClusterStatus::outdated_fanouts).collect()
+}
+
+/// Returns a warning if some of `cell`'s fanouts don't hold all of `ranges`.
+pub(crate) async fn fanouts_without(connection: &Connection, cell: &CellStatus, ranges: &[KeyRange]) -> Option<String> {
+    ask_briefly(cells::doors(cell), connection).await.fanouts_without(ranges)
 }
 
 async fn ask_briefly(doors: Vec<Vec<Door>>, connection: &Connection) -> ClusterStatus {

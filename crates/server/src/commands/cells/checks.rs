@@ -53,17 +53,21 @@ pub(super) async fn links_work(home: &mut Endpoints, cell: Cell) -> anyhow::Resu
 
 pub(super) async fn ranges_are_empty(home: &mut Endpoints, spans: &[Span]) -> anyhow::Result<()> {
     for span in spans {
-        let (key, range_end) = KeyRange::from(span).to_etcd();
-        let request = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
-        if let Some(held) = home.ask::<pb::RangeResponse>(RANGE, &request).await?.kvs.first() {
+        if let Some(key) = first_key(home, span).await? {
             bail!(
-                "the range is not empty: the home cell contains the key \"{}\". Only empty ranges can be assigned to \
-                 a cell; restore a snapshot to split existing keys",
-                held.key.escape_ascii()
+                "the range is not empty: the home cell contains the key \"{}\". Add the cell without --prefix and \
+                 --range, and then give it the keys with `tailwater cells move`",
+                key.escape_ascii()
             );
         }
     }
     Ok(())
+}
+
+pub(super) async fn first_key(cluster: &mut Endpoints, span: &Span) -> anyhow::Result<Option<Bytes>> {
+    let (key, range_end) = KeyRange::from(span).to_etcd();
+    let request = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
+    Ok(cluster.ask::<pb::RangeResponse>(RANGE, &request).await?.kvs.pop().map(|kv| kv.key))
 }
 
 /// Fails if a quota in the home cell covers any of the new cell's keys.

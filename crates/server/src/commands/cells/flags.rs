@@ -1,6 +1,6 @@
 //! Flags of `tailwater cells`.
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use tailwater_api::cells::Span;
 
 use crate::commands::connection::flags::{ClusterFlags, ConnectFlags};
@@ -31,8 +31,10 @@ pub(crate) enum CellsCommand {
         #[command(flatten)]
         cluster: ClusterFlags,
     },
-    /// Give key ranges to a new cluster, or to a restored part of this one, which becomes a cell. Safe to repeat
+    /// Make a new cluster, or a restored part of this one, a cell, with or without key ranges. Safe to repeat
     Add(AddFlags),
+    /// Move keys to another cell while the cluster runs. Safe to repeat
+    Move(MoveFlags),
     /// List the cells, their keys and their state
     Show {
         /// "table", "json", "endpoints" for the client URLs of all members, or "layout" for `snapshot restore --layout`
@@ -116,6 +118,28 @@ pub(crate) struct AddFlags {
     #[command(flatten)]
     pub(crate) spans: SpanFlags,
     /// Only check
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
+}
+
+/// Flags of `tailwater cells move`.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("action").args(["to", "cancel", "accept_loss"]).multiple(true).required(true)))]
+pub(crate) struct MoveFlags {
+    #[command(flatten)]
+    pub(crate) spans: SpanFlags,
+    /// Name of the cell that gets the keys
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub(crate) to: Option<String>,
+    /// Stop the move that is under way, unless its keys have been switched to the new cell
+    #[arg(long, conflicts_with_all = ["to", "prefix", "range"])]
+    pub(crate) cancel: bool,
+    /// Delete the copy that a move has kept because the cell with the keys was replaced
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+    /// Only check, and print the plan
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]

@@ -4,9 +4,11 @@
 //! # NAME prefix TEXT, or NAME range FROM TO. Without TO, a range has no end.
 //! events  prefix /registry/events
 //! leases  range  /registry/leases /registry/leaset
+//! spare   none
 //! ```
 //!
-//! A line with only a name renames the home cell. Keys are percent-encoded as in URLs, so `%20` is a space.
+//! `NAME none` is a cell without ranges, and a line with only a name renames the home cell. Keys are percent-encoded as
+//! in URLs, so `%20` is a space.
 
 use std::path::Path;
 
@@ -60,14 +62,15 @@ fn add_line(cells: &mut Vec<Cell>, line: &str) -> anyhow::Result<()> {
             cells[0].name = name;
             return Ok(());
         }
-        ["prefix", text] => prefixed(key(text)?),
-        ["range", from] => Span { start: key(from)?, end: Bytes::new() },
-        ["range", from, to] => Span { start: key(from)?, end: key(to)? },
-        _ => bail!("expected `NAME prefix TEXT` or `NAME range FROM TO`"),
+        ["none"] => None,
+        ["prefix", text] => Some(prefixed(key(text)?)),
+        ["range", from] => Some(Span { start: key(from)?, end: Bytes::new() }),
+        ["range", from, to] => Some(Span { start: key(from)?, end: key(to)? }),
+        _ => bail!("expected `NAME prefix TEXT`, `NAME range FROM TO` or `NAME none`"),
     };
     match cells[1..].iter_mut().find(|cell| cell.name == name) {
-        Some(cell) => cell.spans.push(span),
-        None => cells.push(Cell { name, spans: vec![span], ..Cell::default() }),
+        Some(cell) => cell.spans.extend(span),
+        None => cells.push(Cell { name, spans: span.into_iter().collect(), ..Cell::default() }),
     }
     Ok(())
 }
@@ -115,8 +118,15 @@ pub(super) fn render(table: &Table) -> String {
             format!("{name} range {start} {end}\n")
         }
     };
-    let ranges = table.cells.iter().flat_map(|cell| cell.spans.iter().map(|span| line(&cell.name, span)));
-    table.cells.first().map(|home| format!("{}\n", home.name)).into_iter().chain(ranges).collect()
+    let Some((home, others)) = table.cells.split_first() else { return String::new() };
+    let mut lines = vec![format!("{}\n", home.name)];
+    for cell in others.iter().filter(|cell| !cell.is_removed) {
+        if cell.spans.is_empty() {
+            lines.push(format!("{} none\n", cell.name));
+        }
+        lines.extend(cell.spans.iter().map(|span| line(&cell.name, span)));
+    }
+    lines.concat()
 }
 
 #[cfg(test)]
@@ -125,10 +135,10 @@ mod tests {
 
     #[test]
     fn a_layout_is_printed_as_it_is_read() {
-        let table =
-            parse("# all\r\nb range /x # the end\r\n\r\na\tprefix /größe%20%FF\nb prefix /b\nmain").expect("valid");
+        let table = parse("# all\r\nb range /x # the end\r\n\r\na\tprefix /größe%20%FF\nb prefix /b\nmain\nc none")
+            .expect("valid");
         let printed = render(table.message());
-        assert_eq!(printed, "main\na prefix /gr%C3%B6%C3%9Fe%20%FF\nb prefix /b\nb range /x \n");
+        assert_eq!(printed, "main\na prefix /gr%C3%B6%C3%9Fe%20%FF\nb prefix /b\nb range /x \nc none\n");
         assert_eq!(parse(&printed).expect("valid"), table);
     }
 
