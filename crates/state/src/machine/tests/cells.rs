@@ -4,6 +4,8 @@ use tailwater_api::cells::{self as proto, Cell, Span, Word, step::Change};
 
 use super::*;
 
+mod moves;
+
 const HOME: u64 = 9;
 const OTHER: u64 = 10;
 
