@@ -310,6 +310,6 @@ impl Machine {
 
 /// Returns the error message for a cell that can't be added because this prefix has a quota.
 pub fn quota_in_the_way(prefix: &[u8]) -> String {
-    let remedy = "remove it with `tailwater quota remove`, and set it again once the cell is added";
+    let remedy = "remove it with `tailwater quota remove`, and set it again once that cell has the keys";
     format!("the quota of \"{}\" would cover keys of another cell; {remedy}", readable(prefix))
 }
