@@ -172,7 +172,7 @@ cell:
   releases: []
   # The client URL of the home. Leave it empty in the home.
   home: ""
-  # This cell's keys: prefixes, and ranges such as {from: /a, to: /b}. They can't be changed later.
+  # This cell's keys: prefixes, and ranges such as {from: /a, to: /b}. Later, only `tailwater cells move` changes them.
   prefixes: []
   ranges: []
 
