@@ -91,9 +91,9 @@ impl RelaySource {
         }
         let revision = end.revision;
         // A reader at a later position was previously following a faster source, and already has these facts or newer
-        // ones.
+        // ones. The table is the exception, because this fanout may have read it from a log, ahead of its position.
         let (Cursor { position, term, .. }, facts) =
-            if end.position < cursor.position { (cursor, Vec::new()) } else { (end, facts) };
+            if end.position < cursor.position { (cursor, Fact::for_catch_up(facts)) } else { (end, facts) };
         Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })])
     }
 

@@ -462,8 +462,8 @@ fn place(cursor: Cursor) -> Place {
 }
 
 /// Returns the part of `frame` that is new to a reader at `cursor`. The reader may already have some of the events,
-/// because a read from the log can advance the revision without advancing the position. Only the last frame of a log
-/// read carries facts.
+/// because a read from the log can advance the revision without advancing the position. A reader at a later position
+/// already has the frame's facts, except that a frame from the log has a table of cells from beyond its position.
 fn behind(frame: &Arc<Frame>, cursor: Cursor) -> Arc<Frame> {
     let Cursor { revision, position, .. } = cursor;
     let is_new = frame.events.first().is_none_or(|event| event.revision() > revision);
@@ -471,7 +471,7 @@ fn behind(frame: &Arc<Frame>, cursor: Cursor) -> Arc<Frame> {
         return Arc::clone(frame);
     }
     let first = frame.events.partition_point(|event| event.revision() <= revision);
-    let facts = if frame.position < position { Vec::new() } else { frame.facts.clone() };
+    let facts = if frame.position < position { Fact::for_catch_up(frame.facts.clone()) } else { frame.facts.clone() };
     Arc::new(Frame {
         events: frame.events[first..].to_vec(),
         facts,

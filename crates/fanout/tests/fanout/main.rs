@@ -2,6 +2,7 @@
 //! their own, beside this folder.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
+mod catch_up;
 mod etcd_bugs;
 mod lists;
 mod memory;

@@ -173,6 +173,15 @@ impl World {
         self.tail.publish(frames.collect());
     }
 
+    /// Commits one record as a source does that reads it from its log: with `facts`, and without a new position.
+    pub fn commit_as_read_from_log(&self, changes: &[Change], facts: Vec<Fact>) {
+        let mut state = self.state.lock().unwrap();
+        let events = state.change(changes);
+        let Cursor { position, term, .. } = self.tail.end();
+        let frame = Frame { position, term, revision: Revision(state.revision), events, facts, ..Frame::default() };
+        self.tail.pass_on(vec![Arc::new(frame)]);
+    }
+
     fn publish(&self, state: &mut State, events: Vec<Arc<Event>>, facts: Vec<Fact>) {
         self.tail.publish(vec![frame(state, events, facts)]);
     }
