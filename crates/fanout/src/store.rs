@@ -230,8 +230,8 @@ impl Store {
             }
             Fact::ClusterVersion(version) => snapshot.cluster_version.clone_from(version),
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
-            // After catching up from the log, this fanout has a table from beyond its position. Another source may then
-            // send the earlier ones.
+            // After catching up from the log, this fanout may have a table that is newer than its position. Ignore the
+            // older tables that another source may then send.
             Fact::Cells(table) if snapshot.cells.as_ref().is_some_and(|known| table.lacks_steps_of(known)) => {}
             Fact::Cells(table) => {
                 let before = snapshot.cells.replace(table.clone());

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::move_calls::Failure;
 use super::move_plan::describe;
 use super::refused;
-use crate::{ApplyError, Consensus, ProposeError};
+use crate::{Consensus, ProposeError};
 
 /// How long the range may stay frozen before it is thawed.
 const FROZEN_MAX: Duration = Duration::from_secs(1);
@@ -37,6 +37,7 @@ struct Copying {
     changes: Option<EventPlace>,
     caught_up_at: Instant,
     passes: u32,
+    /// The two cells' latest reports, from which they can compute the next ones quickly.
     source: Option<CopyReport>,
     target: Option<CopyReport>,
 }
@@ -73,10 +74,13 @@ impl Consensus {
                 continue;
             }
             copying.take_if(|copying: &mut Copying| copying.id != open.id);
-            let done = self.advance_move(table, open, copying.get_or_insert_with(|| Copying::new(open))).await;
-            let problem = match done {
+            let copying = copying.get_or_insert_with(|| Copying::new(open));
+            let problem = match self.advance_move(table, open, copying).await {
                 Ok(()) => None,
-                Err(Failure::Obstacle(reason)) if !open.is_decided() => self.give_up(reason).await.err(),
+                Err(Failure::Obstacle(reason)) if !open.is_decided() => {
+                    tracing::warn!(keys = describe(&open.range), reason, "cancelling a move between cells");
+                    self.step_move(table, Change::Cancel(reason)).await.err()
+                }
                 Err(failure) => Some(failure.into()),
             };
             let text = problem.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -85,6 +89,9 @@ impl Consensus {
                 if text != before {
                     tracing::warn!(error = text, "a move between cells is delayed; trying again");
                 }
+                // After a long delay, updating the reports could take longer than a request may.
+                copying.source = None;
+                copying.target = None;
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -102,12 +109,10 @@ impl Consensus {
     }
 
     async fn copy_keys(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
-        if copying.source.is_none() {
+        if copying.changes.is_none() {
             let report = self.measure(table, open.source, &open.range, None).await?;
             self.note_progress(open, |progress| *progress = counting(open, report.keys, progress.pause_ms));
-            copying.source = Some(report);
-        }
-        if copying.caught_up_at.elapsed() > CATCH_UP_INTERVAL {
+        } else if copying.caught_up_at.elapsed() > CATCH_UP_INTERVAL {
             self.carry_changes(table, open, copying).await?;
             return Ok(());
         }
@@ -124,15 +129,11 @@ impl Consensus {
         Ok(())
     }
 
-    /// Carries some changes to the keys that have been copied. Returns whether that were all changes so far.
+    /// Carries some changes to the keys that have been copied. Returns whether no change is left.
     async fn carry_changes(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<bool, Failure> {
-        let Some(from) = copying.changes else {
-            copying.caught_up_at = Instant::now();
-            return Ok(false);
-        };
         let mut copied = Span::from(&open.range);
         copied.end = copying.rest.clone().unwrap_or(copied.end);
-        let task = Task::ReadChanges(ReadChanges { span: Some(copied), from: Some(from) });
+        let task = Task::ReadChanges(ReadChanges { span: Some(copied), from: copying.changes });
         let read = self.ask_task(table, open.source, Some(task)).await?;
         let Some(carry) = read.carry else {
             *copying = Copying::new(open);
@@ -218,12 +219,6 @@ impl Consensus {
         let owner = table.open_move().unwrap_or(open).owner();
         // If this fails, the cell still gets the table when it next asks.
         self.ask_task(&table, owner, None).await.ok();
-    }
-
-    async fn give_up(&self, reason: String) -> Result<(), ProposeError> {
-        tracing::warn!(reason, "cancelling a move between cells");
-        let table = self.current_table().ok_or(ApplyError::OtherCell)?;
-        self.step_move(&table, Change::Cancel(reason)).await
     }
 
     /// Deletes some keys of the leftover copy, and ends the move if none are left.

@@ -68,8 +68,8 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let held = source.header.map_or(0, |header| header.revision);
     ensure!(
         !flags.from_memory || revision >= held,
-        "the saved snapshot is at revision {revision}, but the node is at revision {held}: its release doesn't \
-         support --from-memory; read the node's keys with `tailwater get --consistency=s`"
+        "the saved snapshot is at revision {revision}, but the node is at revision {held}, because the node runs a \
+         release that doesn't support --from-memory; read the node's keys with `tailwater get --consistency=s`"
     );
     let lack = if flags.detached { "the other cells' keys" } else { "acknowledged writes" };
     complain(&format!("warning: the snapshot has revision {revision}, and may lack {lack}"));
