@@ -17,7 +17,9 @@ use tailwater_api::v3electionpb::{
 use crate::Gateway;
 use crate::service::body::{Chunks, framed};
 use crate::service::caller::Caller;
-use crate::service::lock::{Abandoned, Queue, Watching, as_client, delete, found, is_created_at, put, range, session};
+use crate::service::lock::{
+    Abandoned, Queue, Watching, as_client, delete, found, is_created_at, is_interrupted, put, range, session,
+};
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
 
@@ -133,13 +135,17 @@ impl Observing {
     /// Returns the next value, or `None` if the queue can no longer be read.
     async fn next(mut self, queue: &Queue) -> Option<(LeaderResponse, Self)> {
         loop {
-            self = match self {
-                Self::Looking => Self::find(queue).await.ok()?,
+            let next = match self {
+                Self::Looking => Self::find(queue).await,
                 Self::Showing(mut values, watch) => match (values.pop(), watch) {
                     (Some(value), watch) => return Some((value, Self::Showing(values, watch))),
-                    (None, None) => Self::Looking,
-                    (None, Some(watch)) => Self::follow(watch).await.ok()?,
+                    (None, None) => Ok(Self::Looking),
+                    (None, Some(watch)) => Self::follow(watch).await,
                 },
+            };
+            self = match next {
+                Err(fault) if is_interrupted(&fault) => Self::Looking,
+                next => next.ok()?,
             };
         }
     }

@@ -136,9 +136,17 @@ impl Queue {
             let found = self.get(&last).await?;
             let Some(before) = found.kvs.first() else { return Ok(()) };
             let revision = found.header.as_ref().map_or(0, |header| header.revision);
-            let mut watch = Watching::open(&self.caller, before.key.to_vec(), Vec::new(), revision).await?;
-            while watch.next().await?.events.iter().all(|event| event.r#type() != EventType::Delete) {}
+            match self.wait_for_delete(&before.key, revision).await {
+                Err(fault) if !is_interrupted(&fault) => return Err(fault),
+                _ => {}
+            }
         }
+    }
+
+    async fn wait_for_delete(&self, key: &[u8], from: i64) -> Result<(), Fault> {
+        let mut watch = Watching::open(&self.caller, key.to_vec(), Vec::new(), from).await?;
+        while watch.next().await?.events.iter().all(|event| event.r#type() != EventType::Delete) {}
+        Ok(())
     }
 
     /// Watches all keys in the queue.
@@ -180,6 +188,11 @@ impl Watching {
             }
         }
     }
+}
+
+/// Whether a watch has ended as it does when its keys move to another cell. The caller can read them and watch again.
+pub(crate) fn is_interrupted(fault: &Fault) -> bool {
+    *fault == Fault::Compacted || *fault == Fault::other_cell()
 }
 
 /// A guard that deletes a queue key if its client stops waiting.
