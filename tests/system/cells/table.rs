@@ -25,7 +25,7 @@ async fn mistakes_are_refused_with_their_cause() {
     let (home, other, used) = (cells[0].url(), cells[1].url(), used.url());
     for (endpoint, words, cause) in [
         (used, &["show"][..], "this cluster is a single cell"),
-        (home, &["add", "d", "--cell", used], "specify the cell's keys"),
+        (home, &["add", "d", "--cell", used], "the new cell has the key \"x\""),
         (home, &["add", "b", "--cell", used, "--prefix", "d"], "the cell b already exists with different key ranges"),
         (home, &["add", "d", "--cell", used, "--prefix", "b1"], "overlaps: it would belong to both cells b and d"),
         (home, &["add", "d", "--cell", used, "--prefix", "d"], "the new cell has the key \"x\""),

@@ -40,15 +40,18 @@ impl MoveStatus {
         let home = told.first().and_then(Option::as_ref);
         let progress = home.and_then(|home| home.links.as_ref()?.progress.clone()).filter(|it| it.id == open.id);
         let MoveProgress { keys, done, pause_ms, problem: delay, .. } = progress.unwrap_or_default();
-        let is_home_down = !told.is_empty() && !home.is_some_and(|home| home.has_leader);
+        let is_down =
+            |slot: u32| told.get(slot as usize).is_some_and(|it| !it.as_ref().is_some_and(|it| it.has_leader));
         let problem = match open.phase() {
             Phase::Moved if open.is_held => held(&to, &from),
             _ if open.is_held => held(&from, &to),
-            Phase::Frozen if is_home_down => {
+            Phase::Frozen if is_down(0) => {
                 "nobody serves these keys until the home cell has a leader; start its members, or run `tailwater cells \
                  replace` if they are lost"
                     .to_owned()
             }
+            Phase::Moved if is_down(open.source) => unswept(&from),
+            Phase::Cancelled if is_down(open.target) => unswept(&to),
             _ => String::new(),
         };
         let reason = match open.phase() {
@@ -104,6 +107,13 @@ fn held(owner: &str, other: &str) -> String {
     format!(
         "the cell {owner} was replaced, so {other} keeps its copy of the moving keys, which may have writes that \
          {owner} lacks; to delete that copy and end the move, run `tailwater cells move --accept-loss`"
+    )
+}
+
+fn unswept(other: &str) -> String {
+    format!(
+        "the cell {other} must delete its copy of the keys, but isn't serving; start it or, if it is lost, run \
+         `tailwater cells replace` or `tailwater cells remove`"
     )
 }
 

@@ -5,6 +5,7 @@ mod checks;
 pub(crate) mod flags;
 pub(crate) mod layout;
 mod moving;
+mod older_nodes;
 mod overrides;
 mod repair;
 mod show;
@@ -98,9 +99,10 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let mut cell = connect(&connection.at(&flags.cell));
     let SteerResponse { table, revision, cells, .. } = ask(&mut cluster, None).await?;
     let table = table.context(NO_TABLE)?;
-    // A cell that was added without ranges may have got some since. Repeating the command must still succeed.
-    if let Some(known) = table.cells.iter().find(|known| spans.is_empty() && known.name == flags.name) {
-        spans.clone_from(&known.spans);
+    // The Helm chart repeats this command at each upgrade, so it must succeed after a move too.
+    if let Some(current) = checks::ranges_after_moves(&table, &flags.name, &spans) {
+        tailwater_ctl::complain("warning: keys have moved between cells, so the cell keeps the ranges that it has now");
+        spans = current;
     }
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
     let found = ask(&mut cell, None).await?;

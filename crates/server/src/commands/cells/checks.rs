@@ -11,7 +11,7 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, Table};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
-use tailwater_model::{CellTable, KeyRange};
+use tailwater_model::{CellTable, KeyRange, Scope};
 
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::tenants::QUOTAS;
@@ -22,7 +22,11 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 /// only set while the cell is still a separate cluster.
 pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyhow::Result<bool> {
     if let Some(known) = table.cells.iter().find(|known| known.name == new.name && !known.is_removed) {
-        ensure!(known.spans == new.spans, "the cell {} already exists with different key ranges", new.name);
+        ensure!(
+            known.spans == new.spans,
+            "the cell {} already exists with different key ranges; to change them, use `tailwater cells move`",
+            new.name
+        );
         ensure!(
             cluster_id.is_none(),
             "the cell {} already exists with different members or data; if it is lost, use `tailwater cells replace`",
@@ -39,6 +43,21 @@ pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyh
     let cells = table.cells.iter().chain([new]).cloned().collect();
     CellTable::new(Table { cells, ..Table::default() }).map_err(anyhow::Error::msg)?;
     Ok(true)
+}
+
+/// Returns the current ranges of the cell `name`, if moves explain why they differ from the `spans` that it was added
+/// with.
+pub(super) fn ranges_after_moves(table: &Table, name: &str, spans: &[Span]) -> Option<Vec<Span>> {
+    let known = table.cells.iter().skip(1).find(|known| known.name == name && !known.is_removed)?;
+    let moved: Vec<_> = table.moved.iter().filter_map(|moved| moved.span.as_ref()).collect();
+    let is_kept_or_moved = |ranges: &[Span], others: &[Span]| {
+        let explained: Vec<_> = others.iter().chain(moved.iter().copied()).map(KeyRange::from).collect();
+        let explained = Scope::new(&explained);
+        ranges.iter().all(|span| explained.covers(&span.into()))
+    };
+    let has_changed = !moved.is_empty() && known.spans != spans;
+    (has_changed && is_kept_or_moved(spans, &known.spans) && is_kept_or_moved(&known.spans, spans))
+        .then(|| known.spans.clone())
 }
 
 /// Fails unless the home cell and the new cell can reach each other, and the home cell's archive would cover the new
