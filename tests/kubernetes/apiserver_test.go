@@ -65,15 +65,22 @@ func startAPIServer(t testing.TB, name string, endpoints []string, flags ...stri
 	case <-time.After(time.Minute):
 		t.Fatalf("%s did not start in a minute; the end of its log:\n%s", name, s.tail())
 	}
-	s.config = &rest.Config{
+	s.connect(t, &rest.Config{
 		Host: told.Host, BearerToken: told.Token, QPS: -1, Timeout: 0,
 		TLSClientConfig: rest.TLSClientConfig{CAData: told.CA, ServerName: told.ServerName},
-	}
-	s.dynamic, err = dynamic.NewForConfig(s.config)
-	check(t, err)
-	s.plain, err = rest.HTTPClientFor(s.config)
-	check(t, err)
+	})
 	return s
+}
+
+// connect creates the server's clients.
+func (s *apiServer) connect(t testing.TB, config *rest.Config) {
+	t.Helper()
+	var err error
+	s.config = config
+	s.dynamic, err = dynamic.NewForConfig(config)
+	check(t, err)
+	s.plain, err = rest.HTTPClientFor(config)
+	check(t, err)
 }
 
 // get returns the body at path. It returns an error unless the server responds with 200 within the limit.

@@ -88,10 +88,7 @@ func startCells(t *testing.T, cells []*cell) *node {
 		if i > 0 {
 			words = append([]string{"cells", "add", c.name, "--cell", c.store.members[0].url}, c.keys...)
 		}
-		output, err := exec.Command(storeProgram(t), append(words, "--endpoints", cells[0].store.members[0].url)...).CombinedOutput()
-		if err != nil {
-			t.Fatalf("%v: %v\n%s", words, err, output)
-		}
+		command(t, cells[0].store.members[0], words...)
 	}
 	url := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 	gateway := &node{url: url, process: process{name: "gateway", program: storeProgram(t),
@@ -102,6 +99,15 @@ func startCells(t *testing.T, cells []*cell) *node {
 	gateway.start(t)
 	gateway.awaitReady(t)
 	return gateway
+}
+
+// command runs tailwater with these words against a node.
+func command(t *testing.T, n *node, words ...string) {
+	t.Helper()
+	output, err := exec.Command(storeProgram(t), append(words, "--endpoints", n.url)...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s", words, err, output)
+	}
 }
 
 // observe checks and logs how the other cells are served while one is down.

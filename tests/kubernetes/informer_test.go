@@ -25,6 +25,8 @@ type informer struct {
 	resource schema.GroupVersionResource
 	inner    cache.SharedIndexInformer
 	lists    atomic.Int64 // number of lists, including watches with initial events
+	served   atomic.Int64 // number of those lists that the server didn't refuse
+	watches  atomic.Int64 // number of watch requests
 
 	mutex    sync.Mutex
 	seen     map[string]map[int64]time.Time // name, resource version
@@ -35,7 +37,7 @@ func startInformer(t testing.TB, s *apiServer, resource schema.GroupVersionResou
 	t.Helper()
 	i := &informer{server: s, resource: resource, seen: map[string]map[int64]time.Time{}}
 	config := rest.CopyConfig(s.config)
-	config.Wrap(func(inner http.RoundTripper) http.RoundTripper { return countLists{inner, &i.lists} })
+	config.Wrap(func(inner http.RoundTripper) http.RoundTripper { return countRequests{inner, i} })
 	client, err := dynamic.NewForConfig(config)
 	check(t, err)
 	i.inner = dynamicinformer.NewFilteredDynamicInformer(client, resource, namespace, 0, cache.Indexers{}, nil).Informer()
@@ -85,17 +87,26 @@ func startInformer(t testing.TB, s *apiServer, resource schema.GroupVersionResou
 	return i
 }
 
-type countLists struct {
-	inner http.RoundTripper
-	count *atomic.Int64
+type countRequests struct {
+	inner    http.RoundTripper
+	informer *informer
 }
 
-func (c countLists) RoundTrip(request *http.Request) (*http.Response, error) {
+func (c countRequests) RoundTrip(request *http.Request) (*http.Response, error) {
 	query := request.URL.Query()
-	if query.Get("watch") == "" || query.Get("sendInitialEvents") == "true" {
-		c.count.Add(1)
+	isWatch := query.Get("watch") != ""
+	if isWatch {
+		c.informer.watches.Add(1)
 	}
-	return c.inner.RoundTrip(request)
+	if isWatch && query.Get("sendInitialEvents") != "true" {
+		return c.inner.RoundTrip(request)
+	}
+	c.informer.lists.Add(1)
+	response, err := c.inner.RoundTrip(request)
+	if err == nil && response.StatusCode == http.StatusOK {
+		c.informer.served.Add(1)
+	}
+	return response, err
 }
 
 func version(o *unstructured.Unstructured) int64 { return number64(o.GetResourceVersion()) }

@@ -29,13 +29,16 @@ type load struct {
 	servers  []*apiServer
 	resource schema.GroupVersionResource
 	pause    time.Duration // delay between two writes of a writer
+	// isMoved is set before the objects move to another cell, which gives each of them a higher version once.
+	isMoved atomic.Bool
 
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 
 	mutex        sync.Mutex
 	acknowledged []written
-	final        map[string]int64 // version of each remaining object after stop
+	final        map[string]int64             // version of each remaining object after stop
+	remaining    []*unstructured.Unstructured // the same objects in full
 	problems     []string
 	slowest      time.Duration
 	inDoubt      atomic.Int64 // writes that ended with an error
@@ -53,7 +56,8 @@ func startLoad(t testing.TB, servers []*apiServer, resource schema.GroupVersionR
 		l.done.Add(1)
 		go func() {
 			defer l.done.Done()
-			w := &author{load: l, server: servers[writer%len(servers)], last: make([]*unstructured.Unstructured, objects)}
+			w := &author{load: l, server: servers[writer%len(servers)],
+				last: make([]*unstructured.Unstructured, objects), hasMoved: make([]bool, objects)}
 			for ctx.Err() == nil {
 				i := rand.IntN(objects)
 				w.step(i, fmt.Sprintf("%s-%d-%d", name, writer, i))
@@ -93,6 +97,8 @@ type author struct {
 	load   *load
 	server *apiServer
 	last   []*unstructured.Unstructured
+	// hasMoved is set for an object once the writer has seen the version that a move gave it.
+	hasMoved []bool
 }
 
 // step creates the object if it doesn't exist. Otherwise it updates the object, or occasionally deletes it.
@@ -121,6 +127,11 @@ func (w *author) step(i int, name string) {
 			l.note(name, started, found)
 			w.last[i] = found
 			return
+		case l.isMoved.Load() && !w.hasMoved[i] && apierrors.IsConflict(err) && isSame(found, was) && version(found) > version(was):
+			w.hasMoved[i] = true
+			w.last[i] = found
+			was = found
+			continue
 		case (found == nil) != (was == nil), found != nil && count(found) != count(was), found != nil && version(found) != version(was):
 			l.problem(fmt.Sprintf("%s is %v, but was acknowledged as %v, and then %v", name, describe(found), describe(was), err))
 			w.last[i] = found
@@ -146,6 +157,7 @@ func (w *author) try(name string, was *unstructured.Unstructured, wanted int64, 
 		return nil, client.Delete(ctx, name, meta.DeleteOptions{Preconditions: &meta.Preconditions{UID: &uid, ResourceVersion: &version}})
 	}
 	changed := object(w.load.resource, name, wanted, bytes)
+	changed.SetUID(was.GetUID())
 	changed.SetResourceVersion(was.GetResourceVersion())
 	return client.Update(ctx, changed, meta.UpdateOptions{})
 }
@@ -173,6 +185,7 @@ func (w *author) leave() {
 	for _, o := range w.last {
 		if o != nil {
 			w.load.final[o.GetName()] = version(o)
+			w.load.remaining = append(w.load.remaining, o)
 		}
 	}
 }
@@ -222,6 +235,11 @@ func (l *load) problem(text string) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	l.problems = append(l.problems, text)
+}
+
+// isSame reports whether both objects exist, and are the result of the same write.
+func isSame(a, b *unstructured.Unstructured) bool {
+	return a != nil && b != nil && a.GetUID() == b.GetUID() && count(a) == count(b)
 }
 
 func describe(o *unstructured.Unstructured) string {

@@ -26,6 +26,8 @@ var (
 		Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
 	events = schema.GroupVersionResource{Version: "v1", Resource: "events"}
 	leases = schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
+	// Only kube-apiserver itself serves pods.
+	pods = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
 )
 
 // define creates a custom resource with the given plural name, and waits until it is served.
@@ -79,13 +81,14 @@ func (s *apiServer) in(resource schema.GroupVersionResource) dynamic.ResourceInt
 
 // prefix returns the key prefix of a resource's objects in the store.
 func prefix(resource schema.GroupVersionResource) string {
-	if resource == leases || resource == events {
+	if resource == leases || resource == events || resource == pods {
 		return fmt.Sprintf("/registry/%s/%s/", resource.Resource, namespace)
 	}
 	return fmt.Sprintf("/registry/%s/%s/%s/", resource.Group, resource.Resource, namespace)
 }
 
-// object returns a custom object, a lease or an event with the given count. Custom objects also get a payload of the given size.
+// object returns a custom object, a lease, an event or a pod with the given count. Custom objects and pods also get a
+// payload of the given size.
 func object(resource schema.GroupVersionResource, name string, count int64, bytes int) *unstructured.Unstructured {
 	if resource == leases {
 		o := lease(name)
@@ -96,6 +99,14 @@ func object(resource schema.GroupVersionResource, name string, count int64, byte
 		o := event(name)
 		o.Object["count"] = count
 		return o
+	}
+	if resource == pods {
+		annotations := map[string]any{"count": strconv.FormatInt(count, 10), "payload": text(bytes)}
+		return &unstructured.Unstructured{Object: map[string]any{
+			"apiVersion": "v1", "kind": "Pod",
+			"metadata": map[string]any{"name": name, "namespace": namespace, "annotations": annotations},
+			"spec":     map[string]any{"containers": []any{map[string]any{"name": "main", "image": "never-pulled"}}},
+		}}
 	}
 	plural := resource.Resource
 	return &unstructured.Unstructured{Object: map[string]any{
@@ -127,6 +138,9 @@ func objectBytes() int {
 func count(o *unstructured.Unstructured) int64 {
 	if o.GetKind() == "Event" {
 		return o.Object["count"].(int64)
+	}
+	if o.GetKind() == "Pod" {
+		return number64(o.GetAnnotations()["count"])
 	}
 	field := "count"
 	if o.GetKind() == "Lease" {

@@ -9,6 +9,7 @@
 #   OBJECTS=n ROUNDS=n SECONDS_OF_LOAD=n   how much: 2000, 1 and 15; in full 50000, 20 and 120 (FULL=1)
 #   OLDER=1        with the older minor of Kubernetes (older.mod) instead of the newest
 #   RUN=regexp     only these tests
+#   KUBERNETES_DIR directory with kube-apiserver, for TestMoves; FULL=1 installs it with micromamba
 #   TARGET_DIR     where the compiled tests go (default: target)
 # Where Go is missing it says so by a line "LEFT OUT: …"; with CI=true that is a failure.
 set -euo pipefail
@@ -16,6 +17,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+source "$root/scripts/test/packaged.sh"
 if ! command -v go >/dev/null; then
     left_out 'Kubernetes (Go is not installed)'
     exit
@@ -26,6 +28,11 @@ mkdir -p "${TARGET_DIR:-$root/target}/kubernetes"
 build=$(cd "${TARGET_DIR:-$root/target}/kubernetes" && pwd)
 if [[ ${FULL:-} == 1 ]]; then
     export OBJECTS=${OBJECTS:-50000} ROUNDS=${ROUNDS:-20} SECONDS_OF_LOAD=${SECONDS_OF_LOAD:-120}
+    KUBERNETES_DIR=${KUBERNETES_DIR:-$(packaged_kubernetes)}
+fi
+if [[ -n ${KUBERNETES_DIR:-} ]]; then
+    KUBERNETES_DIR=$(realpath -e "$KUBERNETES_DIR")
+    export KUBERNETES_DIR
 fi
 timeout=$((10 + 2 * ${ROUNDS:-1} + ${OBJECTS:-2000} / 500))m
 
