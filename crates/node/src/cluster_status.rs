@@ -16,6 +16,7 @@ use crate::status::{CellStatus, MemberStatus, Node, Rejected, Status};
 mod answers;
 mod apart;
 pub mod cells;
+mod releases;
 pub mod table;
 
 /// Timeout for querying a member on a client's behalf.

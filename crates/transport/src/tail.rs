@@ -15,6 +15,7 @@ mod describe;
 mod description;
 pub(crate) mod fuzzing;
 mod hash;
+mod level;
 pub mod metrics;
 mod pieces;
 mod rate;

@@ -6,6 +6,7 @@ mod move_calls;
 mod move_plan;
 mod move_tasks;
 mod mover;
+mod older_nodes;
 mod repair;
 mod replace;
 

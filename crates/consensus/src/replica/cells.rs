@@ -1,6 +1,7 @@
 //! A member's view of the other cells.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub(crate) struct CellsState {
     pub(crate) repairing: tokio::sync::Mutex<()>,
     /// What this member has done for the latest move that it drove.
     pub(crate) progress: Mutex<MoveProgress>,
+    /// The addresses of nodes whose release doesn't support moves, and when each last called.
+    pub(crate) older_nodes: Mutex<BTreeMap<IpAddr, Instant>>,
 }
 
 impl CellsState {
@@ -57,6 +60,7 @@ impl CellsState {
             links: Mutex::default(),
             repairing: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
+            older_nodes: Mutex::default(),
         }
     }
 

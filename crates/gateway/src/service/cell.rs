@@ -30,6 +30,9 @@ use crate::wire::status::{Code, Fault};
 
 /// How long a health report waits for the state of the leader's links to other cells.
 const LINKS_WITHIN: Duration = Duration::from_secs(1);
+/// The routing node passes this error on to its client, which may then try another endpoint.
+const OLDER_ROUTER: &str =
+    "tailwater: keys have moved between cells, which this endpoint's release doesn't support; upgrade it";
 
 /// The highest revision that a node has sent to a client or received from any cell. It is the floor of the node's
 /// requests, and stays 0 in a standalone cell.
@@ -63,6 +66,10 @@ impl Gateway {
         let snapshot = self.fanout().peek();
         let floor = snapshot.cells.as_ref().and_then(|table| routing_header::accept(table, head));
         self.seen().raise(floor.ok_or_else(|| detached(&snapshot).map_or_else(Fault::other_cell, unavailable))?);
+        let has_moves = snapshot.cells.as_ref().is_some_and(|table| table.has_moves());
+        if has_moves && !routing_header::knows_moves(&head.headers) {
+            return Err(unavailable(OLDER_ROUTER));
+        }
         Ok(())
     }
 

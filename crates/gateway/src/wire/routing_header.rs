@@ -10,8 +10,11 @@ use tailwater_model::{CellTable, Revision};
 use crate::wire::forwarded::believe_name;
 use crate::wire::headers::formatted;
 
-/// Request header: the secret in base64, a slash, and the floor in decimal. A call with this routing header is never
-/// routed again.
+/// Request header: the secret in base64, a slash, a plus, and the floor in decimal. A call with this routing header is
+/// never routed again.
+///
+/// The plus shows that the sender supports moves between cells. Releases up to 0.2.0 don't send it, and read it as the
+/// floor's sign.
 pub(crate) const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater-cell");
 /// Response header: a revision that is at least as high as the one in the response.
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
@@ -32,7 +35,7 @@ impl RoutingHeaders {
     }
 
     pub(crate) fn make(&self, floor: Revision) -> HeaderValue {
-        formatted(format_args!("{}/{floor}", self.0))
+        formatted(format_args!("{}/+{floor}", self.0))
     }
 }
 
@@ -51,6 +54,11 @@ pub(crate) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     let floor = floor.parse().ok()?;
     believe_name(head);
     Some(floor)
+}
+
+/// Whether the sender of a valid routing header supports moves between cells. The secret's alphabet has no plus.
+pub(crate) fn knows_moves(headers: &HeaderMap) -> bool {
+    headers.get(ROUTING_HEADER).is_some_and(|value| value.as_bytes().contains(&b'+'))
 }
 
 /// Reports a revision and the value of [`CELLS`] to the routing node.
@@ -100,5 +108,15 @@ mod tests {
             assert_eq!(accept(&table("secret"), &mut head), Some(70));
             assert_eq!(Credentials::of(&head).common_name(), client);
         }
+    }
+
+    #[test]
+    fn the_header_of_an_earlier_release_is_valid_but_recognized() {
+        // The standard alphabet of base64 would encode this secret with a plus.
+        let mut head = call(">>>", None);
+        assert!(knows_moves(&head.headers));
+        head.headers.insert(ROUTING_HEADER, HeaderValue::from_static("Pj4-/70"));
+        assert_eq!(accept(&table(">>>"), &mut head), Some(70));
+        assert!(!knows_moves(&head.headers));
     }
 }

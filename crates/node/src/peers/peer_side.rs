@@ -185,6 +185,8 @@ impl PeerSide {
         service.report_with(move || describer.describe());
         let age = self.age(consensus);
         service.report_freshness_with(move || age.for_readers());
+        let member = consensus.clone();
+        service.note_older_nodes_with(move |address| member.note_older_node(address));
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
         service
     }

@@ -167,9 +167,14 @@ pub(crate) async fn silent_members(connection: &Connection, cell: &CellStatus) -
 
 /// Returns a warning for each cell whose fanouts are too old to notice a repair. Only a running cell knows its fanouts.
 pub(crate) async fn outdated_fanouts(connection: &Connection) -> Vec<String> {
+    all_cells(connection).await.iter().filter_map(ClusterStatus::outdated_fanouts).collect()
+}
+
+/// Returns the status of the endpoints' cell, and then of each other cell, as far as their nodes respond quickly.
+pub(crate) async fn all_cells(connection: &Connection) -> Vec<ClusterStatus> {
     let own = ask_briefly(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), connection).await;
     let others = join_all(own.other_cells().map(|cell| ask_briefly(cells::doors(cell), connection))).await;
-    [&own].into_iter().chain(&others).filter_map(ClusterStatus::outdated_fanouts).collect()
+    [own].into_iter().chain(others).collect()
 }
 
 /// Returns a warning if some of `cell`'s fanouts don't hold all of `ranges`.

@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::codec::PROTOCOL_VERSION;
 use super::description::ClusterReport;
+use super::level::announcing_level;
 use super::uplink;
 use crate::endpoint::{Received, connect_counting};
 use crate::{ConnectError, LinkConfig};
@@ -27,7 +28,7 @@ pub enum DescribeFailed {
     /// The node is unreachable.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The node belongs to a different cluster or uses a different protocol version.
+    /// The node belongs to a different cluster, uses a different protocol version, or needs a newer caller.
     #[error("{0}")]
     Refused(String),
     /// The URL doesn't offer this service, so it is presumably a client URL.
@@ -156,7 +157,7 @@ impl DescribeClient {
         (channel, received): (Channel, Received),
         opened: Instant,
     ) -> Result<ClusterReport, DescribeFailed> {
-        let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
+        let request = announcing_level(wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id });
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),

@@ -1,5 +1,6 @@
 //! The tail's gRPC service: validates requests, limits their concurrency and dispatches them.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -24,6 +25,7 @@ use super::codec::{
 use super::delegated_auth::{authenticated_out, shown_in};
 use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
+use super::level::CallerLevel;
 use super::metrics;
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
@@ -146,6 +148,7 @@ struct Inner {
     snapshots: OnceLock<SnapshotOpener>,
     login_checker: OnceLock<LoginChecker>,
     maintainer: OnceLock<Maintainer>,
+    on_older_node: OnceLock<Box<dyn Fn(IpAddr) + Send + Sync>>,
     marked: Marked,
     topology: Topology,
     /// Guards that retain the log after a transfer has finished, until the transfer's reader starts following.
@@ -188,6 +191,7 @@ impl TailService {
             snapshots: OnceLock::new(),
             login_checker: OnceLock::new(),
             maintainer: OnceLock::new(),
+            on_older_node: OnceLock::new(),
             marked: Marked::default(),
             topology: Topology::default(),
             holds: Handovers::default(),
@@ -255,6 +259,16 @@ impl TailService {
     #[doc(hidden)]
     pub fn maintain_with(&self, maintainer: Maintainer) {
         assert!(self.inner.maintainer.set(maintainer).is_ok(), "the Maintain handler is already set");
+    }
+
+    /// Sets the function that gets the address of each node that asks for this node's description, and whose release
+    /// doesn't support moves between cells. It is only called while this node's cell serves as one of several.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn note_older_nodes_with(&self, note: impl Fn(IpAddr) + Send + Sync + 'static) {
+        assert!(self.inner.on_older_node.set(Box::new(note)).is_ok(), "the handler for older nodes is already set");
     }
 
     /// Returns the readers of this node.
@@ -364,6 +378,7 @@ impl Tail for TailService {
         let asked = request.metadata().get(HEARTBEAT_MS).and_then(|asked| asked.to_str().ok()?.parse().ok());
         let asked = Duration::from_millis(asked.unwrap_or(0)).min(HEARTBEAT_INTERVAL_MAX);
         let heartbeat_interval = self.inner.config.heartbeat_interval.max(asked);
+        let level = CallerLevel::of(&request);
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let cursor = request.cursor.as_ref().map(cursor_in).ok_or_else(|| Status::invalid_argument("no cursor"))?;
@@ -379,7 +394,7 @@ impl Tail for TailService {
         let announced = request.reader.map(NodeReport::from_wire).unwrap_or_default();
         let reader = inner.topology.register(NodeReport { id: MemberId(request.reader_id), ..announced });
         let (sink, messages) = Sink::new(serving);
-        let wanted = Wanted { cursor, ranges, needs, heartbeat_interval };
+        let wanted = Wanted { cursor, ranges, needs, level, heartbeat_interval };
         tokio::spawn(Follower::new(inner, reader, wanted, sink).serve());
         Ok(Response::new(messages))
     }
@@ -389,6 +404,7 @@ impl Tail for TailService {
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<Self::TransferStream>, Status> {
         let will_follow = !request.metadata().contains_key(COPY_ONLY);
+        let level = CallerLevel::of(&request);
         let announced =
             request.metadata().get_bin(READER).and_then(|it| prost::Message::decode(it.to_bytes().ok()?).ok());
         let request = request.into_inner();
@@ -397,7 +413,7 @@ impl Tail for TailService {
         let inner = Arc::clone(&self.inner);
         Ok(Response::new(serving::spawn(serving, move |sink| {
             let _listed = announced.map(|node| inner.topology.register(NodeReport::from_wire(node)));
-            transfer::serve(&inner, request, will_follow, sink)
+            transfer::serve(&inner, request, level, will_follow, sink)
         })?))
     }
 
@@ -471,11 +487,22 @@ impl Tail for TailService {
         &self,
         request: Request<wire::DescribeRequest>,
     ) -> Result<Response<wire::DescribeResponse>, Status> {
+        let level = CallerLevel::of(&request);
+        let remote = request.remote_addr();
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let teller = self.inner.description.get();
         let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
         let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
+        // Running nodes name the cluster, and commands such as `tailwater status` don't. A gateway makes no other calls
+        // on this port, and it doesn't become ready without the answer.
+        let table = description.cells.as_ref().filter(|table| !table.is_detached());
+        if let Some(table) = table.filter(|_| request.cluster_id != 0 && !level.knows_moves()) {
+            if let Some((note, remote)) = self.inner.on_older_node.get().zip(remote) {
+                note(remote.ip().to_canonical());
+            }
+            level.check_table(table)?;
+        }
         Ok(Response::new(description.to_wire()))
     }
 

@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 
 use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION};
 use super::description::ClusterReport;
+use super::level::announcing_level;
 use super::metrics;
 use crate::endpoint::{Received, connect_counting};
 use crate::{Backoff, ConnectError, LinkConfig};
@@ -200,7 +201,7 @@ impl Wishes {
     /// time and should not burden the leader, which is already busy.
     async fn judge(&self, mut client: TailClient<Channel>, received: &Received) -> (Worth, u32) {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
-        match received.wait(self.answer_max, client.describe(request)).await {
+        match received.wait(self.answer_max, client.describe(announcing_level(request))).await {
             Some(Ok(answer)) => {
                 let source = ClusterReport::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)

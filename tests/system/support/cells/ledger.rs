@@ -44,7 +44,7 @@ impl Ledger {
         let link = LinkConfig::for_client_urls(tls.clone());
         let table =
             describe(home_peer, 0, PATIENCE, &link).await?.cells.context("the cluster has no table of cells")?;
-        let routing_header = format!("{}/0", URL_SAFE_NO_PAD.encode(&table.message().secret));
+        let routing_header = format!("{}/+0", URL_SAFE_NO_PAD.encode(&table.message().secret));
         let known = Arc::new(watch::Sender::new(Known { reached: vec![0; table.cells().len()], ..Known::default() }));
         let (mut cells, mut strangers) = (Vec::new(), Vec::new());
         for (slot, cell) in table.cells().iter().enumerate() {

@@ -60,6 +60,7 @@ impl Consensus {
             self.reach_moves().await?;
         }
         self.check_level(MOVES_LEVEL, "`cells move`")?;
+        self.check_no_older_nodes()?;
         Ok(MoveResponse { room: self.room_for_carries(), ..MoveResponse::default() })
     }
 

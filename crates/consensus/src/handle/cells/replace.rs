@@ -60,6 +60,9 @@ impl Consensus {
 
         let call_back = next.cells[staying.first().unwrap_or(&Slot::HOME).0].clone();
         self.inspect_all(&next, &slots, Inspect::default()).await?;
+        if inspection.table.has_moves() {
+            try_join_all(slots.iter().map(|slot| self.check_supports_moves(&next.cells[slot.0]))).await?;
+        }
         let asked = Inspect { planned: Some(next.clone()), call_back: Some(call_back.clone()), ..with_state() };
         let new = self.inspect_all(&next, &slots, asked).await?;
         for (slot, found) in &new {

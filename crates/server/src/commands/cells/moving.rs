@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 
 use super::flags::MoveFlags;
 use super::repair::REPAIR;
-use super::{NO_TABLE, POLL_INTERVAL, ask, checks, statuses};
+use super::{NO_TABLE, POLL_INTERVAL, ask, checks, older_nodes, statuses};
 use crate::commands::connection::{self, Connection, Purpose};
-use crate::commands::endpoints::Endpoints;
+use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::print::say;
 use crate::commands::status::fanouts_without;
 
@@ -25,6 +25,9 @@ const UNCHANGED: &str = "Nothing was changed.\n";
 const GOES_ON: &str = "the move may still be under way; see `tailwater cells show`, or run the command again to wait";
 /// The shortest time between two lines of progress.
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a refused move is tried again, and how often.
+const ELECTED_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long an endpoint may take to learn of a step that the home has made.
 const LEARNED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -73,6 +76,7 @@ pub(super) async fn run(flags: &MoveFlags) -> anyhow::Result<String> {
 impl Run<'_> {
     /// Moves the spans of `target` to the cell with its name, one part after another.
     async fn move_keys(&mut self, target: Cell) -> anyhow::Result<String> {
+        older_nodes::check(&self.connection).await?;
         let mut request = request(Action::Move, vec![target.clone()]);
         let planned = self.print_plan(&request).await?;
         if planned.plan.is_empty() {
@@ -89,7 +93,7 @@ impl Run<'_> {
         say("Moving. Ctrl-C doesn't stop the move; `tailwater cells move --cancel` does.")?;
         request.dry_run = false;
         loop {
-            let begun: RepairResponse = self.cluster.ask(REPAIR, &request).await?;
+            let begun = self.begin(&request).await.context("not all keys were moved; run the command again")?;
             if begun.plan.is_empty() {
                 break;
             }
@@ -99,6 +103,19 @@ impl Run<'_> {
         }
         self.await_routes(&target).await?;
         Ok(format!("The cell {} has the keys now.\n{}", target.name, self.cells().await?))
+    }
+
+    /// Begins the next move. The checks have passed before, so a refusal may only mean that a cell has an election.
+    async fn begin(&mut self, request: &RepairRequest) -> anyhow::Result<RepairResponse> {
+        let began = Instant::now();
+        loop {
+            match self.cluster.ask(REPAIR, request).await {
+                Err(error) if AskError::refusal(&error).is_some() && began.elapsed() < ELECTED_WITHIN => {
+                    sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
     }
 
     async fn cancel(&mut self) -> anyhow::Result<String> {

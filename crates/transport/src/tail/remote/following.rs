@@ -18,6 +18,7 @@ use super::reports::Reports;
 use super::{Contact, Shared};
 use crate::tail::codec::{ANSWER_BYTES_MAX, HEARTBEAT_MS, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeReport;
+use crate::tail::level::announcing_level;
 use crate::tail::pieces::Assembly;
 use crate::tail::server::CoreWord;
 use crate::tail::uplink::Connected;
@@ -225,7 +226,7 @@ fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
         reader: Some(announced.to_wire()),
         without_secrets: shared.config.without_secrets,
     };
-    let mut request = tonic::Request::new(request);
+    let mut request = announcing_level(request);
     let heartbeat_ms = u64::try_from((shared.config.silence_max / HEARTBEATS_PER_TIMEOUT).as_millis());
     request.metadata_mut().insert(HEARTBEAT_MS, heartbeat_ms.unwrap_or(u64::MAX).into());
     let partial_bytes = Arc::new(AtomicU64::new(0));

@@ -20,6 +20,7 @@ use crate::tail::codec::{
     COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, add_rows, cursor_in, cursor_out, event_in, fact_in, range_out,
     transfer_point_in, transfer_point_out,
 };
+use crate::tail::level::announcing_level;
 use crate::tail::metrics;
 use crate::tail::serving::{bytes_of, is_next_row};
 use crate::tail::uplink::Connected;
@@ -218,7 +219,7 @@ async fn open(
         cluster_id: shared.config.cluster_id,
         without_secrets: shared.config.without_secrets,
     };
-    let mut request = tonic::Request::new(request);
+    let mut request = announcing_level(request);
     // Omit the `gateway` role, so that no gateway treats this node as a replica yet.
     let NodeReport { name, client_urls, .. } = shared.config.announced.clone().into();
     let reader = NodeReport {

@@ -19,6 +19,7 @@ use super::hold::Hold;
 use super::secrets::Needs;
 use super::{Inner, covers};
 use crate::tail::codec::{cursor_out, fact_out, sealed};
+use crate::tail::level::CallerLevel;
 use crate::tail::metrics;
 use crate::tail::pieces::{PIECE_BYTES, Pieces};
 use crate::tail::serving::{Gone, Sink, behind, bytes_of};
@@ -35,6 +36,7 @@ pub(super) struct Wanted {
     pub(super) cursor: Cursor,
     pub(super) ranges: Vec<KeyRange>,
     pub(super) needs: Needs,
+    pub(super) level: CallerLevel,
     pub(super) heartbeat_interval: Duration,
 }
 
@@ -133,7 +135,10 @@ impl Follower {
 
     /// Sends frames, or a heartbeat if there are none.
     async fn send_frames(&mut self, frames: Frames) -> Result<(), Gone> {
-        let Wanted { cursor, needs, heartbeat_interval, .. } = self.wanted;
+        let Wanted { cursor, needs, level, heartbeat_interval, .. } = self.wanted;
+        if let Err(status) = level.check_facts(frames.iter().flat_map(|frame| &frame.facts)) {
+            return self.end(Err(status)).await;
+        }
         let now = Instant::now();
         // A busy stream needs heartbeats too, because frames don't carry the time since the last contact with the cell.
         // A heartbeat that is nearly due is sent with the frames, which saves a message.
@@ -169,14 +174,16 @@ impl Follower {
     /// Sends the [`greeting`], and returns the source's position.
     async fn greet(&mut self) -> Result<Position, Gone> {
         let room = self.sink.room().await?;
-        match self.source.transfer_begin() {
+        let begin = self.source.transfer_begin().map_err(|error| Status::unavailable(error.to_string()));
+        // A reader that will be refused must get no heartbeat, or it would go on serving what it has.
+        match begin.and_then(|begin| self.wanted.level.check_facts(&begin.1).map(|()| begin)) {
             Ok(begin) => {
                 let position = begin.0.position;
                 room.send(Ok(greeting(&self.inner, begin, self.wanted.cursor)));
                 Ok(position)
             }
-            Err(error) => {
-                room.send(Err(Status::unavailable(error.to_string())));
+            Err(status) => {
+                room.send(Err(status));
                 Err(Gone)
             }
         }
