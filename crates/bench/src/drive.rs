@@ -32,6 +32,16 @@ pub(crate) struct Pace {
     pub(crate) time: Duration,
 }
 
+impl Pace {
+    /// Returns when the request with this number must be sent, in a run that started at `begin`.
+    pub(crate) fn due(self, begin: Instant, number: u64) -> Instant {
+        match self.rate {
+            0 => Instant::now(),
+            rate => begin + Duration::from_nanos(1_000_000_000 / rate * number),
+        }
+    }
+}
+
 /// Sends requests, one at a time.
 pub(crate) trait Client: Send + 'static {
     /// Sends the request with this unique number. Returns the number of key and value bytes transferred.
@@ -139,10 +149,7 @@ async fn one<C: Client>(
     let mut free = begin;
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let due = match pace.rate {
-            0 => Instant::now(),
-            rate => begin + Duration::from_nanos(1_000_000_000 / rate * number),
-        };
+        let due = pace.due(begin, number);
         if pace.total.is_some_and(|total| number >= total) || due >= begin + pace.time {
             return Ok(());
         }

@@ -27,6 +27,8 @@ enum Command {
     Mirror(tier::mirror::Arguments),
     /// Measure how writes scale with cells, and what reads and watches pay for them.
     Cells(tier::cells::Arguments),
+    /// Measure what writers notice while their keys move to another cell and back.
+    CellsMove(tier::cells::moves::Arguments),
     /// Measure what an archive costs the members and the fanout that writes it.
     Archive(tier::archive::Arguments),
     /// Measure the memory that stalled watches and lists hold during heavy writes.
@@ -76,6 +78,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Isolation(arguments) => tier::isolation::run(arguments).await,
         Command::Mirror(arguments) => tier::mirror::run(arguments).await,
         Command::Cells(arguments) => tier::cells::run(arguments).await,
+        Command::CellsMove(arguments) => tier::cells::moves::run(arguments).await,
         Command::Archive(arguments) => tier::archive::run(arguments).await,
         Command::Bound(arguments) => tier::bound::run(arguments).await,
         Command::Memory(arguments) => tier::memory::run(arguments).await,

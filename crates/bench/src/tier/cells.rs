@@ -6,7 +6,9 @@
 //! identical single-cell clusters show how much of any difference is noise.
 
 mod delays;
+mod ledger;
 mod load;
+pub(crate) mod moves;
 mod turns;
 
 use std::path::PathBuf;
@@ -117,16 +119,21 @@ async fn start(common: &Common, program: &Program, count: usize) -> anyhow::Resu
     let mut cells: Vec<Running> = Vec::new();
     for (slot, prefix) in PREFIXES.into_iter().enumerate().take(count) {
         cells.push(Running::start_cluster(program, common.members, &common.data(), common.pin, &[]).await?);
-        let home = cells[0].endpoint.as_str();
-        let name = format!("c{slot}");
-        let add = ["add", &name, "--cell", &cells[slot].endpoint, "--prefix", prefix];
-        for words in [&["init"][..], &add].into_iter().filter(|_| slot > 0) {
-            let mut command = Command::new(&program.path);
-            command.arg("cells").args(words).args(["--endpoints", home]).stdout(Stdio::null());
-            ensure!(command.status().await?.success(), "{command:?} failed");
+        if slot > 0 {
+            let name = format!("c{slot}");
+            command(program, &cells[0], &["init"]).await?;
+            command(program, &cells[0], &["add", &name, "--cell", &cells[slot].endpoint, "--prefix", prefix]).await?;
         }
     }
     Ok(cells)
+}
+
+/// Runs `tailwater cells` with these words.
+async fn command(program: &Program, home: &Running, words: &[&str]) -> anyhow::Result<()> {
+    let mut command = Command::new(&program.path);
+    command.arg("cells").args(words).args(["--endpoints", &home.endpoint]).stdout(Stdio::null()).kill_on_drop(true);
+    ensure!(command.status().await?.success(), "{command:?} failed");
+    Ok(())
 }
 
 #[expect(clippy::print_stdout, reason = "the result of the command")]
