@@ -267,3 +267,10 @@ fn a_cell_without_client_urls_is_queried_through_its_fanouts() {
     cell.replica_urls = vec!["http://f".into()];
     assert_eq!(cells::doors(&cell), [[Door::Client("http://f".into())]]);
 }
+
+#[test]
+fn a_range_gets_its_keys_back_from_their_escapes() {
+    let start: Vec<u8> = (0..=255).chain(*br"\n\\x41").collect();
+    let keys = crate::status::Range::new(&start, &[0]).keys();
+    assert_eq!(keys, Some(tailwater_model::KeyRange::From(start.into())));
+}

@@ -1,6 +1,8 @@
 //! Tests how an operator keeps several cells alive, with the commands of the manual.
 
 mod archive;
+mod moved_backups;
+mod moves;
 mod relists;
 mod repairs;
 mod together;

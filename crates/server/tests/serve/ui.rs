@@ -15,13 +15,13 @@ use crate::support::{Server, get, request};
 const STREAMS_MAX: usize = 16;
 
 /// An open stream of events.
-struct Events {
+pub(crate) struct Events {
     reader: BufReader<TcpStream>,
     status: String,
 }
 
 impl Events {
-    fn open(port: u16) -> Self {
+    pub(crate) fn open(port: u16) -> Self {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         write!(stream, "GET /ui/events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
@@ -36,7 +36,7 @@ impl Events {
     }
 
     /// Returns the next frame, or `None` if the stream has ended.
-    fn next(&mut self) -> Option<Value> {
+    pub(crate) fn next(&mut self) -> Option<Value> {
         loop {
             let mut line = String::new();
             if self.reader.read_line(&mut line).unwrap() == 0 {

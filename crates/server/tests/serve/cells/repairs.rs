@@ -171,7 +171,7 @@ async fn a_cell_that_was_replaced_in_a_pause_takes_no_write_itself() {
 
 impl Cell {
     /// Starts the member at another peer URL. Returns the command that makes that known.
-    fn start_elsewhere(&mut self) -> String {
+    pub(super) fn start_elsewhere(&mut self) -> String {
         self.peer = Self::new().peer;
         self.start();
         format!("member update {} --peer-urls={}", self.ok("member list").split(',').next().unwrap(), self.peer)
