@@ -113,7 +113,7 @@ impl Archive {
 
     /// Returns the newest base that begins at or before `revision`. Searches `incarnation` if it is given, and all
     /// incarnations otherwise. If there is no such base, returns the oldest base of the last incarnation that has one.
-    async fn base_before(&self, incarnation: Option<u64>, revision: Revision) -> Result<Base, ArchiveError> {
+    pub(crate) async fn base_before(&self, incarnation: Option<u64>, revision: Revision) -> Result<Base, ArchiveError> {
         let mut nearest = None;
         for incarnation in self.incarnations(incarnation).await?.rev() {
             let mut bases = pin!(self.whole_bases(incarnation).await?);

@@ -3,6 +3,7 @@
 mod cells;
 mod directory;
 mod disaster;
+mod moves;
 mod revisions;
 
 use std::collections::BTreeMap;
@@ -137,11 +138,22 @@ impl Target {
 impl Archive {
     /// Passes the keys in `range`, as of `target`, to a new sink. Reads `incarnation` if it is given, and otherwise the
     /// newest incarnation that began early enough. If a base is damaged, starts over with an older base and a fresh
-    /// sink.
+    /// sink. Leaves out a cell's copy of keys that another cell owns.
     ///
     /// # Errors
     /// See [`ArchiveError`]. A replay never silently ends before its target.
     pub async fn replay<S: Sink>(
+        &self,
+        point: (Option<u64>, Target),
+        range: &KeyRange,
+        mut new_sink: impl FnMut() -> Result<S, StorageError>,
+    ) -> Result<Replayed<S>, ArchiveError> {
+        let replayed = self.replay_stored(point, range, &mut new_sink).await?;
+        self.without_copy(replayed, range, new_sink).await
+    }
+
+    /// Like [`Archive::replay`], but passes on every key that the cell had stored.
+    async fn replay_stored<S: Sink>(
         &self,
         (incarnation, target): (Option<u64>, Target),
         range: &KeyRange,
@@ -338,8 +350,16 @@ impl<S> Replayed<S> {
     /// # Errors
     /// Fails if its row can't be decoded.
     pub fn part(&self) -> Result<Option<CellTable>, StorageError> {
-        let table = table_in(&self.rows).map_err(unreadable)?.filter(|_| self.merged.is_none());
-        Ok(table.map(CellTable::new).transpose().map_err(unreadable)?.filter(CellTable::has_several))
+        Ok(self.table()?.filter(|table| self.merged.is_none() && table.has_several()))
+    }
+
+    /// Returns the table of cells at the point that was reached. With several cells, it is the home cell's.
+    ///
+    /// # Errors
+    /// Fails if its row can't be decoded.
+    #[doc(hidden)]
+    pub fn table(&self) -> Result<Option<CellTable>, StorageError> {
+        table_of(&self.rows)
     }
 
     fn quotas(&self) -> Result<Vec<Quota>, StorageError> {
@@ -356,6 +376,10 @@ impl<S> Replayed<S> {
             self.rows.insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))
         };
     }
+}
+
+fn table_of(rows: &BTreeMap<Bytes, Bytes>) -> Result<Option<CellTable>, StorageError> {
+    table_in(rows).map_err(unreadable)?.map(CellTable::new).transpose().map_err(unreadable)
 }
 
 fn unreadable(error: impl ToString) -> StorageError {

@@ -6,6 +6,9 @@
 //!
 //! A time doesn't map to a single revision, because a cell that is down or idle lags behind. So each cell is read at
 //! that time.
+//!
+//! The home cell's table at the restored point says which cell has which keys. Another cell's own table may lack the
+//! last step of a move.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -90,15 +93,35 @@ impl CellArchives<'_> {
                 ));
             }
         }
-        if target == Target::Latest {
+        let mut unchecked = (target == Target::Latest).then_some(table);
+        while let Some(table) = unchecked {
             let (revision, warnings) = self.shared_end(&table, &all, range).await?;
             if revision.0 < all.mark.revision {
                 drop(all);
-                all = self.home.replay((incarnation, Target::Revision(revision)), range, new_sink).await?;
+                all = self.home.replay((incarnation, Target::Revision(revision)), range, &mut new_sink).await?;
             }
             all.warnings.extend(warnings);
+            // Before a move, the keys were in a cell whose archive may end even earlier.
+            unchecked = table_of_home(&all)?.filter(|earlier| earlier.last_moved_at() < table.last_moved_at());
         }
-        let Some(table) = table_of_home(&all)? else { return Ok(all) };
+        let point = (Some(all.life), Target::Revision(Revision(all.mark.revision)));
+        if let Some(all) = self.add_others(all, target, range).await? {
+            return Ok(all);
+        }
+        let mut all = self.home.replay(point, range, new_sink).await?;
+        all.warnings.push("keys were moving at that time, so all cells are read at the home cell's revision".into());
+        Ok(self.add_others(all, point.1, range).await?.expect("only a time can be ambiguous"))
+    }
+
+    /// Adds the other cells to a replay of the home cell. Returns `None` if `target` is a time at which a cell and the
+    /// home cell are on different sides of a move, because the cell may then lack the moved keys.
+    async fn add_others<S: Sink>(
+        &self,
+        mut all: Replayed<S>,
+        target: Target,
+        range: &KeyRange,
+    ) -> Result<Option<Replayed<S>>, ArchiveError> {
+        let Some(table) = table_of_home(&all)? else { return Ok(Some(all)) };
         let (target, wanted_ms) = match target {
             Target::Time(time) => (target, time),
             _ => (Target::Revision(Revision(all.mark.revision)), all.mark.clock_ms),
@@ -114,7 +137,7 @@ impl CellArchives<'_> {
             let is_removed = last_cells.get(slot.0).is_some_and(|cell| cell.is_removed);
             let reading = async {
                 let archive = (self.open)(name)?;
-                match archive.replay((None, target), range, new_sink).await {
+                match archive.replay_stored((None, target), range, new_sink).await {
                     Err(ArchiveError::TooNew(end)) if is_removed => {
                         self.end_of_removed(&archive, end, wanted_ms, range, new_sink).await
                     }
@@ -122,11 +145,14 @@ impl CellArchives<'_> {
                 }
             };
             let part = reading.await.map_err(|error| of_cell(name, &error))?;
-            if !part.part()?.is_some_and(|its| its.agrees(&table, slot) && its.message().part == *name) {
+            let Some(its) = part.part()?.filter(|its| its.agrees(&table, slot) && its.message().part == *name) else {
                 return Err(of_cell(
                     name,
                     &"at the requested point, the cell's archive belongs to a different cluster",
                 ));
+            };
+            if matches!(target, Target::Time(_)) && its[slot].spans != table[slot].spans {
+                return Ok(None);
             }
             all.mark.revision = all.mark.revision.max(part.mark.revision);
             all.mark.clock_ms = all.mark.clock_ms.max(part.mark.clock_ms);
@@ -135,7 +161,7 @@ impl CellArchives<'_> {
             merged.quotas.extend(part.quotas()?.into_iter().filter(|quota| !quota.prefix.is_empty()));
             all.warnings.extend(part.warnings.iter().map(|warning| format!("cell {name}: {warning}")));
         }
-        Ok(Replayed { merged: Some(merged), ..all })
+        Ok(Some(Replayed { merged: Some(merged), ..all }))
     }
 
     /// Returns the latest point at which all cells can be restored.
@@ -156,7 +182,7 @@ impl CellArchives<'_> {
         range: &KeyRange,
         new_sink: impl FnMut() -> Result<S, StorageError>,
     ) -> Result<Replayed<S>, ArchiveError> {
-        let mut part = archive.replay((None, Target::Revision(end.revision)), range, new_sink).await?;
+        let mut part = archive.replay_stored((None, Target::Revision(end.revision)), range, new_sink).await?;
         let written_ms = archive.written_ms(part.life).await?;
         if Duration::from_millis(wanted_ms.saturating_sub(written_ms)) > self.silence_max() {
             return Err(ArchiveError::TooNew(end));
@@ -179,7 +205,7 @@ impl CellArchives<'_> {
         for slot in self.others(table, range) {
             let name = &table[slot].name;
             let archive = (self.open)(name).map_err(|error| of_cell(name, &error))?;
-            let end = archive.replay((None, Target::Latest), &no_keys, || Ok(Discard)).await;
+            let end = archive.replay_stored((None, Target::Latest), &no_keys, || Ok(Discard)).await;
             let end = end.map_err(|error| of_cell(name, &error))?;
             ends.push((end.mark.revision, archive.written_ms(end.life).await?, name));
             warnings.extend(end.warnings.iter().map(|warning| format!("cell {name}: {warning}")));

@@ -41,7 +41,7 @@ impl Consensus {
     async fn log_largest(&self) {
         let mut prefix = Bytes::new();
         for depth in 1..=DEPTH_MAX {
-            let Ok(found) = self.usage(prefix).await else { return };
+            let Ok(found) = self.usage(prefix, |_| true).await else { return };
             let nearly_all = usage::bytes(&found.total.unwrap_or_default()) / 100 * 99;
             match found.children.first().filter(|it| !it.is_key && usage::bytes(it) > nearly_all && depth < DEPTH_MAX) {
                 Some(largest) => prefix = largest.name.clone(),

@@ -37,7 +37,7 @@ impl Consensus {
     pub(super) async fn ask_tenants(&self, asked: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
         let mut response = LeaderResponse::default();
         match &asked.request {
-            Some(Request::Usage(request)) => response.usage = Some(self.usage(request.prefix.clone()).await?),
+            Some(Request::Usage(request)) => response.usage = Some(self.own_usage(request.prefix.clone()).await?),
             Some(Request::Quotas(request)) => response.quotas = Some(self.quotas(request).await?),
             Some(Request::Top(_)) => response.top = Some(self.ask_home(asked).await.top.unwrap_or_else(|| self.top())),
             Some(Request::Report(report)) => {
@@ -80,14 +80,25 @@ impl Consensus {
         self.ask_apply(|reply| Question::Read(Box::new(|machine| drop(reply.send(read(machine)))))).await
     }
 
-    pub(super) async fn usage(&self, prefix: Bytes) -> Result<UsageResponse, ProposeError> {
+    /// Measures the keys that this cell owns. A move leaves it with keys and history that another cell reports.
+    async fn own_usage(&self, prefix: Bytes) -> Result<UsageResponse, ProposeError> {
+        let table = self.table().borrow().clone().filter(|table| table.has_moves());
+        let owned = table.and_then(|table| Some((table.slot_of(self.shared.config.cluster_id)?, table)));
+        self.usage(prefix, move |key| owned.as_ref().is_none_or(|(own, table)| table.owner(key) == *own)).await
+    }
+
+    pub(super) async fn usage(
+        &self,
+        prefix: Bytes,
+        is_counted: impl Fn(&[u8]) -> bool + Send + 'static,
+    ) -> Result<UsageResponse, ProposeError> {
         let turn = timeout(self.shared.config.request_timeout, self.shared.measuring.clone().lock_owned()).await;
         let turn = turn.map_err(|_| ProposeError::TooManyRequests)?;
         let events = self.events.clone();
         let (reply, answer) = oneshot::channel();
         let thread = std::thread::Builder::new().name("usage".into()).spawn(move || {
             Background::Transfer.lower_this_thread();
-            drop((reply.send(events.usage(prefix)), turn));
+            drop((reply.send(events.usage_where(prefix, is_counted)), turn));
         });
         thread.map_err(|_| ProposeError::TooManyRequests)?;
         answer.await.map_err(|_| ProposeError::Stopped)

@@ -16,6 +16,13 @@ impl EventLog {
     /// writes continue in the meantime, so the result doesn't reflect a single revision.
     #[must_use]
     pub fn usage(&self, prefix: Bytes) -> UsageResponse {
+        self.usage_where(prefix, |_| true)
+    }
+
+    /// Like [`EventLog::usage`], but only for the keys that `is_counted` accepts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn usage_where(&self, prefix: Bytes, is_counted: impl Fn(&[u8]) -> bool) -> UsageResponse {
         let range = KeyRange::prefixed(prefix.clone());
         let mut usage = Usage::new(prefix);
         let mut after = None::<Vec<u8>>;
@@ -23,6 +30,9 @@ impl EventLog {
             let (tree, resume) = (self.current().tree.lock().clone(), after.take());
             for (key, history, _) in tree.range_after(&range, resume.as_deref()).take(KEYS_PER_SNAPSHOT) {
                 let key = after.insert(key.to_vec());
+                if !is_counted(key) {
+                    continue;
+                }
                 let mut size = Size::default();
                 for version in history.between((Revision(0), 0), Revision(i64::MAX)) {
                     add_version(&mut size, key.len(), version.value_bytes());

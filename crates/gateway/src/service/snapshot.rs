@@ -14,7 +14,7 @@ use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
-use tailwater_model::{Background, EventKind};
+use tailwater_model::{Background, CellTable, EventKind};
 use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -27,12 +27,14 @@ mod asked;
 mod facts;
 mod memory;
 mod merged;
+mod moved;
 mod restore;
 
 pub use asked::unconfirmed;
 pub(crate) use asked::{Asked, refused};
 use facts::{check_names, facts};
 pub(crate) use merged::merge;
+use moved::Omitted;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 use tailwater_state::StoredState;
 use tailwater_state::machine::quotas_in;
@@ -186,6 +188,7 @@ trait Rows {
 struct Store {
     backup: Backup,
     table: Option<Table>,
+    omitted: Omitted,
 }
 
 /// A snapshot after its first pass, which computes the sizes.
@@ -201,14 +204,20 @@ struct Planned<R> {
 impl Planned<Store> {
     fn of_store(log: &EventLog, table: Option<Table>) -> Result<Self, Ended> {
         let backup = log.backup(&BackupConfig::default())?;
-        let numbers = *backup.numbers();
+        let mut numbers = *backup.numbers();
         let stored = StoredState::from_rows(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
+        let own = StoredState::table_of(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
+        let mut omitted = Omitted::default();
+        if let Some(own) = own.clone().and_then(|own| CellTable::new(own).ok()).filter(CellTable::has_moves) {
+            omitted = Omitted::find(&backup, &own)?;
+            // A detached cell may have a table that is newer than its keys.
+            numbers.compacted = numbers.compacted.max(own.last_moved_at().min(numbers.revision));
+        }
         let (facts, leases) = facts(&stored, &numbers);
         check_names(&facts.auth).map_err(Ended::Failed)?;
         let quotas = quotas_in(backup.state().iter().map(|(key, value)| (key, value)));
         let quotas = quotas.map_err(|error| Ended::Failed(unknown(error)))?;
-        let own = StoredState::table_of(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
-        Self::new(Store { backup, table: table.or(own) }, numbers.revision.0, facts, leases, quotas)
+        Self::new(Store { backup, table: table.or(own), omitted }, numbers.revision.0, facts, leases, quotas)
     }
 }
 
@@ -260,6 +269,7 @@ impl Rows for Store {
         while let Some(event) = events.next()? {
             let at = RowRevision { main: event.revision().0, sub: i64::from(event.sub()) };
             match event.kind() {
+                _ if self.omitted.contains(&event) => {}
                 EventKind::Put => each(at, Row::Put(&event.key_value()))?,
                 EventKind::Delete => each(at, Row::Delete(event.key()))?,
             }

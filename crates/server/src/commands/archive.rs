@@ -5,6 +5,7 @@ mod check;
 pub(crate) mod flags;
 mod history;
 mod maintain;
+mod owners;
 mod prefix;
 mod restore;
 mod show;

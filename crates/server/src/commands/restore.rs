@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_api::errors::COMPACTED;
-use tailwater_model::{CellTable, Scope};
+use tailwater_model::{CellTable, OpenMove, Revision, Scope};
 use tailwater_node::telemetry::{self, LogConfig};
 use tailwater_snapshot::{Change, Shape};
 
@@ -46,12 +46,23 @@ async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Ear
         "the cluster has compacted revision {revision}; use --snapshot or --archive to restore the keys from a backup"
     );
     read.with_context(|| format!("cannot read revision {revision}"))?;
-    Ok(Earlier { name: format!("revision {revision}"), keys, ttls: BTreeMap::new() })
+    Ok(Earlier { name: format!("revision {revision}"), keys, ttls: BTreeMap::new(), incomplete: None })
 }
 
 fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: bool) -> anyhow::Result<Earlier> {
     let (reader, name) = super::snapshot::open(path, false)?;
-    if let Some(table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
+    let mut incomplete = None;
+    if let Some(mut table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
+        if let Some(held) = held_copy(&table).cloned() {
+            remark(&format!(
+                "{name} has the copy that the cell {} kept after a move. It may lack keys, so none of the moved keys \
+                 are deleted.",
+                table[held.other()].name
+            ));
+            table =
+                CellTable::new(table.with_moved(&held.range, held.other(), Revision(0))).map_err(anyhow::Error::msg)?;
+            incomplete = Some(held.range);
+        }
         let owners = scope.spans().iter().flat_map(|span| table.split(span)).map(|(slot, _)| &table[slot]);
         if let Some(cell) = owners.into_iter().find(|cell| cell.is_left_out) {
             let lack = format!("{name} was saved without the cell {}, which holds some of these keys", cell.name);
@@ -92,5 +103,10 @@ fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: 
             ttls.insert(lease.id, lease.ttl);
         }
     }
-    Ok(Earlier { name: format!("revision {revision} of {name}"), keys, ttls })
+    Ok(Earlier { name: format!("revision {revision} of {name}"), keys, ttls, incomplete })
+}
+
+/// Returns the held move if a snapshot with this table has its leftover copy instead of the owner's keys.
+fn held_copy(table: &CellTable) -> Option<&OpenMove> {
+    table.open_move().filter(|open| open.is_held && table[open.owner()].is_left_out && !table[open.other()].is_left_out)
 }

@@ -70,9 +70,10 @@ impl Machine {
         self.cells.membership.as_ref().map(|cells| &cells.table)
     }
 
-    /// Returns the table of cells to include in a snapshot of this store, if some keys are held by other cells.
+    /// Returns the table of cells to include in a snapshot of this store, if some keys are held by other cells or have
+    /// ever moved.
     pub(crate) fn table_of_own_keys(&self) -> Option<Table> {
-        let table = self.table().filter(|table| table.has_several())?;
+        let table = self.table().filter(|table| table.has_several() || table.has_moves())?;
         // A restored cell isn't in its table yet.
         let own = table.slot_of(self.cluster_id).or_else(|| table.named(&table.message().part).ok());
         let mut shown = Table { detached: 0, part: String::new(), restored_at: 0, ..table.without_secret() };

@@ -195,10 +195,14 @@ impl Consensus {
             None => {}
         }
         let keys = self.inspect(Inspect::default()).await?.keys;
-        let lines = [
+        let mut lines = vec![
             format!("Make this cell a separate cluster, with its users, leases and keys: {keys}."),
             "Its leases begin to expire. Keep the other cells' clients and gateways away from it.".into(),
         ];
+        if let Some(open) = table.open_move().filter(|open| table[open.other()].name == table.message().part) {
+            let copied = super::move_plan::describe(&open.range);
+            lines.push(format!("Warning: it keeps its copy of {copied}, which may be incomplete or out of date."));
+        }
         let plan = planned(lines, false);
         if allows(request, &plan)? {
             self.step(Change::Leave(Init { name: "home".into(), secret: request.secret.clone() })).await?;

@@ -3,7 +3,7 @@
 //! | methods | go to |
 //! |---|---|
 //! | ranges, txns, puts, deletes, watches | the cells that hold their keys; a write may touch only one |
-//! | leases, compactions, users and roles | the home; then the other cells in reach hear what has changed |
+//! | leases, compactions, users and roles | the home; the other reachable cells then fetch the home state |
 //! | sizes and quotas | the cells that hold their prefix; the quotas of users go to the home |
 //! | alarms, snapshots | all cells |
 //! | members, status and the rest | this node's own cell |
@@ -349,11 +349,24 @@ impl Call<'_> {
         let table = &self.routes.table;
         let mut usage = Usage::new(request.prefix.clone());
         let owners = if request.prefix.is_empty() { table.all() } else { table.owners_of_quota(&request.prefix) };
-        let parts = try_join_all(owners.iter().map(|slot| client.unary(slot, self.method, &request, &[]))).await?;
-        for part in parts {
-            usage.merge(part);
+        let any = wanted::Wanted::default();
+        let parts = try_join_all(owners.iter().map(|slot| client.send(slot, self.method, self.message, &any))).await?;
+        for (slot, part) in owners.iter().zip(parts) {
+            // Each cell counts the keys that its own table gives it.
+            if self.has_missed_a_change(&part) || self.lacks_the_switch(slot, &part) {
+                return Err(Fault::other_cell());
+            }
+            usage.merge(Answers::of(part)?.only().await?);
         }
         Ok(reply(&usage.finish()))
+    }
+
+    /// Whether the cell in `slot` may not have heard yet that it has gained or lost the range of the open move.
+    fn lacks_the_switch(&self, slot: Slot, response: &Response<Body>) -> bool {
+        let table = &self.routes.table;
+        let switched = table.open_move().filter(|open| open.owner() == open.target);
+        switched.is_some_and(|open| [open.source, open.target].contains(&slot))
+            && response.extensions().get().is_some_and(|TableChanges(told)| *told < table.message().changes())
     }
 
     async fn quotas(&self, request: QuotasRequest) -> Result<Response<Body>, Fault> {
@@ -411,13 +424,10 @@ impl Call<'_> {
                 Fault::Other(code, format!("{text}{hint}"))
             })?;
         }
-        let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
-        client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;
-        let any = wanted::Wanted::default();
-        let calls =
-            try_join_all(all.iter().map(|slot| client.send(slot, Method::Snapshot, self.message, &any))).await?;
-        let parts = calls.into_iter().map(Answers::of).collect::<Result<_, _>>()?;
-        let mut pieces = snapshot::merge(table.clone(), all, parts)?;
+        let message = self.message.clone();
+        let open = move || open_snapshots(client.clone(), all, message.clone());
+        let first = open().await?;
+        let mut pieces = snapshot::merge(table.clone(), all, first, open)?;
         let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
         Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::service::body::framed(&piece)))))
     }
@@ -531,6 +541,16 @@ impl Call<'_> {
     fn request<M: Message + Default>(&self) -> Result<M, Fault> {
         decode(self.message.clone())
     }
+}
+
+/// Starts a snapshot in each of `slots`, once all of them have reached a revision that covers every acknowledged write.
+async fn open_snapshots(client: Client, slots: Slots, message: Bytes) -> Result<Vec<Answers>, Fault> {
+    let (revision, _) = client.gather(slots, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
+    let floor = revision.max(client.table().last_moved_at()).0;
+    client.gather(slots, &ConsultRequest { floor, ..Default::default() }).await?;
+    let any = wanted::Wanted::default();
+    let calls = try_join_all(slots.iter().map(|slot| client.send(slot, Method::Snapshot, &message, &any))).await?;
+    calls.into_iter().map(Answers::of).collect()
 }
 
 /// Whether a move affects keys in the folder `path`, which may end with a slash.

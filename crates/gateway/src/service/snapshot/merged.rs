@@ -1,6 +1,9 @@
 //! A combined snapshot of several cells. Each cell's snapshot goes to a temporary file, and their histories are merged
 //! up to a revision that all of them have reached. Users, members and leases come from the home cell, unless it is
 //! excluded.
+//!
+//! Each key comes from the cell that owns it at that revision. The result is compacted at the last move between cells,
+//! because the cell that owns the moved keys lacks their earlier history.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +13,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_model::{CellTable, Slot, Slots};
+use tailwater_model::{CellTable, OpenMove, Slot, Slots};
 use tailwater_snapshot::{
     Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError,
 };
@@ -19,9 +22,14 @@ use super::{Ended, Planned, Row, Rows, SnapshotPieces, SnapshotThread, unknown};
 use crate::wire::answers::Answers;
 use crate::wire::status::{Code, Fault};
 
+/// Maximum number of attempts. The cells' snapshots don't fit together if a compaction or a move happens between them.
+const ATTEMPTS_MAX: usize = 5;
+
 /// The snapshots of several cells.
 struct Merged {
-    table: Arc<CellTable>,
+    table: CellTable,
+    /// A move whose leftover copy stands in for the keys of an excluded cell.
+    held: Option<OpenMove>,
     files: Vec<SnapshotReader<File>>,
     /// The cell that each file came from, in table order.
     slots: Vec<Slot>,
@@ -37,19 +45,33 @@ struct Head {
     lease: i64,
 }
 
-/// Merges the `Maintenance.Snapshot` responses from the cells in `slots`. Must be called inside a tokio runtime.
+/// Merges `parts`, which are the `Maintenance.Snapshot` responses from the cells in `slots`. `open_again` asks these
+/// cells for new ones. Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// Fails if a thread can't be spawned.
-pub(crate) fn merge(table: Arc<CellTable>, slots: Slots, parts: Vec<Answers>) -> Result<SnapshotPieces, Fault> {
+pub(crate) fn merge<F: Future<Output = Result<Vec<Answers>, Fault>>>(
+    table: Arc<CellTable>,
+    slots: Slots,
+    mut parts: Vec<Answers>,
+    open_again: impl Fn() -> F + Send + 'static,
+) -> Result<SnapshotPieces, Fault> {
     SnapshotThread::start(move |thread| {
-        let downloaded = thread.runtime.block_on(async {
-            tokio::select! {
-                files = try_join_all(parts.into_iter().map(download)) => files.map_err(Ended::Failed),
-                () = thread.pieces.closed() => Err(Ended::Gone),
+        for attempt in 1..=ATTEMPTS_MAX {
+            if attempt > 1 {
+                parts = thread.runtime.block_on(open_again()).map_err(Ended::Failed)?;
             }
-        });
-        thread.send(&plan(table, slots.iter().collect(), downloaded?)?)
+            let files = thread.runtime.block_on(async {
+                tokio::select! {
+                    files = try_join_all(parts.drain(..).map(download)) => files.map_err(Ended::Failed),
+                    () = thread.pieces.closed() => Err(Ended::Gone),
+                }
+            })?;
+            if let Some(planned) = plan(newest_table(&table, &files)?, slots.iter().collect(), files)? {
+                return thread.send(&planned);
+            }
+        }
+        Err(try_again("the snapshot's revision has been compacted"))
     })
 }
 
@@ -64,10 +86,33 @@ async fn download(mut answers: Answers) -> Result<SnapshotReader<File>, Fault> {
     Ok(reader)
 }
 
-fn plan(table: Arc<CellTable>, slots: Vec<Slot>, files: Vec<SnapshotReader<File>>) -> Result<Planned<Merged>, Ended> {
+/// Returns the table with the latest step of a move that the router or any of the cells has seen.
+fn newest_table(routed: &CellTable, files: &[SnapshotReader<File>]) -> Result<CellTable, Ended> {
+    let mut newest = routed.clone();
+    for file in files {
+        let Some(its) = file.cells()?.filter(|its| its.step > newest.message().step) else { continue };
+        let its = CellTable::new(its).map_err(|error| Ended::Failed(unknown(error)))?;
+        if !routed.lacks_steps_of(&its) || its.all() != routed.all() {
+            return Err(try_again("a cell was added, replaced or removed during the snapshot"));
+        }
+        newest = its;
+    }
+    Ok(newest)
+}
+
+fn try_again(reason: &str) -> Ended {
+    Ended::Failed(Fault::Other(Code::Unavailable, format!("tailwater: {reason}; try again")))
+}
+
+/// Returns `None` if a compaction or a move has passed the last revision that all files have.
+fn plan(
+    table: CellTable,
+    slots: Vec<Slot>,
+    files: Vec<SnapshotReader<File>>,
+) -> Result<Option<Planned<Merged>>, Ended> {
     let mut facts = files[0].facts()?;
     let mut revision = i64::MAX;
-    let mut compacted = None;
+    let mut compacted = Some(table.last_moved_at().0).filter(|since| *since > 0);
     let mut quotas = Vec::new();
     for (slot, file) in slots.iter().zip(&files) {
         quotas.extend(file.quotas()?.into_iter().filter(|it| table.owners_of_quota(&it.prefix).sole() == Some(*slot)));
@@ -76,14 +121,14 @@ fn plan(table: Arc<CellTable>, slots: Vec<Slot>, files: Vec<SnapshotReader<File>
         compacted = compacted.max(own.compacted());
     }
     if compacted > Some(revision) {
-        let text = "tailwater: the snapshot's revision has been compacted; try again";
-        return Err(Ended::Failed(Fault::Other(Code::Unavailable, text.to_owned())));
+        return Ok(None);
     }
     facts.scheduled_compaction = compacted;
     facts.finished_compaction = compacted;
-    let merged = Merged { table, files, slots, revision };
+    let held = table.open_move().filter(|open| open.is_held && !slots.contains(&open.owner())).cloned();
+    let merged = Merged { table, held, files, slots, revision };
     let leases = merged.leases()?;
-    Planned::new(merged, revision, facts, leases, quotas)
+    Planned::new(merged, revision, facts, leases, quotas).map(Some)
 }
 
 impl Merged {
@@ -126,14 +171,22 @@ impl Merged {
         Ok(())
     }
 
-    /// Returns a cell's next row. Skips keys that the cell had before it joined, and that now belong to another cell.
+    /// Returns the cell whose file provides `key`.
+    fn provider(&self, key: &[u8]) -> Slot {
+        self.held
+            .as_ref()
+            .filter(|held| held.range.contains(key))
+            .map_or_else(|| self.table.owner(key), OpenMove::other)
+    }
+
+    /// Returns a cell's next row. Skips the keys of other cells, which it may have from a move or from before it joined.
     fn next(&self, slot: Slot, history: &mut History<'_, File>) -> Result<Option<Head>, SnapshotError> {
         while let Some((at, change)) = history.next()?.filter(|(at, _)| at.main <= self.revision) {
             match change {
-                Change::Put { key_value, encoded } if self.table.owner(&key_value.key) == slot => {
+                Change::Put { key_value, encoded } if self.provider(&key_value.key) == slot => {
                     return Ok(Some(Head { at, is_put: true, bytes: encoded.to_vec(), lease: key_value.lease }));
                 }
-                Change::Delete { key } if self.table.owner(&key) == slot => {
+                Change::Delete { key } if self.provider(&key) == slot => {
                     return Ok(Some(Head { at, is_put: false, bytes: key, lease: 0 }));
                 }
                 _ => {}

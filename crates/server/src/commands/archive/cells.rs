@@ -12,19 +12,11 @@ use super::{remark, say};
 pub(super) struct Chosen<'a> {
     store: &'a StoreFlags,
     /// The value of `--cell`.
-    cell: Option<&'a str>,
+    pub(super) cell: Option<&'a str>,
     /// The archive of the home cell, or of the cell named by `--cell`.
     pub(super) first: Archive,
     /// The latest table of cells, if the command reads several cells.
     pub(super) table: Option<CellTable>,
-}
-
-/// A cell that was removed from the cluster. Its keys disappeared without delete events.
-pub(super) struct Removed {
-    pub(super) name: String,
-    /// The first revision at which the cell is no longer part of the cluster.
-    pub(super) revision: Revision,
-    pub(super) archive: Archive,
 }
 
 impl<'a> Chosen<'a> {
@@ -35,14 +27,15 @@ impl<'a> Chosen<'a> {
         is_restore: bool,
         named: Archive,
     ) -> anyhow::Result<Self> {
-        let table = named.table().await?;
+        let last = named.last_table().await?;
+        let table = last.clone().filter(CellTable::has_several);
         let Some(name) = cell else {
             return Ok(Self { store, cell, first: named, table: table.filter(is_of_home) });
         };
         // The latest table may lack a cell that existed at an earlier revision.
         let unknown = table.as_ref().and_then(|table| table.named(name).err());
         let first = match open(store, name) {
-            _ if table.as_ref().is_some_and(|table| table.message().part == name) => named,
+            _ if last.is_some_and(|last| last.message().part == name) => named,
             Ok(archive) if !archive.is_empty().await? => archive,
             _ if table.is_none() && is_restore => named,
             _ => anyhow::bail!(unknown.unwrap_or_else(|| format!("the archive has no cell {name}"))),
@@ -50,35 +43,28 @@ impl<'a> Chosen<'a> {
         Ok(Self { store, cell, first, table: None })
     }
 
-    /// Returns the archives whose keys overlap `range`, each with its cell's name if several cells are selected.
-    pub(super) fn holding(&self, range: &KeyRange) -> Vec<(Option<&str>, Result<Archive, ArchiveError>)> {
+    /// Returns all archives, each with its cell's name if several cells are selected. A cell without ranges counts too,
+    /// because it may have had some.
+    pub(super) fn all(&self) -> Vec<(Option<&str>, Result<Archive, ArchiveError>)> {
         let Some(table) = &self.table else { return vec![(None, Ok(self.first.clone()))] };
-        let (key, range_end) = range.to_etcd();
-        let open = |slot| if slot == Slot::HOME { Ok(self.first.clone()) } else { open(self.store, &table[slot].name) };
-        table.owners(&key, &range_end).iter().map(|slot| (Some(&*table[slot].name), open(slot))).collect()
+        table.all().iter().map(|slot| (Some(&*table[slot].name), self.open(table, slot))).collect()
     }
 
-    /// Returns the removed cells that overlapped `range`, if their archives still exist.
-    pub(super) async fn removed(&self, range: &KeyRange) -> Result<Vec<Removed>, ArchiveError> {
-        let table = self.first.last_table().await?.filter(|it| self.cell.is_none() && is_of_home(it));
-        let mut removed = Vec::new();
-        let (key, range_end) = range.to_etcd();
-        for (slot, cell) in table.iter().flat_map(|it| it.cells()).enumerate().filter(|(_, cell)| cell.is_removed) {
-            // The cell's folder may have been deleted since its removal.
-            let Ok(archive) = open(self.store, &cell.name) else { continue };
-            // The home cell's table no longer lists the ranges of a removed cell.
-            let its = archive.table().await?;
-            if its.is_some_and(|its| its.owners(&key, &range_end).iter().any(|owner| owner == Slot(slot))) {
-                removed.push(Removed { name: cell.name.clone(), revision: Revision(cell.since), archive });
-            }
-        }
-        Ok(removed)
+    /// Opens the archive of a cell in `table`, which must come from the first archive.
+    pub(super) fn open(&self, table: &CellTable, slot: Slot) -> Result<Archive, ArchiveError> {
+        let name = &table[slot].name;
+        if *name == table.message().part { Ok(self.first.clone()) } else { open(self.store, name) }
+    }
+
+    /// Whether the command covers all cells of `table`, which must come from the first archive.
+    pub(super) fn covers_all(&self, table: &CellTable) -> bool {
+        self.cell.is_none() && is_of_home(table)
     }
 
     /// Runs a command for each archive, under a heading. A failure doesn't stop the others.
     pub(super) async fn each(&self, run: impl AsyncFn(&Archive) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut failed = Vec::new();
-        for (name, archive) in self.holding(&KeyRange::all()) {
+        for (name, archive) in self.all() {
             let Some(name) = name else { return run(&archive?).await };
             say(&format!("Cell {name}:"))?;
             if let Err(error) = async { run(&archive?).await }.await {
@@ -113,7 +99,7 @@ impl<'a> Chosen<'a> {
     /// See [`Archive::highest_revision`].
     pub(super) async fn highest_revision(&self) -> Result<Revision, ArchiveError> {
         let mut highest = Revision(0);
-        for archive in self.holding(&KeyRange::all()).into_iter().filter_map(|(_, archive)| archive.ok()) {
+        for archive in self.all().into_iter().filter_map(|(_, archive)| archive.ok()) {
             highest = highest.max(archive.highest_revision().await?);
         }
         Ok(highest)

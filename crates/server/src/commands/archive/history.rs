@@ -1,11 +1,11 @@
 //! `tailwater archive history`.
 
 use anyhow::{Context as _, ensure};
-use tailwater_archive::{Archive, ArchiveError, Change, format_time};
+use tailwater_archive::{ArchiveError, Change, format_time};
 use tailwater_model::{EventKind, KeyRange, Revision};
 use tailwater_text::size;
 
-use super::cells::Removed;
+use super::owners::Owner;
 use super::{Chosen, escaped, say};
 use crate::commands::archive::flags::HistoryFlags;
 
@@ -14,11 +14,23 @@ pub(super) async fn run(chosen: &Chosen<'_>, flags: &HistoryFlags) -> anyhow::Re
     let to = Revision(flags.to.unwrap_or(i64::MAX));
     ensure!(from <= to, "--from must not be greater than --to");
     let range = KeyRange::Key(flags.key.clone().into());
+    let mut owners = chosen.owners(flags.incarnation, &range, (from, to)).await?;
+    ensure!(
+        flags.incarnation.is_none() || chosen.table.is_none() || owners.iter().all(|owner| owner.since == Revision(0)),
+        "--incarnation requires --cell, because the key has moved and each cell has its own incarnations"
+    );
+    // Only the last owner's lines are printed as they are read.
+    let last = owners.pop_if(|owner| owner.removal.is_none());
     let mut earlier = Vec::new();
-    for cell in chosen.removed(&range).await?.iter().filter(|cell| from < cell.revision) {
-        earlier.extend(of_removed(cell, flags, (from, to)).await.with_context(|| format!("cell {}", cell.name))?);
+    for owner in &owners {
+        let lines = of_earlier(owner, flags, earlier.is_empty()).await;
+        earlier.extend(match &owner.removal {
+            Some(removal) => lines.with_context(|| format!("cell {}", removal.name))?,
+            None => lines?,
+        });
     }
     earlier.sort();
+    let is_first = earlier.is_empty();
     let mut earlier = earlier.into_iter().peekable();
     let mut printed = Ok(());
     let mut is_found = false;
@@ -28,13 +40,16 @@ pub(super) async fn run(chosen: &Chosen<'_>, flags: &HistoryFlags) -> anyhow::Re
             printed = say(&format!("{:>12}  {text}", revision.0));
         }
     };
-    let (_, archive) = chosen.holding(&range).remove(0);
-    let each = |change: Change| {
-        let line = line(&change, flags);
-        std::iter::from_fn(|| earlier.next_if(|before| before.0 < line.0)).for_each(&mut print);
-        print(line);
-    };
-    read(&archive?, flags.incarnation, flags, (from, to), each).await?;
+    if let Some(last) = &last {
+        let each = |change: Change| {
+            if is_shown(&change, last, is_first) {
+                let line = line(&change, flags);
+                std::iter::from_fn(|| earlier.next_if(|before| before.0 < line.0)).for_each(&mut print);
+                print(line);
+            }
+        };
+        read(last, flags.incarnation, flags, each).await?;
+    }
     earlier.for_each(print);
     ensure!(
         is_found,
@@ -45,35 +60,42 @@ pub(super) async fn run(chosen: &Chosen<'_>, flags: &HistoryFlags) -> anyhow::Re
     printed
 }
 
-/// Returns the output lines for the key's versions in a removed cell, and a line for the removal if the key was lost
-/// with the cell.
-async fn of_removed(
-    cell: &Removed,
+/// Returns the output lines for the key's versions in a cell that no longer has it, and a line for the cell's removal
+/// if the key was lost with the cell.
+async fn of_earlier(
+    owner: &Owner,
     flags: &HistoryFlags,
-    revisions: (Revision, Revision),
+    is_first: bool,
 ) -> Result<Vec<(Revision, String)>, ArchiveError> {
     let mut lines = Vec::new();
     let mut exists = false;
     let each = |change: Change| {
         exists = change.event.kind() == EventKind::Put;
-        lines.push(line(&change, flags));
+        if is_shown(&change, owner, is_first) {
+            lines.push(line(&change, flags));
+        }
     };
-    read(&cell.archive, None, flags, revisions, each).await?;
-    if exists && cell.revision <= revisions.1 {
-        lines.push((cell.revision, columns("unknown", &format!("removed with the cell {}", cell.name))));
+    read(owner, flags.incarnation.filter(|_| owner.removal.is_none()), flags, each).await?;
+    if let Some(removal) = owner.removal.as_ref().filter(|removal| exists && removal.revision <= owner.revisions.1) {
+        lines.push((removal.revision, columns("unknown", &format!("removed with the cell {}", removal.name))));
     }
     Ok(lines)
 }
 
-/// Passes each version in one archive to `each`, and warns about gaps.
+/// Whether a change gets a line. A change from before the cell owned the key is a move's copy of the previous owner's
+/// last version, so it is only shown if no line comes before it.
+fn is_shown(Change { event, .. }: &Change, owner: &Owner, is_first: bool) -> bool {
+    event.revision() > owner.since || is_first && event.kind() == EventKind::Put
+}
+
+/// Passes each version in one owner's archive to `each`, and warns about gaps.
 async fn read(
-    archive: &Archive,
+    owner: &Owner,
     incarnation: Option<u64>,
     flags: &HistoryFlags,
-    revisions: (Revision, Revision),
     each: impl FnMut(Change),
 ) -> Result<(), ArchiveError> {
-    let gaps = archive.history(incarnation, flags.key.clone().into(), revisions, each).await?;
+    let gaps = owner.archive.history(incarnation, flags.key.clone().into(), owner.revisions, each).await?;
     for after in &gaps {
         tracing::warn!(%after, "the archive has a gap, so versions may be missing");
     }

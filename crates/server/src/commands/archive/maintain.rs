@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use tailwater_archive::{Archive, Retention};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_model::Revision;
 use tailwater_text::size;
 
 use super::cells::shared_end;
@@ -32,7 +32,7 @@ pub(super) async fn prune(chosen: &Chosen<'_>, flags: &PruneFlags) -> anyhow::Re
     );
     let mut archives = Vec::new();
     if chosen.table.is_some() {
-        for archive in chosen.holding(&KeyRange::all()).into_iter().filter_map(|(_, archive)| archive.ok()) {
+        for archive in chosen.all().into_iter().filter_map(|(_, archive)| archive.ok()) {
             archives.push(archive.summary().await?.into_iter().flat_map(|incarnation| incarnation.stretches).collect());
         }
     }

@@ -47,6 +47,7 @@ pub(super) async fn run(
         name: describe(&replayed),
         keys: replayed.sink.1.iter().map(|(key, event)| (key.clone(), version(event))).collect(),
         ttls: replayed.state()?.leases.iter().map(|lease| (lease.id.0, lease.ttl)).collect(),
+        incomplete: None,
     };
     let plan = put_back.preview(earlier).await?;
     match archived_id.filter(|archived| *archived != put_back.cluster_id) {

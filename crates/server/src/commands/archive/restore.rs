@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_model::{CellTable, KeyRange, Revision};
 use tailwater_node::data_dir::{self, DataDir};
 use tailwater_node::peers::snapshots;
 
@@ -52,20 +52,21 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
             }
             None => bump(archive, Revision(replayed.mark.revision), asked).await?,
         };
+        let table = table_without(replayed.table()?, &flags.without);
         let revision = replayed.finish(bump)?;
         let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };
-        anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
+        anyhow::Ok((scratch, table, format!("Restored {restored}{raised}")))
     };
     if let Some(file) = &flags.snapshot {
-        let (scratch, restored) = build(file).await?;
-        save(&scratch.path().join("state"), file, table_without(archive, &flags.without)).await?;
+        let (scratch, table, restored) = build(file).await?;
+        save(&scratch.path().join("state"), file, table).await?;
         return say(&format!("{restored} to the snapshot {}", file.display()));
     }
     let config = flags.member.config()?;
     let path = &config.data_dir;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(path))?;
     DataDir::check_vacant(path)?;
-    let (scratch, restored) = build(&path.join("state")).await?;
+    let (scratch, _, restored) = build(&path.join("state")).await?;
     DataDir::found(path, founding, || {
         data_dir::move_contents(scratch.path(), path)?;
         prepare_for_others(flags.bump_revision, path, founding)
@@ -91,8 +92,8 @@ async fn bump(archive: &Chosen<'_>, restored: Revision, asked: u64) -> anyhow::R
 }
 
 /// Returns the table that records which cells were left out of a snapshot, if any were.
-fn table_without(archive: &Chosen<'_>, without: &[String]) -> Option<Table> {
-    let mut table = archive.table.as_ref().filter(|_| !without.is_empty())?.without_secret();
+fn table_without(restored: Option<CellTable>, without: &[String]) -> Option<Table> {
+    let mut table = restored.filter(|_| !without.is_empty())?.without_secret().without_moves();
     table.part.clear();
     for cell in &mut table.cells {
         cell.is_left_out = without.contains(&cell.name);

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use tailwater_archive::{Archive, IncarnationSummary, Point, Stretch, format_time};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_archive::{Archive, Difference, IncarnationSummary, Point, Stretch, format_time};
+use tailwater_model::Revision;
 use tailwater_text::size;
 
-use super::cells::{Removed, shared_end};
+use super::cells::shared_end;
+use super::owners::Removal;
 use super::{Chosen, remark, say, say_difference, with_prefix};
 use crate::commands::archive::flags::DiffFlags;
 use crate::commands::prefix;
 
 pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
     let mut all = Vec::new();
-    for (name, archive) in chosen.holding(&KeyRange::all()) {
+    for (name, archive) in chosen.all() {
         for mut incarnation in archive?.summary().await?.iter().map(incarnation_json) {
             if let Some(name) = name {
                 incarnation["cell"] = name.into();
@@ -102,16 +103,35 @@ pub(super) async fn diff(chosen: &Chosen<'_>, flags: &DiffFlags) -> anyhow::Resu
         flags.incarnation.is_none() || chosen.table.is_none(),
         "--incarnation requires --cell, because each cell has its own incarnations"
     );
-    for (_, archive) in chosen.holding(&range) {
-        keys.extend(archive?.difference(flags.incarnation, &range, revisions).await?);
-    }
-    for Removed { name, revision, .. } in chosen.removed(&range).await? {
-        if revisions.0 < revision {
+    let owners = chosen.owners(flags.incarnation, &range, revisions).await?;
+    ensure!(
+        chosen.cell.is_some() || owners.first().is_some_and(|first| first.since <= revisions.0),
+        "the archive lacks the cell that had these keys at revision {}; see `tailwater archive list`",
+        flags.from
+    );
+    for owner in &owners {
+        if let Some(Removal { name, revision }) = &owner.removal {
             remark(&format!(
                 "Warning: this leaves out cell {name}, which was removed with its keys at revision {revision}. Use \
                  --cell={name} to see its earlier changes."
             ));
+            continue;
+        }
+        let found = owner.archive.difference(flags.incarnation, &range, owner.revisions).await?;
+        for (key, later) in found.into_iter().filter(|(key, _)| owner.has(key)) {
+            let both = keys.remove(&key).map_or(Some(later), |earlier| combined(earlier, later));
+            keys.extend(both.map(|both| (key, both)));
         }
     }
     keys.iter().try_for_each(|(key, difference)| say_difference(key, *difference))
+}
+
+/// Returns how a key differs after two consecutive periods, or `None` if it exists neither before nor after them.
+fn combined(earlier: Difference, later: Difference) -> Option<Difference> {
+    match (earlier, later) {
+        (Difference::Added, Difference::Deleted) => None,
+        (Difference::Added, _) => Some(Difference::Added),
+        (_, Difference::Deleted) => Some(Difference::Deleted),
+        _ => Some(Difference::Changed),
+    }
 }

@@ -36,6 +36,8 @@ pub(crate) struct Earlier {
     pub(crate) keys: BTreeMap<Bytes, Version>,
     /// The known lease TTLs, by lease ID.
     pub(crate) ttls: BTreeMap<i64, i64>,
+    /// A range in which `keys` may lack keys that existed. Nothing is deleted there.
+    pub(crate) incomplete: Option<KeyRange>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -145,14 +147,17 @@ impl<'a> PutBack<'a> {
     /// Prints what would change. On a terminal, also shows which cluster is affected, and how many keys would be added,
     /// changed and deleted.
     pub(in crate::commands) async fn preview(&self, earlier: Earlier) -> anyhow::Result<Plan> {
-        let Earlier { name, keys, ttls } = earlier;
+        let Earlier { name, keys, ttls, incomplete } = earlier;
         if self.flags.missing
             && let Some(absent) = self.first_absent(&keys)
         {
             bail!("{absent} at {name}; nothing was written");
         }
         let chosen = keys.len();
-        let repairs = self.compare(keys).await.context("cannot read from the cluster")?;
+        let mut repairs = self.compare(keys).await.context("cannot read from the cluster")?;
+        if let Some(incomplete) = incomplete {
+            repairs.retain(|key, repair| repair.put.is_some() || !incomplete.contains(key));
+        }
         // Only warn, because an earlier run may already have deleted the keys.
         if chosen == 0 && repairs.is_empty() {
             complain("warning: no key has this prefix or name, either now or at that point");

@@ -136,6 +136,15 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
         tracing::warn!(cell = cell.name, "the snapshot was saved without this cell's keys");
     }
     let Some(name) = &flags.cell else {
+        if let Some((table, open)) = saved.as_ref().and_then(|table| Some((table, table.open_move()?)))
+            && table[open.owner()].is_left_out
+            && !table[open.other()].is_left_out
+        {
+            tracing::warn!(
+                cell = table[open.owner()].name,
+                "the snapshot was saved during a move, so it may have an incomplete copy of some of this cell's keys"
+            );
+        }
         if !flags.spans.spans().is_empty() {
             tracing::warn!(
                 "only some of the keys are being restored, and a member started on this data will serve clients as \

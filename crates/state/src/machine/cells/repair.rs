@@ -1,6 +1,6 @@
 //! The steps for replacing or removing a cell, and for leaving a cluster. Each step may be delayed or duplicated.
 
-use tailwater_api::cells::{Attach, Detached, HeldLease, Init, Inspect, Inspected, Install, Retire};
+use tailwater_api::cells::{Attach, Detached, HeldLease, Init, Inspect, Inspected, Install, MovedRange, Retire, Table};
 use tailwater_model::{CellTable, KeyRange, LeaseId, Revision, Slot};
 
 use super::home_state::decoded_auth;
@@ -151,12 +151,28 @@ impl Machine {
     pub(super) fn leave(&mut self, init: Init) -> Result<(), ApplyError> {
         let before = self.cells.membership.take_if(|own| own.slot.is_none()).ok_or_else(|| refused(CHANGED))?;
         self.init(init)?;
+        self.inherit_moves(&before.table)?;
         self.revisions_reused = true;
         // A cell that has joined but hasn't been added yet may not know the table's ID. Use 1 in that case, because 0
         // means that the cell never left.
         self.cells.membership.as_mut().expect("it is a home now").left = before.table.id().max(1);
         self.store_cells();
         self.restart_leases();
+        Ok(())
+    }
+
+    /// Notes in a new table which ranges have moved, because this cell still lacks their earlier history. Its copy of a
+    /// moving range may be the last one, so those keys become its own.
+    fn inherit_moves(&mut self, before: &CellTable) -> Result<(), ApplyError> {
+        if !before.has_moves() {
+            return Ok(());
+        }
+        let mut moved = before.message().moved.clone();
+        if let Some(open) = before.open_move().filter(|open| before[open.other()].name == before.message().part) {
+            let since = self.state.revision.max(before.last_moved_at()).next().0;
+            moved.push(MovedRange { span: Some((&open.range).into()), since });
+        }
+        self.set_table(checked_table(Table { step: before.message().step, moved, ..self.home_table()? })?);
         Ok(())
     }
 
