@@ -55,7 +55,8 @@ impl MoveStatus {
             _ => String::new(),
         };
         let reason = match open.phase() {
-            _ if !delay.is_empty() => format!("delayed: {delay}"),
+            // The home doesn't work on a held move, so its last problem is out of date.
+            _ if !delay.is_empty() && !open.is_held => format!("delayed: {delay}"),
             Phase::Copying if open.thaws > 0 => format!("the last switch failed: {}", open.reason),
             Phase::Cancelled => open.reason.clone(),
             _ => String::new(),

@@ -184,7 +184,7 @@ impl Run<'_> {
                     let home = told.into_iter().next().flatten();
                     let last = home.and_then(|home| home.links?.progress).filter(|it| it.id == id && it.pause_ms > 0);
                     if let Some(last) = last.filter(|_| ended.as_ref().is_some_and(|it| it.phase() == Phase::Moved)) {
-                        say(&format!("Keys moved: {}. They paused for {} ms.", last.keys, last.pause_ms))?;
+                        say(&format!("Keys moved: {}. The switch took {} ms.", last.keys, last.pause_ms))?;
                     }
                     return Ok(ended);
                 }
