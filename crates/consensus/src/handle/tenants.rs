@@ -82,7 +82,7 @@ impl Consensus {
 
     /// Measures the keys that this cell owns. A move leaves it with keys and history that another cell reports.
     async fn own_usage(&self, prefix: Bytes) -> Result<UsageResponse, ProposeError> {
-        let table = self.table().borrow().clone().filter(|table| table.has_moves());
+        let table = self.read_machine(|machine| machine.table().cloned()).await?.filter(|table| table.has_moves());
         let owned = table.and_then(|table| Some((table.slot_of(self.shared.config.cluster_id)?, table)));
         self.usage(prefix, move |key| owned.as_ref().is_none_or(|(own, table)| table.owner(key) == *own)).await
     }

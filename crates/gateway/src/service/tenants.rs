@@ -76,7 +76,17 @@ impl Gateway {
         let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
         self.settle(false).await?;
         self.authorize_settled(by, |rules, caller| rules.check_range(caller, Right::Read, &key, &end)).await?;
-        Ok(self.ask_about_tenants(Request::Usage(request)).await?.usage.unwrap_or_default())
+        let moved_at = || self.fanout().peek().cells.as_ref().map(|table| table.last_moved_at());
+        let before = moved_at();
+        let usage = self.ask_about_tenants(Request::Usage(request)).await?.usage.unwrap_or_default();
+        // The router judges the response by this node's table, so the leader must have counted by the same ranges.
+        if before.is_some() {
+            self.settle(false).await?;
+            if moved_at() != before {
+                return Err(Fault::other_cell());
+            }
+        }
+        Ok(usage)
     }
 
     /// `Tenants.Report`.
