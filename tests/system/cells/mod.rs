@@ -4,8 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod calls;
+mod catch_up;
 mod faults;
 mod guards;
+mod rounds;
 mod snapshots;
 pub(crate) mod support;
 mod table;

@@ -6,6 +6,7 @@
 //! A member keeps its *slot* (0, 1, …) across restarts, and a replacement inherits it. Fanouts take the slots after
 //! those of the members.
 
+mod cells;
 mod fanout;
 mod gate;
 mod joining;
@@ -100,6 +101,8 @@ struct Member {
     client: String,
     peer: SocketAddr,
     proxy: PeerProxy,
+    /// The proxy that is advertised instead of the client URL; see [`Cluster::divide`].
+    client_proxy: Option<PeerProxy>,
     /// `--initial-cluster` and `--initial-cluster-state`.
     initial: (String, &'static str),
     /// Fanout settings, or `None` for a member.
@@ -364,9 +367,10 @@ impl Cluster {
         let member = &mut self.members[slot];
         member.lives += 1;
         command.args(["--name", &member.name, "--data-dir"]).arg(&member.data);
+        let advertised = member.client_proxy.as_ref().map_or_else(|| member.client.clone(), PeerProxy::url);
         for (flag, value) in [
             ("listen-client-urls", member.client.as_str()),
-            ("advertise-client-urls", &member.client),
+            ("advertise-client-urls", &advertised),
             ("listen-peer-urls", &format!("{}://{}", self.links.scheme(), member.peer)),
             ("initial-advertise-peer-urls", &member.proxy.url()),
             ("initial-cluster", &member.initial.0),
@@ -558,6 +562,7 @@ impl Member {
             client,
             peer,
             proxy,
+            client_proxy: None,
             initial,
             fanout: None,
             environment: Vec::new(),

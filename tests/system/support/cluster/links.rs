@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::owner;
+use super::owner::Owners;
 
 /// Maximum size of one read.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -54,6 +54,7 @@ pub enum Link {
 #[derive(Clone, Debug, Default)]
 pub struct Links {
     state: Arc<Mutex<State>>,
+    owners: Arc<Mutex<Owners>>,
     /// Whether peer connections use TLS.
     is_secure: bool,
 }
@@ -111,15 +112,12 @@ impl Links {
     }
 
     /// The slot whose process holds the other end of an accepted connection.
-    async fn slot_of(&self, source: SocketAddr, accepted_at: SocketAddr) -> Option<usize> {
-        let processes: Vec<(usize, u32)> =
-            self.lock().processes.iter().map(|(&slot, &process)| (slot, process)).collect();
-        let holder = move || {
-            let socket = owner::socket_of(source, accepted_at)?;
-            processes.into_iter().find(|(_, process)| owner::holds(*process, socket))
-        };
-        let (slot, _) = tokio::task::spawn_blocking(holder).await.ok()??;
-        Some(slot)
+    fn slot_of(&self, source: SocketAddr, accepted_at: SocketAddr) -> Option<usize> {
+        let processes = self.lock().processes.clone();
+        // On a busy machine, waking another thread would take longer than the search.
+        let mut owners = self.owners.lock().expect("nobody panics with the lock");
+        let holder = owners.find(source, accepted_at, processes.values().copied())?;
+        processes.into_iter().find(|(_, process)| *process == holder).map(|(slot, _)| slot)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
@@ -181,7 +179,7 @@ async fn forward(
     links: Links,
 ) -> std::io::Result<()> {
     // Drop connections that don't come from a running node of this cluster.
-    let Some(from) = links.slot_of(source, accepted_at).await.or_else(|| links.lock().strangers) else { return Ok(()) };
+    let Some(from) = links.slot_of(source, accepted_at).or_else(|| links.lock().strangers) else { return Ok(()) };
     let (there, back) = (links.subscribe(from, to), links.subscribe(to, from));
     if matches!(*there.borrow(), Link::Cut | Link::Firewalled) || *back.borrow() == Link::Cut {
         return Ok(());

@@ -1,12 +1,45 @@
 //! Finds the process that owns a local socket.
 
+use std::collections::BTreeMap;
+use std::fs::DirEntry;
 use std::io::{self, Read as _};
 use std::net::{SocketAddr, SocketAddrV4};
 
 use socket2::{Domain, Socket, Type};
 
+/// The process of each socket that a search has come across, by inode.
+///
+/// A search through a dozen nodes takes milliseconds. If each connection needed its own, a burst of them would time out
+/// on a busy machine, and come again.
+#[derive(Debug, Default)]
+pub(super) struct Owners(BTreeMap<u64, u32>);
+
+impl Owners {
+    /// Returns the one of `processes` whose socket at `local` is connected to `remote`.
+    pub(super) fn find(
+        &mut self,
+        local: SocketAddr,
+        remote: SocketAddr,
+        processes: impl Iterator<Item = u32>,
+    ) -> Option<u32> {
+        // A socket that its process has closed has the inode 0.
+        let wanted = socket_of(local, remote).filter(|inode| *inode != 0)?;
+        if let Some(&process) = self.0.get(&wanted) {
+            return Some(process);
+        }
+        for (process, descriptor) in descriptors(processes) {
+            let Some(socket) = socket_at(&descriptor) else { continue };
+            self.0.insert(socket, process);
+            if socket == wanted {
+                return Some(process);
+            }
+        }
+        None
+    }
+}
+
 /// Returns the inode of the TCP socket at `local` that is connected to `remote`; both IPv4.
-pub(super) fn socket_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+fn socket_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
     look_up(local, remote).ok().or_else(|| scan(local, remote))
 }
@@ -42,13 +75,24 @@ fn scan(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u64> {
     rest.split_whitespace().nth(6)?.parse().ok()
 }
 
-/// Whether `process` has the socket open.
-pub(super) fn holds(process: u32, socket: u64) -> bool {
-    let Ok(files) = std::fs::read_dir(format!("/proc/{process}/fd")) else { return false };
-    let wanted = format!("socket:[{socket}]");
-    files
-        .flatten()
-        .any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == wanted.as_str()))
+/// Lists the open descriptors of `processes`, each with its process. The highest ones of each process come first,
+/// because a new socket is usually among them.
+fn descriptors(processes: impl Iterator<Item = u32>) -> impl Iterator<Item = (u32, DirEntry)> {
+    let mut all = Vec::new();
+    for process in processes {
+        let Ok(files) = std::fs::read_dir(format!("/proc/{process}/fd")) else { continue };
+        // The kernel lists them in ascending order.
+        let files: Vec<_> = files.flatten().collect();
+        all.extend(files.into_iter().rev().enumerate().map(|(rank, file)| (rank, process, file)));
+    }
+    all.sort_by_key(|(rank, ..)| *rank);
+    all.into_iter().map(|(_, process, file)| (process, file))
+}
+
+/// Returns the inode of the socket that a descriptor refers to, if it is one.
+fn socket_at(descriptor: &DirEntry) -> Option<u64> {
+    let target = std::fs::read_link(descriptor.path()).ok()?;
+    target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
 
 /// The kernel prints the four bytes as one number in the machine's byte order.

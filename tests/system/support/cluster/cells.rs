@@ -1,0 +1,38 @@
+//! Several cells whose nodes share one set of slots and links.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use tokio::net::TcpListener;
+
+use super::{Cluster, Member, PeerProxy};
+
+impl Cluster {
+    /// Makes every `size` consecutive members found a raft group of their own. Call it before any of them starts.
+    ///
+    /// Calls from gateways and other cells arrive at client ports. So each member advertises a proxy for that port too,
+    /// and a link carries everything that one node sends to another. [`Cluster::url`] stays direct.
+    ///
+    /// # Errors
+    /// When no port is free, or the limit of open files can't be raised.
+    pub async fn divide(&mut self, size: usize) -> anyhow::Result<()> {
+        for cell in self.members.chunks_mut(size) {
+            let all: Vec<String> = cell.iter().map(Member::named_url).collect();
+            for member in cell {
+                member.initial.0 = all.join(",");
+            }
+        }
+        for (slot, member) in self.members.iter_mut().enumerate() {
+            let client: SocketAddr = member.client.strip_prefix("http://").context("not an http URL")?.parse()?;
+            let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
+            member.client_proxy = Some(PeerProxy::start(listener, slot, client, self.links.clone())?);
+        }
+        // The commands that set up the cells are no nodes.
+        self.links.admit_strangers();
+        // The proxies of a dozen nodes need more than the usual 1,024 descriptors.
+        let raised = Command::new("sh").args(["-c", "prlimit --pid $PPID --nofile=$(ulimit -Hn)"]).status()?;
+        ensure!(raised.success(), "can't raise the limit of open files; install prlimit, which is part of util-linux");
+        Ok(())
+    }
+}
