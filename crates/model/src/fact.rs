@@ -74,7 +74,7 @@ impl LatestFacts {
                 Fact::Downgrade(_) => 6,
                 Fact::Cells(_) => 7,
             };
-            // A reader that caught up from the log has a table from beyond its position; see `Fact::for_catch_up`.
+            // Ignore an older table of cells. A newer one may have arrived early; see `Fact::for_catch_up`.
             if let (Fact::Cells(table), Some(Fact::Cells(known))) = (fact, &self.places[place])
                 && table.lacks_steps_of(known)
             {

@@ -30,7 +30,7 @@ async fn mistakes_are_refused_with_their_cause() {
         (home, &["add", "d", "--cell", used, "--prefix", "b1"], "overlaps: it would belong to both cells b and d"),
         (home, &["add", "d", "--cell", used, "--prefix", "d"], "the new cell has the key \"x\""),
         (home, &["add", "d", "--cell", home, "--prefix", "d"], "is already the home cell"),
-        (home, &["add", "d", "--cell", other, "--prefix", "d"], "the table has the cell b already"),
+        (home, &["add", "d", "--cell", other, "--prefix", "d"], "--cell points to the cell b"),
     ] {
         let refusal = steer(endpoint, words).unwrap_err().to_string();
         assert!(refusal.contains(cause), "{words:?}: {refusal}");

@@ -208,7 +208,12 @@ impl Consensus {
         if self.is_from_another_home(&word) {
             return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
         }
-        if self.is_news(&word) { self.step(Change::Hear(word)).await } else { Ok(Position(self.shared.applied.get())) }
+        if !self.is_news(&word) {
+            return Ok(Position(self.shared.applied.get()));
+        }
+        // The home state raises the revision. A cell that was rolled back would then answer reads at a revision whose
+        // writes it has lost.
+        self.once_confirmed(self.step(Change::Hear(word))).await
     }
 
     /// Whether the home state's table differs from the one that this cell was added to. Applying that state would hide

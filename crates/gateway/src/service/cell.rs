@@ -223,6 +223,7 @@ impl Gateway {
         self.check_cell(Keys::Txn(&TxnRequest::default()), None)?;
         self.remember();
         Ok(ConsultResponse {
+            cluster_id: self.config().cluster_id,
             revision: snapshot.cursor.revision.0,
             compacted: snapshot.compacted.0,
             table: snapshot.cells.as_ref().map(|table| table.without_secret()),
@@ -254,12 +255,18 @@ impl Gateway {
             let own = cells::Cell { name: name.unwrap_or_default(), ..self.own_cell() };
             return Ok(RepairResponse { own: Some(own), ..RepairResponse::default() });
         }
+        let plans_move = request.action() == Action::Move && request.dry_run;
+        let target = request.cells.first().filter(|_| plans_move).map(|cell| cell.name.clone());
         let request = leader_request::Request::Repair(RepairRequest { secret: new_secret(), ..request });
         let older = "tailwater: the leader is running an earlier release";
-        match self.ask_of_cells(request).await {
-            Err(fault) if fault == Fault::other_cell() => Err(Fault::Other(Code::Unimplemented, older.into())),
-            answer => Ok(answer?.repair.unwrap_or_default()),
+        let response = match self.ask_of_cells(request).await {
+            Err(fault) if fault == Fault::other_cell() => return Err(Fault::Other(Code::Unimplemented, older.into())),
+            answer => answer?.repair.unwrap_or_default(),
+        };
+        if let Some(target) = target.filter(|_| response.move_id == 0 && !response.plan.is_empty()) {
+            self.check_routes_to(&target).await?;
         }
+        Ok(response)
     }
 
     fn own_cell(&self) -> cells::Cell {

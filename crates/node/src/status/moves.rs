@@ -50,15 +50,23 @@ impl MoveStatus {
                  replace` if they are lost"
                     .to_owned()
             }
+            // This node may not have heard of the freeze.
+            _ if is_down(0) => {
+                "the home cell drives the move, but has no leader, so the keys may be paused; start its members, or run \
+                 `tailwater cells replace` if they are lost"
+                    .to_owned()
+            }
+            Phase::Moved if is_down(open.target) => ownerless(&to, &from),
+            Phase::Cancelled if is_down(open.source) => ownerless(&from, &to),
             Phase::Moved if is_down(open.source) => unswept(&from),
             Phase::Cancelled if is_down(open.target) => unswept(&to),
             _ => String::new(),
         };
         let reason = match open.phase() {
-            // The home doesn't work on a held move, so its last problem is out of date.
-            _ if !delay.is_empty() && !open.is_held => format!("delayed: {delay}"),
-            Phase::Copying if open.thaws > 0 => format!("the last switch failed: {}", open.reason),
-            Phase::Cancelled => open.reason.clone(),
+            Phase::Cancelled if delay.is_empty() || !problem.is_empty() => open.reason.clone(),
+            // The problem already says why the move waits. For a held move, the home's last delay is out of date too.
+            _ if !delay.is_empty() && problem.is_empty() => format!("delayed: {delay}"),
+            Phase::Copying | Phase::Frozen if open.thaws > 0 => format!("the last switch failed: {}", open.reason),
             _ => String::new(),
         };
         let (start, end) = KeyRange::from(open.span.as_ref()?).to_etcd();
@@ -107,7 +115,15 @@ impl MoveStatus {
 fn held(owner: &str, other: &str) -> String {
     format!(
         "the cell {owner} was replaced, so {other} keeps its copy of the moving keys, which may have writes that \
-         {owner} lacks; to delete that copy and end the move, run `tailwater cells move --accept-loss`"
+         {owner} lacks; save them with `tailwater snapshot save --without {owner}` if you need them, and then run \
+         `tailwater cells move --accept-loss`, which deletes that copy"
+    )
+}
+
+fn ownerless(owner: &str, other: &str) -> String {
+    format!(
+        "the cell {owner} owns the moving keys, but isn't serving, so {other} keeps its copy; start {owner} or, if it \
+         is lost, run `tailwater cells replace`"
     )
 }
 

@@ -106,6 +106,8 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     }
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
     let found = ask(&mut cell, None).await?;
+    checks::urls_fit(&connection.at(&flags.cell)).await?;
+    checks::has_no_other_name(&table, &mut cell, &flags.name).await?;
     // A cell that has left its cluster becomes a home cell with no other cells.
     let is_alone = |own: &Cell| {
         found

@@ -134,6 +134,9 @@ pub(crate) fn reason(error: &Error) -> String {
         _ if error.reason().contains("frame with invalid size") => {
             "the answer isn't gRPC; check the port, and whether it needs https://".into()
         }
+        _ if ["broken pipe", "Connection reset by peer"].iter().any(|text| error.reason().contains(text)) => {
+            format!("{}; if the node is running, check whether it needs http:// or https://", error.reason())
+        }
         _ => error.reason(),
     }
 }

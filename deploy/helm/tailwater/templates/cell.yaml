@@ -1,8 +1,8 @@
 {{- $cell := .Values.cell }}
 {{- if (.Values.recovery).mode }}
 {{- else if $cell.home }}
-{{- if not (and (has .Release.Name $cell.releases) (or $cell.prefixes $cell.ranges)) }}
-{{- fail "cell.home needs this release in cell.releases, and its keys in cell.prefixes or cell.ranges" }}
+{{- if not (has .Release.Name $cell.releases) }}
+{{- fail "cell.home needs this release in cell.releases" }}
 {{- end }}
 {{- $of := dict "root" . "component" "cell" }}
 # Adds this release to the home's table of cells. Both commands are safe to repeat.

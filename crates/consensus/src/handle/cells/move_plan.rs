@@ -1,9 +1,9 @@
 //! The leader's side of `tailwater cells move`: its checks, its plan, and the step that begins or cancels a move.
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join, try_join_all};
 use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::{
-    Cell, MoveRequest, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span, Table,
+    Cell, MoveRequest, MovedRange, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span, Table,
 };
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
@@ -17,7 +17,7 @@ use crate::{ApplyError, Consensus, ProposeError};
 
 /// What the move costs the clients of the moved keys.
 const PRICE: [&str; 4] = [
-    "Reads, writes and watches of these keys pause for a moment, and for at most a second while the home has a leader.",
+    "Reads, writes and watches of these keys pause for the switch, which is given up if it takes over a second.",
     "Their history counts as compacted, so their watchers list them again.",
     "Each key gets a new mod revision, so a compare with an earlier one fails once.",
     "A txn that writes must keep to the keys of one cell.",
@@ -67,11 +67,8 @@ impl Consensus {
         target: Slot,
     ) -> Result<Vec<String>, ProposeError> {
         let prepare = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare::default())));
-        let (of_target, _) = futures_util::future::try_join(
-            prepare(target),
-            try_join_all(table.all().without(target).iter().map(prepare)),
-        )
-        .await?;
+        let (of_target, _) =
+            try_join(prepare(target), try_join_all(table.all().without(target).iter().map(prepare))).await?;
         let to = &table[target].name;
         let mut plan = Vec::new();
         let mut needed = 0;
@@ -104,17 +101,36 @@ impl Consensus {
     async fn resume_move(&self, request: &RepairRequest, table: &CellTable, open: &OpenMove) -> Repaired {
         let keys = describe(&open.range);
         let line = match open.phase {
-            _ if open.is_held => format!(
-                "Delete the copy of {keys} in the cell {}. The cell {} was replaced, so that copy may have writes that \
-                 it lacks.",
-                table[open.other()].name,
-                table[open.owner()].name
-            ),
+            _ if open.is_held => return self.release_copy(request, table, open).await,
             Phase::Cancelled => format!("Wait for the end of the cancelled move of {keys}."),
             _ => format!("Wait for the move of {keys} to the cell {}, which is under way.", table[open.target].name),
         };
-        let plan = RepairResponse { move_id: open.id, ..planned([line], open.is_held) };
-        if allows(request, &plan)? && open.is_held {
+        Ok(RepairResponse { move_id: open.id, ..planned([line], false) })
+    }
+
+    /// Lets a held move delete the copy that it has kept.
+    async fn release_copy(&self, request: &RepairRequest, table: &CellTable, open: &OpenMove) -> Repaired {
+        let count = async |slot| match self.measure(table, slot, &open.range, None).await {
+            Ok(report) => report.keys.to_string(),
+            Err(_) => "unknown".to_owned(),
+        };
+        let (copied, owned) = join(count(open.other()), count(open.owner())).await;
+        let other = &table[open.other()].name;
+        let owner = &table[open.owner()].name;
+        let lines = [
+            format!(
+                "Delete the copy of {} in the cell {other}. The cell {owner} was replaced, so that copy may have \
+                 writes that it lacks.",
+                describe(&open.range)
+            ),
+            format!("Keys in that copy: {copied}. Keys of that range in the cell {owner}: {owned}."),
+            format!(
+                "To keep the copy's keys, first run `tailwater snapshot save FILE --without {owner}`, and put them \
+                 back with `tailwater restore --snapshot FILE --prefix PREFIX`."
+            ),
+        ];
+        let plan = RepairResponse { move_id: open.id, ..planned(lines, true) };
+        if allows(request, &plan)? {
             self.step_move(table, Change::Release(Release {})).await?;
         }
         Ok(plan)
@@ -130,8 +146,8 @@ impl Consensus {
             Phase::Cancelled => return self.resume_move(request, table, open).await,
             Phase::Moved => {
                 return Err(refused(format!(
-                    "it is too late to cancel, because the cell {target} already serves {keys}; when the move has \
-                     ended, move them back with --to {source}"
+                    "it is too late to cancel, because the cell {target} already owns {keys}; when the move has \
+                     ended, move them back with --to {source}. If {target} is lost, run `tailwater cells replace`"
                 )));
             }
             Phase::Copying | Phase::Frozen => {}
@@ -174,6 +190,11 @@ pub(super) fn interrupt_move(before: &CellTable, next: &mut Table, replaced: &[S
         moving.set_phase(Phase::Cancelled);
         moving.reason = "a cell was replaced".into();
         plan.push(format!("The move of {keys} is cancelled."));
+    }
+    // The old home may have switched the range, and the target may have served it, without the source knowing. Clients
+    // that saw those writes must list again.
+    if open.phase == Phase::Frozen && replaced.contains(&Slot::HOME) && replaced.contains(&open.target) {
+        next.moved.push(MovedRange { span: moving.span.clone(), since: next.version });
     }
     if replaced.contains(&open.owner()) && !replaced.contains(&open.other()) {
         moving.is_held = true;

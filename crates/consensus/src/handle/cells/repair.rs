@@ -134,8 +134,15 @@ impl Consensus {
         // A lost cell can't be swept, so removing it is the only way to end a move that has left it with a copy.
         let ends_move =
             |open: &OpenMove| open.is_decided() && open.other() == slot && inspection.healthy(slot).is_none();
-        if table.open_move().is_some_and(|open| !ends_move(open)) {
-            return Err(refused(MOVE_UNDER_WAY));
+        match table.open_move() {
+            Some(open) if open.owner() == slot && inspection.healthy(slot).is_none() => {
+                return Err(refused(format!(
+                    "keys are moving, and the cell {name} owns them; start it or, if it is lost, run `tailwater cells \
+                     replace` first"
+                )));
+            }
+            Some(open) if !ends_move(open) => return Err(refused(MOVE_UNDER_WAY)),
+            _ => {}
         }
         let has_ranges = !table[slot].spans.is_empty();
         let is_retired =

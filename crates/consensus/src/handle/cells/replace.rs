@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, RepairRequest, RepairResponse, Table};
 use tailwater_api::cells::{repair_request::Action, step::Change};
-use tailwater_model::{CellTable, KeyRange, Slot};
+use tailwater_model::{CellTable, Slot};
 
 use super::inspection::{Inspection, revision_of, table_of};
 use super::move_plan::interrupt_move;
@@ -218,7 +218,7 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
     for (slot, found) in new {
         let cell = &next.cells[slot.0];
         let restored = table_of(found).filter(|its| its.message().detached() == Detached::Restored);
-        let revision = restored.as_ref().map_or(revision_of(found), |its| its.message().restored_at);
+        let revision = restored.map_or(revision_of(found), |its| its.message().restored_at);
         let name = &cell.name;
         let urls = cell.peer_urls.join(",");
         let keys = found.keys;
@@ -232,13 +232,6 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
             plan.push(
                 "Warning: it was restored with --layout, so there is no way to verify that its backup came from this \
                  cluster."
-                    .into(),
-            );
-        }
-        if *slot == Slot::HOME && restored.is_some_and(|its| lacks_moved_keys(&its, next)) {
-            plan.push(
-                "Warning: it lacks the keys that have moved to the home since its backup. To get them, restore a \
-                 snapshot of all cells with --layout, and the output of `tailwater cells show -w layout`."
                     .into(),
             );
         }
@@ -259,18 +252,6 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
     }
     plan.push("Clients that watch these cells list again.".into());
     planned(plan, is_lossy)
-}
-
-/// Whether keys have moved to the home cell that its `restored` table still gives to another cell. Any other cell with
-/// outdated ranges is refused, but a home cell also gains ranges without keys, when a cell is removed.
-fn lacks_moved_keys(restored: &CellTable, next: &Table) -> bool {
-    let Ok(next) = CellTable::new(next.clone()) else { return false };
-    next.split(&KeyRange::all()).into_iter().any(|(owner, range)| {
-        let (key, range_end) = range.to_etcd();
-        owner == Slot::HOME
-            && next.moved_at(&key, &range_end).0 > restored.message().restored_at
-            && restored.owners(&key, &range_end).sole() != Some(Slot::HOME)
-    })
 }
 
 /// Returns an error message if the archive at `home_url` wouldn't cover a new cell.

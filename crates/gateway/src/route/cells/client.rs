@@ -32,6 +32,9 @@ const IN_REACH: Duration = Duration::from_secs(2);
 const STILL_SILENT: Duration = Duration::from_millis(50);
 /// Delay before retrying a call that had no effect.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The error if a cell advertises a client URL that leads to another cell of the same cluster.
+pub(super) const WRONG_CELL: &str = "tailwater: a cell advertises the client URL of another cell; correct the \
+                                     --advertise-client-urls of its nodes";
 
 /// A client's headers, and the routes for its call.
 #[derive(Clone)]
@@ -163,6 +166,10 @@ impl Client {
 
     pub(super) async fn consult(&self, slot: Slot, request: &ConsultRequest) -> Result<ConsultResponse, Fault> {
         let mut told: ConsultResponse = self.unary(slot, Method::Consult, request, &[]).await?;
+        // All cells share the table's secret, so any of them would accept this call.
+        if ![0, self.table()[slot].cluster_id].contains(&told.cluster_id) {
+            return Err(Fault::Other(Code::Unavailable, WRONG_CELL.into()));
+        }
         let cells = &self.routes.cells;
         cells.shared.has_auth.store(told.has_auth, Ordering::Relaxed);
         if let Some(table) = told.table.take() {

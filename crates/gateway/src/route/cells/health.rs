@@ -6,6 +6,7 @@ use tailwater_api::errors;
 use tailwater_model::{CellTable, Slot};
 
 use super::Client;
+use super::client::WRONG_CELL;
 use crate::wire::status::Fault;
 
 type Answers = [(Slot, Result<ConsultResponse, Fault>)];
@@ -50,6 +51,7 @@ fn trouble(
     let told = match answer.map_err(|fault| fault.status().1) {
         Ok(told) => told,
         Err(text) if text.starts_with(errors::DETACHED) => return found("detached", text),
+        Err(WRONG_CELL) => return found("stranger", WRONG_CELL),
         Err(_) => {
             let stranger = links.clone().find_map(|(_, links)| links.strangers.get(name))?;
             return match Detached::try_from(*stranger).ok().and_then(Detached::refusal) {

@@ -163,8 +163,10 @@ impl Client {
     /// the client's pace.
     pub(super) async fn range_stream(&self, owners: Slots, request: pb::RangeRequest) -> Result<Response<Body>, Fault> {
         let (revision, _) = self.gather(owners, &barrier(&request)).await?;
-        // Once the response has begun, the call can't be routed again.
-        if self.is_moving(&request.key, &request.range_end) {
+        // Once the response has begun, the call can't be routed again. A cell that hasn't heard of a switch yet may
+        // report a revision at which the moved keys have no history.
+        let is_before_switch = revision < self.table().moved_at(&request.key, &request.range_end);
+        if is_before_switch || self.is_moving(&request.key, &request.range_end) {
             return Err(Fault::other_cell());
         }
         let parts = self.parts(&request).into();

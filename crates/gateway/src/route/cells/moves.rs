@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::RETRY_PAUSE;
 use super::{Cells, Client, Routes};
+use crate::Gateway;
 use crate::wire::status::{Code, Fault};
 
 /// How often the home is asked for its table while a range is frozen.
@@ -35,6 +36,25 @@ impl Cells {
             }
             sleep(FROZEN_POLL).await;
         }
+    }
+}
+
+impl Gateway {
+    /// Fails unless this node can route calls to the cell `name`. A move only uses peer URLs, so it would succeed even if
+    /// no client could reach the keys afterwards.
+    pub(crate) async fn check_routes_to(&self, name: &str) -> Result<(), Fault> {
+        let Some(routes) = self.routes() else { return Ok(()) };
+        let Ok(slot) = routes.table.named(name) else { return Ok(()) };
+        let client = Client::new(routes, &HeaderMap::new(), None).patient(true);
+        let answers = client.consult_in_reach(Slots::of(slot), &ConsultRequest::default()).await;
+        if answers.iter().all(|(_, answer)| answer.is_ok()) {
+            return Ok(());
+        }
+        let text = format!(
+            "tailwater: the home cell can't reach the cell {name} at its client URLs; check the \
+             --advertise-client-urls of its nodes, the firewall and the certificates"
+        );
+        Err(Fault::Other(Code::FailedPrecondition, text))
     }
 }
 

@@ -11,8 +11,11 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, Table};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
+use tailwater_ctl::{complain, without_controls};
 use tailwater_model::{CellTable, KeyRange, Scope};
 
+use super::repair::{own_cell, status_pages};
+use crate::commands::connection::Connection;
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::tenants::QUOTAS;
 
@@ -43,6 +46,36 @@ pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyh
     let cells = table.cells.iter().chain([new]).cloned().collect();
     CellTable::new(Table { cells, ..Table::default() }).map_err(anyhow::Error::msg)?;
     Ok(true)
+}
+
+/// Fails if the URLs of `--cell` lead to different clusters. Warns if the URLs that the cell advertises don't answer;
+/// they may still be reachable from the other nodes.
+pub(super) async fn urls_fit(cell: &Connection) -> anyhow::Result<()> {
+    let pages = status_pages(cell).await;
+    let is_one = pages.windows(2).all(|pair| pair[0].node.cluster_id == pair[1].node.cluster_id);
+    ensure!(is_one, "the URLs of --cell belong to different clusters; specify only the members of the new cell");
+    let advertised: Vec<_> = pages.iter().flat_map(|page| page.node.client_urls.clone()).collect();
+    let advertised = advertised.join(",");
+    if !advertised.is_empty() && status_pages(&cell.at(&advertised)).await.is_empty() {
+        complain(&format!(
+            "warning: the new cell advertises {}, which doesn't answer from here; all nodes must reach it there",
+            without_controls(&advertised, &[])
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if `cell` already is a cell of `table`, but not the cell `name`.
+pub(super) async fn has_no_other_name(table: &Table, cell: &mut Endpoints, name: &str) -> anyhow::Result<()> {
+    // An earlier release can't identify itself. The home cell still refuses it later if its ranges differ.
+    let Ok(own) = own_cell(cell).await else { return Ok(()) };
+    let is_known = table.cells.iter().skip(1).any(|it| it.cluster_id == own.cluster_id && it.name == own.name);
+    ensure!(
+        !is_known || own.name == name,
+        "--cell points to the cell {}, which is already part of this cluster",
+        own.name
+    );
+    Ok(())
 }
 
 /// Returns the current ranges of the cell `name`, if moves explain why they differ from the `spans` that it was added

@@ -126,7 +126,7 @@ pub(crate) struct AddFlags {
 
 /// Flags of `tailwater cells move`.
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("action").args(["to", "cancel", "accept_loss"]).multiple(true).required(true)))]
+#[command(group(ArgGroup::new("action").args(["to", "cancel", "accept_loss"]).required(true)))]
 pub(crate) struct MoveFlags {
     #[command(flatten)]
     pub(crate) spans: SpanFlags,
@@ -137,7 +137,7 @@ pub(crate) struct MoveFlags {
     #[arg(long, conflicts_with_all = ["to", "prefix", "range"])]
     pub(crate) cancel: bool,
     /// Delete the copy that a move has kept because the cell with the keys was replaced
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["prefix", "range"])]
     pub(crate) accept_loss: bool,
     /// Only check, and print the plan
     #[arg(long)]

@@ -28,6 +28,8 @@ const LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a refused move is tried again, and how often.
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long the command waits for a move that needs an operator. A cell that only has an election is back by then.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// How long an endpoint may take to learn of a step that the home has made.
 const LEARNED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -36,6 +38,16 @@ struct Run<'a> {
     flags: &'a MoveFlags,
     connection: Connection,
     cluster: Endpoints,
+}
+
+/// A move that can't go on without an operator, with the cause and the remedy.
+#[derive(Debug)]
+struct Stuck(String);
+
+impl std::fmt::Display for Stuck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 /// Prints a line when the progress changes, but at most one per [`LINE_INTERVAL`].
@@ -54,11 +66,12 @@ pub(super) async fn run(flags: &MoveFlags) -> anyhow::Result<String> {
     let connection = connection::open(&flags.cluster, Purpose::Change).await?;
     let mut run = Run { flags, cluster: Endpoints::new(&connection, UPGRADE), connection };
     let table = run.table().await?;
-    // A mistyped name must not release a held copy.
+    // Report a mistyped name before waiting for an earlier move.
     if let Some(to) = &flags.to {
         table.named(to).map_err(anyhow::Error::msg)?;
     }
-    let unfinished = table.message().moving.as_ref().filter(|open| open.is_held || open.phase() == Phase::Cancelled);
+    let must_end_first = |open: &&RangeMove| open.is_held || open.phase() == Phase::Cancelled && !flags.cancel;
+    let unfinished = table.message().moving.as_ref().filter(must_end_first);
     if let Some(open) = unfinished {
         run.clean_up(table.message(), open).await?;
         if flags.dry_run {
@@ -129,7 +142,11 @@ impl Run<'_> {
         request.dry_run = false;
         let cancelled: RepairResponse = self.cluster.ask(REPAIR, &request).await?;
         ensure!(cancelled.move_id != 0, "the move has ended in the meantime; see `tailwater cells show`");
-        self.follow(cancelled.move_id, 0).await?;
+        match self.follow(cancelled.move_id, 0).await {
+            // The cancellation is final, and the table below shows what is left to do.
+            Err(error) if error.is::<Stuck>() => {}
+            ended => drop(ended?),
+        }
         Ok(format!("The move is cancelled.\n{}", self.cells().await?))
     }
 
@@ -147,7 +164,8 @@ impl Run<'_> {
             }
             ensure!(
                 self.flags.accept_loss,
-                "nothing was changed, because this plan may lose data; add --accept-loss to continue"
+                "nothing was changed, because an earlier move must end first, and that may lose data; when you no \
+                 longer need the copy, run `tailwater cells move --accept-loss` without other arguments"
             );
             let release = RepairRequest { dry_run: false, accept_loss: true, ..request };
             self.cluster.ask::<RepairResponse>(REPAIR, &release).await?;
@@ -161,10 +179,11 @@ impl Run<'_> {
     }
 
     /// Prints a move's progress until it has ended, and returns it. Returns `None` if a later move has ended too. Fails
-    /// if the move is held in a step after `released`.
+    /// if the move is stuck, or is held in a step after `released`.
     async fn follow(&mut self, id: u64, released: u64) -> anyhow::Result<Option<RangeMove>> {
         let mut progress = Progress::default();
         let mut seen_at = Instant::now();
+        let mut healthy_at = Instant::now();
         loop {
             let shown = ask(&mut self.cluster, None).await.context(GOES_ON)?;
             let table = shown.table.context(NO_TABLE)?;
@@ -174,7 +193,10 @@ impl Run<'_> {
                 Some((open, status)) => {
                     seen_at = Instant::now();
                     if status.problem.is_empty() {
+                        healthy_at = seen_at;
                         progress.print(status.summary())?;
+                    } else if healthy_at.elapsed() > STUCK_AFTER {
+                        bail!(Stuck(format!("the move is stuck: {}", status.problem)));
                     } else if !open.is_held {
                         progress.print(format!("{}; {}", status.summary(), status.problem))?;
                     }
@@ -183,7 +205,8 @@ impl Run<'_> {
                     let ended = table.last_move.filter(|ended| ended.id == id);
                     let home = told.into_iter().next().flatten();
                     let last = home.and_then(|home| home.links?.progress).filter(|it| it.id == id && it.pause_ms > 0);
-                    if let Some(last) = last.filter(|_| ended.as_ref().is_some_and(|it| it.phase() == Phase::Moved)) {
+                    let has_moved = released == 0 && ended.as_ref().is_some_and(|it| it.phase() == Phase::Moved);
+                    if let Some(last) = last.filter(|_| has_moved) {
                         say(&format!("Keys moved: {}. The switch took {} ms.", last.keys, last.pause_ms))?;
                     }
                     return Ok(ended);

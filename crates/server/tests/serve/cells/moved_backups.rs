@@ -241,11 +241,10 @@ fn a_snapshot_from_before_a_move_is_split_by_the_new_layout() {
     let restore = format!("{} --cell=home", home.save(""));
     home.ok(&move_to("home"));
     std::fs::write(home.path("layout"), home.ok("cells show -w layout")).unwrap();
-    let warning = "lacks the keys that have moved";
     home.restore(&restore);
-    cell.says(&format!("{} --dry-run", replace("home", &home)), warning);
+    cell.says(&replace("home", &home), "restore again with --layout");
     home.restore(&format!("{restore} --layout={}", home.path("layout")));
-    assert!(!cell.ok(&replace("home", &home)).contains(warning));
+    cell.ok(&replace("home", &home));
     assert_eq!(cell.all(), "m1 1");
 }
 

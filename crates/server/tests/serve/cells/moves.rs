@@ -1,5 +1,6 @@
 //! `tailwater cells move`. Unless a test says otherwise, the keys that begin with "m" move to the cell "x".
 
+mod accidents;
 mod clients;
 mod together;
 
@@ -236,7 +237,9 @@ fn replacing_the_source_cancels_a_move_and_holds_its_sweep() {
     assert_refused(moving.finish(), remedy);
     home.says("cells show", remedy);
     home.says("status --wait=0s", remedy);
-    home.refuses(MOVE_BACK, "add --accept-loss");
+    home.refuses(MOVE_BACK, "an earlier move must end first");
+    assert!(home.ok(&format!("{MOVE_BACK} --dry-run")).contains("Keys in that copy: "));
+    home.refuses(&format!("{MOVE_BACK} --accept-loss"), "cannot be used with");
     assert!(home.ok("cells move --accept-loss --dry-run").starts_with("Delete the copy"));
     home.says("cells show", remedy);
     assert!(!home.ok("cells move --accept-loss").lines().last().unwrap().contains("move"));

@@ -19,7 +19,7 @@ use super::{checked_table, refused};
 use crate::ApplyError;
 use crate::machine::Machine;
 
-/// The move is cancelled instead of being thawed for this many times, so that the range isn't paused again and again.
+/// This many failed switches cancel the move, so that the range isn't paused again and again.
 const THAWS_MAX: u32 = 3;
 
 impl Machine {

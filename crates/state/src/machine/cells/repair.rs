@@ -120,11 +120,15 @@ impl Machine {
             Some(own) if own.message().part != *name => {
                 return Err(refuse(&format!("the new cell has the data of the cell {}", own.message().part)));
             }
+            // An emptied cell has its table from another cell, which may not have heard of the last move.
+            Some(own) if own.message().detached() == Detached::Emptied => {}
             Some(own) if own.named(name).is_ok_and(|was| own[was].spans != planned[slot].spans) => {
-                return Err(refused(
-                    "the new cell was restored with different key ranges than the cluster expects; save the output \
-                     of `tailwater cells show -w layout` to a file, and restore again with --layout FILE",
-                ));
+                return Err(outdated_ranges(own));
+            }
+            Some(own) if slot == Slot::HOME && lacks_moved_keys(own, planned) => return Err(outdated_ranges(own)),
+            // The table lists no ranges for the home cell, so only its keys show that some have moved away.
+            Some(own) if planned.has_moves() && self.check_fits(planned, slot).is_err() => {
+                return Err(outdated_ranges(own));
             }
             None if self.mirror.state.involves_etcd() => {
                 return Err(refuse("the new cell is a mirror of an etcd cluster"));
@@ -187,4 +191,30 @@ impl Machine {
             self.output.leases.push(LeaseChange::Granted(id, ttl));
         }
     }
+}
+
+/// Whether keys have moved to the home cell that its `own` table still gives to another cell. Comparing the ranges isn't
+/// enough, because the home cell also gains ranges without keys, when a cell is removed.
+fn lacks_moved_keys(own: &CellTable, planned: &CellTable) -> bool {
+    let moved = planned.message().moved.iter().filter_map(|moved| moved.span.as_ref());
+    moved.flat_map(|span| planned.split(&span.into())).any(|(owner, range)| {
+        let (key, range_end) = range.to_etcd();
+        owner == Slot::HOME
+            && planned.moved_at(&key, &range_end).0 > own.message().restored_at
+            && own.owners(&key, &range_end).sole() != Some(Slot::HOME)
+    })
+}
+
+/// The error for a detached cell whose table `own` gives it other ranges than it has in the cluster now.
+fn outdated_ranges(own: &CellTable) -> ApplyError {
+    let restore = if own.message().detached() == Detached::Restored {
+        "and restore again".to_owned()
+    } else {
+        let name = &own.message().part;
+        format!("save the cell with `tailwater snapshot save --detached`, and restore that with --cell {name} and")
+    };
+    refused(format!(
+        "the new cell has different key ranges than the cluster expects; save the output of `tailwater cells show -w \
+         layout` to a file, {restore} with --layout FILE"
+    ))
 }

@@ -11,7 +11,7 @@ fn moved() -> Span {
 }
 
 impl World {
-    fn step(&self) -> u64 {
+    fn table_step(&self) -> u64 {
         self.machine.table().unwrap().message().step
     }
 
@@ -20,7 +20,7 @@ impl World {
     }
 
     fn advance(&mut self, change: Move) -> Result<(), ApplyError> {
-        self.advance_at(self.step(), change)
+        self.advance_at(self.table_step(), change)
     }
 
     fn advance_at(&mut self, step: u64, change: Move) -> Result<(), ApplyError> {
@@ -138,7 +138,7 @@ fn the_third_thaw_cancels_but_nothing_cancels_a_switch() {
 
     let (mut home, mut target, _) = copied();
     let switch = sealed(&mut home, &mut target);
-    let frozen = home.step();
+    let frozen = home.table_step();
     home.advance(switch).unwrap();
     assert!(home.advance_at(frozen, Move::Thaw("late".into())).is_err());
     assert!(home.advance(Move::Cancel("late".into())).is_err());
