@@ -11,6 +11,7 @@
 
 mod accidents;
 mod bugs;
+mod catch_up;
 mod clients;
 mod crowd;
 mod faults;
@@ -18,6 +19,7 @@ mod informer;
 mod layout;
 mod leases;
 mod links;
+mod moves;
 mod network;
 mod nodes;
 mod oracle;
@@ -32,19 +34,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub use self::bugs::CellsBug;
 use self::layout::Layout;
+use self::moves::Moves;
+pub use self::moves::{MovesBug, MovesReport, run_cell_moves};
 use self::nodes::Node;
 use self::oracle::Oracle;
 use crate::stage::Stage;
+use crate::violation::{Guarantee, broken};
 use crate::{Sink, Violation};
 
+const CLIENTS: usize = 5;
 /// How long the storm lasts, in virtual time.
 const STORM_FOR: Duration = Duration::from_secs(4);
 /// Time allowed for elections to finish, along with any calls that began during a fault.
 const CALM_FOR: Duration = Duration::from_secs(4);
+/// Timeout for anything that must eventually happen.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// `None` means that a violation was reported.
+type Done<T = ()> = Option<T>;
 
 /// The result of a multi-cell simulation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,11 +82,19 @@ pub struct CellsReport {
     pub history: u64,
 }
 
+#[derive(Clone, Copy)]
+enum Kind {
+    Fixed { bug: Option<CellsBug>, has_accidents: bool },
+    Moves { bug: Option<MovesBug>, has_accidents: bool },
+}
+
 /// The entire state of one world. No lock is held across an await, and only one thread takes the locks.
 struct World {
     stage: Stage,
     bug: Option<CellsBug>,
+    /// The cells' ranges before any of them has moved.
     layout: Layout,
+    moves: Option<Moves>,
     /// Whether cells lose data, in which case the oracle has no single history to check against.
     has_accidents: bool,
     /// Whether quiet watches can resume from a compacted revision. Disabled in half of the worlds without accidents,
@@ -101,7 +120,7 @@ struct World {
 /// # Errors
 /// Fails if the temporary directory or the runtime can't be created.
 pub fn run_cells(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::io::Result<CellsReport> {
-    run_world(seed, bug, sink, false)
+    run_world(seed, Kind::Fixed { bug, has_accidents: false }, sink, World::report)
 }
 
 /// Runs a world in which cells are emptied, restored, rolled back and moved, and an operator repairs them.
@@ -109,22 +128,23 @@ pub fn run_cells(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::i
 /// # Errors
 /// See [`run_cells`].
 pub fn run_cell_accidents(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::io::Result<CellsReport> {
-    run_world(seed, bug, sink, true)
+    run_world(seed, Kind::Fixed { bug, has_accidents: true }, sink, World::report)
 }
 
-fn run_world(
-    seed: u64,
-    bug: Option<CellsBug>,
-    sink: Option<Sink>,
-    has_accidents: bool,
-) -> std::io::Result<CellsReport> {
+fn run_world<R>(seed: u64, kind: Kind, sink: Option<Sink>, report: fn(&World) -> R) -> std::io::Result<R> {
     Stage::run(seed, sink, async |stage| {
-        let layout = Layout { cells: 2 + stage.index(3) };
+        let (bug, moves, has_accidents) = match kind {
+            Kind::Fixed { bug, has_accidents } => (bug, None, has_accidents),
+            Kind::Moves { bug, has_accidents } => (None, Some(Moves::new(&stage, bug)), has_accidents),
+        };
+        // Three cells cover all roles in a move: the home, the source and the target.
+        let layout = Layout { cells: 2 + stage.index(if moves.is_some() { 2 } else { 3 }) };
         let world = Arc::new(World {
             nodes: Mutex::new(nodes::plan(&stage, layout)),
             stage,
             bug,
             layout,
+            moves,
             has_accidents,
             resumes_quiet_watches: has_accidents || seed.is_multiple_of(2),
             is_stormy: AtomicBool::new(true),
@@ -133,16 +153,22 @@ fn run_world(
             memory: Mutex::default(),
             links: links::Links::default(),
             token: Mutex::default(),
-            oracle: Mutex::default(),
+            oracle: Mutex::new(Oracle::new(layout)),
         });
-        world
-            .executor
-            .run(async { if has_accidents { accidents::play(&world).await } else { play(&world).await } })
-            .await;
+        let playing = async {
+            if has_accidents {
+                accidents::play(&world).await;
+            } else if world.has_moves() {
+                Box::pin(moves::play(&world)).await;
+            } else {
+                play(&world).await;
+            }
+        };
+        world.executor.run(playing).await;
         for node in 0..world.node_count() {
             nodes::crash(&world, node);
         }
-        world.report()
+        report(&world)
     })
 }
 
@@ -158,12 +184,12 @@ async fn play(world: &Arc<World>) {
         tokens::enable_auth(world).await;
     }
     world.links.start_faults(world);
-    clients::start(world);
+    clients::start(world, CLIENTS);
     crowd::start(world);
     informer::start(world);
-    leases::start(world);
+    leases::start(world, &[100, 200]);
     let storm = async {
-        faults::storm(world).await;
+        faults::storm(world, STORM_FOR).await;
         world.is_stormy.store(false, Ordering::Relaxed);
     };
     let late = async {
@@ -185,6 +211,22 @@ async fn play(world: &Arc<World>) {
     polling::probe(world).await;
     leases::settle(world).await;
     informer::settle(world).await;
+}
+
+/// Retries an attempt until it succeeds.
+async fn insist<T>(world: &World, what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> Done<T> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt().await {
+            Ok(done) => return Some(done),
+            Err(text) if Instant::now() > deadline => {
+                world.judge(broken(Guarantee::Live, format!("{what}: {text}")));
+                return None;
+            }
+            Err(text) => world.trace(|| format!("{what}: {text}")),
+        }
+        sleep(world.millis(50, 300)).await;
+    }
 }
 
 impl Deref for World {

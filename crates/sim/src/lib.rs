@@ -22,9 +22,9 @@
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range of seeds. The
 //! library's entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs
 //! another kind of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one
-//! endpoint (`CELLS=1`). [`run_archive`] archives a cell and restores it (`ARCHIVE=1`). [`run_space`] fills a storage
-//! quota and then frees up space (`SPACE=1`). [`run_tenant`] simulates a tenant that tries to exceed its prefix quota
-//! (`TENANT=1`).
+//! endpoint (`CELLS=1`), and [`run_cell_moves`] moves key ranges between them (`CELLS=moves`). [`run_archive`] archives
+//! a cell and restores it (`ARCHIVE=1`). [`run_space`] fills a storage quota and then frees up space (`SPACE=1`).
+//! [`run_tenant`] simulates a tenant that tries to exceed its prefix quota (`TENANT=1`).
 
 mod archive;
 mod cells;
@@ -47,7 +47,7 @@ mod violation;
 mod world;
 
 pub use archive::{ArchiveReport, run_archive, run_archive_accidents};
-pub use cells::{CellsBug, CellsReport, run_cell_accidents, run_cells};
+pub use cells::{CellsBug, CellsReport, MovesBug, MovesReport, run_cell_accidents, run_cell_moves, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use space::{SpaceReport, run_space};

@@ -8,9 +8,9 @@ use tailwater_sim::{
     ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror, run_space,
 };
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
-use tailwater_sim::{TenantBug, run_tenant};
+use tailwater_sim::{MovesBug, TenantBug, run_cell_moves, run_tenant};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents | --space | --tenant] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --cells-moves | --archive | --archive-accidents | --space | --tenant] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -19,6 +19,7 @@ enum Kind {
     Mirror,
     Cells,
     CellAccidents,
+    CellMoves,
     Archive,
     ArchiveAccidents,
     Space,
@@ -66,6 +67,7 @@ fn arguments() -> Option<Arguments> {
             "--mirror" => arguments.kind = Kind::Mirror,
             "--cells" => arguments.kind = Kind::Cells,
             "--cells-accidents" => arguments.kind = Kind::CellAccidents,
+            "--cells-moves" => arguments.kind = Kind::CellMoves,
             "--archive" => arguments.kind = Kind::Archive,
             "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
             "--space" => arguments.kind = Kind::Space,
@@ -79,6 +81,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(cells_bugs()).is_some(),
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
+        Kind::CellMoves => arguments.bug(MovesBug::ALL).is_some(),
         Kind::Tenant => arguments.bug(TenantBug::ALL).is_some(),
         Kind::Archive | Kind::ArchiveAccidents | Kind::Space => false,
     };
@@ -127,6 +130,23 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (faults, "faults"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
+    if arguments.kind == Kind::CellMoves {
+        let report = run_cell_moves(seed, arguments.bug(MovesBug::ALL), sink)?;
+        let [copying, frozen, moved, cancelled] = report.repairs;
+        let counts = vec![
+            (report.cells.writes, "writes"),
+            (report.switches, "switches"),
+            (report.thaws, "thaws"),
+            (report.cancels, "cancels"),
+            (copying, "repairs while copying"),
+            (frozen, "while frozen"),
+            (moved, "after a switch"),
+            (cancelled, "after a cancel"),
+            (report.partial_frames, "frames from the log"),
+            (report.cells.faults, "faults"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.cells.violation, counts });
     }
     if arguments.kind == Kind::Space {
         let report = run_space(seed, sink)?;
@@ -220,6 +240,7 @@ fn main() -> ExitCode {
                 Kind::Mirror => "MIRROR=1".to_owned(),
                 Kind::Cells => "CELLS=1".to_owned(),
                 Kind::CellAccidents => "CELLS=accidents".to_owned(),
+                Kind::CellMoves => "CELLS=moves".to_owned(),
                 Kind::Archive => "ARCHIVE=1".to_owned(),
                 Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
                 Kind::Space => "SPACE=1".to_owned(),

@@ -5,6 +5,7 @@
 //! repairs, and the operator then repeats the command.
 
 mod disks;
+mod moves;
 mod witness;
 
 use std::sync::Arc;
@@ -13,17 +14,14 @@ use std::time::Duration;
 
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, repair_request::Action};
 use tailwater_api::{errors, etcdserverpb as pb};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::disks::Backup;
 use self::witness::Witness;
-use super::network::RANGE;
-use super::{World, layout, nodes};
-use crate::violation::{Guarantee, broken};
+use super::layout::name_of;
+use super::network::{RANGE, REPAIR};
+use super::{Done, World, insist, layout, nodes};
 
-const REPAIR: &str = "/tailwater.cells.v1.Repairs/Repair";
-/// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Long enough for the other cells to learn of a change that the rollback will discard. That takes at most two
 /// exchanges between the cells.
 const BACKUP_AGE: Duration = Duration::from_millis(1500);
@@ -54,9 +52,6 @@ struct Operator {
     oldest: Option<Arc<Backup>>,
 }
 
-/// `None` means that a violation was reported.
-type Done<T = ()> = Option<T>;
-
 pub(super) async fn play(world: &Arc<World>) {
     world.is_stormy.store(world.chance(500), Ordering::Relaxed);
     for node in 0..world.node_count() {
@@ -64,28 +59,13 @@ pub(super) async fn play(world: &Arc<World>) {
     }
     if layout::add_cells(world, world.layout.cells).await {
         let clusters = (0..world.layout.cells).map(Some).collect();
-        Box::pin(Operator { world: world.clone(), witness: Witness::new(world), clusters, oldest: None }.run()).await;
-    }
-}
-
-/// Retries an attempt until it succeeds.
-async fn insist<T>(world: &World, what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> Done<T> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt().await {
-            Ok(done) => return Some(done),
-            Err(text) if Instant::now() > deadline => {
-                world.judge(broken(Guarantee::Live, format!("{what}: {text}")));
-                return None;
-            }
-            Err(text) => world.trace(|| format!("{what}: {text}")),
+        let operator = Operator { world: world.clone(), witness: Witness::new(world), clusters, oldest: None };
+        if world.has_moves() {
+            Box::pin(operator.run_with_move()).await;
+        } else {
+            Box::pin(operator.run()).await;
         }
-        sleep(world.millis(50, 300)).await;
     }
-}
-
-fn name_of(slot: usize) -> String {
-    if slot == 0 { "home".into() } else { format!("c{slot}") }
 }
 
 impl Operator {
@@ -120,23 +100,32 @@ impl Operator {
         (0..self.clusters.len()).filter(|slot| self.clusters[*slot].is_some()).collect()
     }
 
-    async fn lose(&mut self, accident: Accident, slot: usize) -> Done {
+    async fn lose(&mut self, mut accident: Accident, slot: usize) -> Done {
         let world = &self.world.clone();
         let old = self.clusters[slot]?;
         let newest = Arc::new(Backup::take(world, self.witness.gateway()).await?);
         self.oldest.get_or_insert_with(|| newest.clone());
-        let backup = self.oldest.take_if(|_| accident == Accident::Disaster).unwrap_or(newest);
+        let mut backup = self.oldest.take_if(|_| accident == Accident::Disaster).unwrap_or(newest);
         let copies = (accident == Accident::RolledBack).then(|| disks::copy(world, old));
         self.witness.lease_keys().await?;
         sleep(BACKUP_AGE).await;
         self.witness.add_role().await?;
+        if world.has_moves() {
+            self.reach_any_phase(slot).await?;
+        }
 
         let slots = if accident == Accident::Disaster { self.slots() } else { vec![slot] };
-        let is_stopped = accident != Accident::Removed || world.chance(500);
+        let is_stopped = accident != Accident::Removed || world.has_moves() || world.chance(500);
         for it in slots.iter().filter_map(|slot| self.clusters[*slot]).filter(|_| is_stopped) {
             disks::stop(world, it);
         }
-        sleep(world.millis(0, 1000)).await;
+        if world.has_moves() {
+            let table = self.assess_loss(slot).await?;
+            accident = self.remedy(accident, slot, &backup.table, &table).await;
+            backup = Arc::new(backup.with_layout(&table));
+        } else {
+            sleep(world.millis(0, 1000)).await;
+        }
         match accident {
             Accident::Emptied => disks::empty(world, old),
             Accident::RolledBack => disks::put_back(world, copies?),

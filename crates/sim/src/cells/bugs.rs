@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::World;
 use super::network::{FIRST_SWAPPED, PUT, RANGE, TXN, WATCH};
 
-const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
+pub(super) const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 /// The request header that carries the revision floor, and the response header that carries the cell's revision.
 const ROUTING_HEADER: &str = "tailwater-cell";
@@ -165,6 +165,7 @@ impl World {
     }
 
     pub(super) fn spoil_response_head(&self, node: usize, path: &str, headers: &mut HeaderMap) {
+        self.hide_steps_in_head(headers);
         if self.is_unasked(node, path) {
             headers.remove(TOLD);
         }
@@ -175,7 +176,7 @@ impl World {
             return vec![encode(&ConsultResponse { revision: 1, ..decode(message) })];
         }
         if path != WATCH || self.bug.is_none() {
-            return vec![message];
+            return vec![self.hide_steps(node, path, message)];
         }
         let mut response: pb::WatchResponse = decode(message);
         if self.has(CellsBug::Early) && response.events.is_empty() && !response.created {
@@ -220,7 +221,7 @@ fn drop_floor(head: &mut Parts) {
     let Some(routing_header) = head.headers.get_mut(ROUTING_HEADER) else { return };
     let (secret, _) =
         routing_header.to_str().ok().and_then(|text| text.split_once('/')).expect("a node made the ticket");
-    *routing_header = HeaderValue::try_from(format!("{secret}/0")).expect("it was a header's value");
+    *routing_header = HeaderValue::try_from(format!("{secret}/+0")).expect("it was a header's value");
 }
 
 fn decode<M: Message + Default>(message: Bytes) -> M {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tokio::time::sleep;
 
@@ -10,12 +11,11 @@ use super::World;
 use super::layout::{self, BARE_PREFIX, GROUPS, Groups};
 use super::network::{PUT, RANGE, TXN};
 
-const CLIENTS: usize = 5;
 /// The number of keys in a group, excluding leased keys.
 const KEYS: usize = 3;
 
-pub(super) fn start(world: &Arc<World>) {
-    for _ in 0..CLIENTS {
+pub(super) fn start(world: &Arc<World>, count: usize) {
+    for _ in 0..count {
         let (world, pause_max) = (world.clone(), [30, 100, 300][world.index(3)]);
         world.clone().executor.spawn(None, async move {
             while world.is_stormy() {
@@ -30,12 +30,12 @@ pub(super) fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-fn range_of(groups: &Groups) -> pb::RangeRequest {
+pub(super) fn range_of(groups: &Groups) -> pb::RangeRequest {
     let (key, range_end) = layout::range(groups);
     pb::RangeRequest { key, range_end, ..Default::default() }
 }
 
-fn txn_of(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+pub(super) fn txn_of(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
     let success = requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
     pb::TxnRequest { success, ..Default::default() }
 }
@@ -105,25 +105,41 @@ impl World {
 
     /// Sends the request that kube-apiserver sends before a consistent list. The revision must cover the writes of all
     /// cells, even though only the home cell has closed it.
-    async fn get_bare_prefix(self: &Arc<Self>, node: usize) -> Result<(), String> {
+    pub(super) async fn get_bare_prefix(self: &Arc<Self>, node: usize) -> Result<(), String> {
         let mut call = self.begin(node, &(0..=0));
         call.least = self.begin(node, &(0..=GROUPS - 1)).least;
+        // Once ranges move, the prefix's cell may own none of the groups.
+        call.parts.retain(|_| !self.has_moves());
         let get = pb::RangeRequest { key: BARE_PREFIX.into(), ..Default::default() };
         self.answered(&call, revision(self.call::<pb::RangeResponse>(node, RANGE, &get).await?.header), None);
         Ok(())
+    }
+
+    /// Sends a range request for `groups`. If the answer is "compacted", checks that there is a reason for it.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        node: usize,
+        groups: &Groups,
+        request: &pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, String> {
+        let answer = self.call(node, RANGE, request).await;
+        if answer.as_ref().is_err_and(|text| text == errors::COMPACTED) {
+            self.told_compacted(groups, if request.revision > 0 { request.revision } else { i64::MAX });
+        }
+        answer
     }
 
     /// Lists `groups`, sometimes in pages that come from different nodes. Returns the list's revision.
     pub(super) async fn list(self: &Arc<Self>, node: usize, groups: &Groups) -> Result<i64, String> {
         let mut request = pb::RangeRequest { limit: [0, 0, 2, 5][self.index(4)], ..range_of(groups) };
         let call = self.begin(node, groups);
-        let pb::RangeResponse { header, mut kvs, mut more, .. } = self.call(node, RANGE, &request).await?;
+        let pb::RangeResponse { header, mut kvs, mut more, .. } = self.read(node, groups, &request).await?;
         request.revision = revision(header);
         self.answered(&call, request.revision, None);
         while more {
             request.key = [&kvs.last().expect("a page has a key").key[..], &[0]].concat().into();
             let node = if self.is_stormy() { self.any_node() } else { node };
-            let page: pb::RangeResponse = self.call(node, RANGE, &request).await?;
+            let page = self.read(node, groups, &request).await?;
             more = page.more;
             kvs.extend(page.kvs);
         }
@@ -134,7 +150,7 @@ impl World {
     async fn list_serializably(self: &Arc<Self>, node: usize, groups: Groups) -> Result<(), String> {
         let request = pb::RangeRequest { serializable: true, ..range_of(&groups) };
         let call = self.begin(node, &groups);
-        let pb::RangeResponse { header, kvs, .. } = self.call(node, RANGE, &request).await?;
+        let pb::RangeResponse { header, kvs, .. } = self.read(node, &groups, &request).await?;
         self.tell(&call, revision(header));
         self.listed(revision(header), &groups, kvs);
         Ok(())

@@ -16,6 +16,8 @@ use crate::violation::{Guarantee, broken};
 
 /// A pause longer than a shared watch's event retention period.
 const LONG_PAUSE: Duration = Duration::from_millis(6500);
+/// The pause in the worlds with moves, which end sooner. It is longer than most moves.
+const SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// Enough time for a few messages when there are no faults.
 const MOMENT: Duration = Duration::from_millis(100);
 /// Enough watchers that several must share a watch, given at most three replicas.
@@ -74,6 +76,8 @@ async fn read(
                     Guarantee::Reliable,
                     format!("watcher {at} is cancelled: {}", response.cancel_reason),
                 ));
+            } else {
+                world.compacted_watcher(at, response.compact_revision);
             }
             return Some(response);
         }
@@ -81,7 +85,7 @@ async fn read(
         world.trace(|| format!("watcher {at} of the crowd is at {cursor}"));
         if *pauses && world.is_stormy() && world.chance(100) {
             *pauses = false;
-            sleep(LONG_PAUSE).await;
+            sleep(if world.has_moves() { SHORT_PAUSE } else { LONG_PAUSE }).await;
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Injects and clears faults.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{STORM_FOR, World, nodes};
+use super::{World, nodes};
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub(super) enum Fault {
     Crash,
     Pause,
     Cut,
@@ -15,23 +16,30 @@ enum Fault {
 }
 
 /// Injects faults, which may overlap, and then clears them all.
-pub(super) async fn storm(world: &Arc<World>) {
-    let end = Instant::now() + STORM_FOR;
+pub(super) async fn storm(world: &Arc<World>, time: Duration) {
+    let end = Instant::now() + time;
     while Instant::now() < end {
         sleep(world.millis(100, 900)).await;
-        let node = world.index(world.node_count());
-        let fault = [Fault::Crash, Fault::Pause, Fault::Cut, Fault::Lag][world.index(4)];
-        set(world, node, fault, true);
-        world.oracle.lock().report.faults += 1;
-        let (world, lasts) = (world.clone(), world.millis(10, 1200));
-        world.clone().executor.spawn(None, async move {
-            sleep(lasts).await;
-            if world.is_stormy() {
-                set(&world, node, fault, false);
-            }
-        });
+        inject(world, world.index(world.node_count()), any(world));
     }
     heal(world);
+}
+
+pub(super) fn any(world: &World) -> Fault {
+    [Fault::Crash, Fault::Pause, Fault::Cut, Fault::Lag][world.index(4)]
+}
+
+/// Injects a fault into a node, for a random time.
+pub(super) fn inject(world: &Arc<World>, node: usize, fault: Fault) {
+    set(world, node, fault, true);
+    world.oracle.lock().report.faults += 1;
+    let (world, lasts) = (world.clone(), world.millis(10, 1200));
+    world.clone().executor.spawn(None, async move {
+        sleep(lasts).await;
+        if world.is_stormy() {
+            set(&world, node, fault, false);
+        }
+    });
 }
 
 /// Kills or pauses all members of a cell. They stay unavailable until [`heal`] is called.

@@ -83,6 +83,15 @@ impl World {
         }
     }
 
+    /// Checks that there is a reason to cancel a watcher as compacted, and at this revision.
+    pub(super) fn compacted_watcher(&self, at: usize, compacted: i64) {
+        let oracle = self.oracle.lock();
+        let groups = oracle.watched[at].groups.clone();
+        let start = oracle.watched[at].to + 1;
+        drop(oracle);
+        self.told_compacted(&groups, start.max(compacted - 1));
+    }
+
     /// Advances a watcher's cursor the same way etcd's client does, and returns the new cursor.
     pub(super) fn received(&self, at: usize, response: pb::WatchResponse) -> i64 {
         let mut oracle = self.oracle.lock();
@@ -125,8 +134,11 @@ async fn watch(world: &Arc<World>, at: usize) -> Option<End> {
             continue;
         };
         let response = response?;
-        if response.canceled {
-            return (response.compact_revision > 0).then_some(End::List);
+        if response.compact_revision > 0 {
+            world.compacted_watcher(at, response.compact_revision);
+            return Some(End::List);
+        } else if response.canceled {
+            return None;
         }
         let is_created = response.created;
         let header = revision(response.header);

@@ -20,7 +20,7 @@ pub(super) const BARE_PREFIX: &str = "/r";
 /// The time limit for adding cells.
 const ADDED_WITHIN: Duration = STORM_FOR.saturating_mul(4);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Layout {
     pub(super) cells: usize,
 }
@@ -40,6 +40,16 @@ impl Layout {
 
 pub(super) fn key(group: usize, name: impl std::fmt::Display) -> Bytes {
     format!("{BARE_PREFIX}/{group}/{name}").into()
+}
+
+/// Returns `None` for a key outside the resource.
+pub(super) fn group_of(key: &[u8]) -> Option<usize> {
+    let digit = key.strip_prefix(BARE_PREFIX.as_bytes())?.get(1)?;
+    Some(usize::from(digit - b'0'))
+}
+
+pub(super) fn name_of(slot: usize) -> String {
+    if slot == 0 { "home".into() } else { format!("c{slot}") }
 }
 
 /// Returns the start key and the range end.
@@ -86,11 +96,11 @@ async fn add_cell(world: &Arc<World>, cell: usize) -> Result<(), String> {
     };
     let own = (0..GROUPS).filter(|group| world.layout.owner(*group) == cell);
     let spans: Vec<_> = own.map(|group| range(&(group..=group))).map(|(start, end)| Span { start, end }).collect();
-    let home = steer(0, Change::Init(Init { name: "home".into(), ..Init::default() })).await?;
+    let home = steer(0, Change::Init(Init { name: name_of(0), ..Init::default() })).await?;
     let revision = home.revision;
     let home = home.table.unwrap_or_default().cells.first().cloned();
     let joined = steer(cell, Change::Join(Join { home, spans: spans.clone(), revision })).await?;
-    let new = Cell { name: format!("c{cell}"), spans, ..joined.own.unwrap_or_default() };
+    let new = Cell { name: name_of(cell), spans, ..joined.own.unwrap_or_default() };
     steer(0, Change::Add(Add { cell: Some(new), revision: joined.revision })).await?;
     world.trace(|| format!("cell {cell} is added"));
     Ok(())

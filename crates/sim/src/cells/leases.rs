@@ -17,8 +17,9 @@ const LONG_TTL: i64 = 3600;
 /// Time allowed for the cells to learn that the last leases have ended.
 const SETTLE_FOR: Duration = Duration::from_millis(600);
 
-pub(super) fn start(world: &Arc<World>) {
-    for mut id in [100, 200] {
+/// Starts a client for each of the lease IDs in `first_ids`.
+pub(super) fn start(world: &Arc<World>, first_ids: &[i64]) {
+    for mut id in first_ids.iter().copied() {
         let world = world.clone();
         world.clone().executor.spawn(None, async move {
             let mut round = 0;

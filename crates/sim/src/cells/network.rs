@@ -25,6 +25,7 @@ use super::tokens::ROOT;
 
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const REPAIR: &str = "/tailwater.cells.v1.Repairs/Repair";
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How long a client waits for a response.

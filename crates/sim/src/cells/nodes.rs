@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::World;
+use super::catch_up::CatchUp;
 use super::layout::Layout;
 use super::plane::SimPlane;
 use crate::member::listed;
@@ -280,6 +281,7 @@ struct ReadPlane {
     source: LocalSource,
     /// How far the oracle has read the source.
     observed: Cursor,
+    catch_up: Arc<CatchUp>,
     fanout: Fanout,
     parts: FanoutParts,
     is_open: bool,
@@ -313,6 +315,8 @@ impl Threads {
         }
         if !self.world.nodes.lock()[self.node].lags {
             self.serve();
+        } else if let Some(read) = self.read.as_ref().filter(|_| self.world.has_moves()) {
+            read.catch_up.begin();
         }
         if is_tick { self.parts.step_upkeep() } else { Ok(()) }
     }
@@ -328,9 +332,14 @@ impl Threads {
                 ..FanoutConfig::default()
             };
             let clock = Box::new(|| Instant::now().into_std());
-            let (fanout, parts) = tailwater_fanout::assemble(config, Arc::new(source.clone()), clock);
+            let catch_up = Arc::new(CatchUp::new(&self.world, source.clone()));
+            let (fanout, parts) = tailwater_fanout::assemble(config, catch_up.clone(), clock);
             fanout.set_resumes_quiet_watches(self.world.resumes_quiet_watches);
-            self.read = Some(ReadPlane { observed: source.tail.end(), source, fanout, parts, is_open: false });
+            self.read =
+                Some(ReadPlane { observed: source.tail.end(), source, catch_up, fanout, parts, is_open: false });
+        }
+        if let Some(read) = self.read.as_ref().filter(|_| self.world.has_moves()) {
+            self.world.observe_facts(&read.source.tail.snapshot().1);
         }
         let Some(ReadPlane { source, observed, .. }) = self.read.as_mut().filter(|_| !self.world.has_accidents) else {
             return Ok(());
@@ -342,8 +351,11 @@ impl Threads {
     }
 
     fn serve(&mut self) {
-        let Some(ReadPlane { fanout, parts, is_open, .. }) = &mut self.read else { return };
+        let Some(ReadPlane { catch_up, fanout, parts, is_open, .. }) = &mut self.read else { return };
         parts.step_tail(Duration::ZERO);
+        if catch_up.is_under_way() {
+            self.world.nodes.lock()[self.node].bell.notify_one();
+        }
         parts.step_deliver();
         while parts.step_history() {}
         if fanout.is_ready() && !std::mem::replace(is_open, true) {

@@ -11,6 +11,10 @@
 //! | `Reliable` | Over all its resumptions, a watcher gets exactly the history's events up to its cursor. So responses hold whole revisions, and no progress is too high. |
 //! | `Lease` | A key ends with its lease, in any cell, and not before. |
 //! | `Live` | A cell that is away holds up only what touches it. |
+//!
+//! Where ranges move, a key's history consists of the events of the cell that owned it at each revision. A switch must
+//! change nothing but the mod revisions of its keys, and raise those. No list or watcher of the range may reach the
+//! revision before the switch, and nothing else may count as compacted because of it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -19,9 +23,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::mvccpb::{Event, KeyValue};
-use tailwater_model::Frame;
+use tailwater_model::{Frame, KeyRange};
 
-use super::layout::{self, Groups};
+use super::layout::{self, Groups, Layout};
+use super::moves::record::Record;
 use super::{CellsBug, CellsReport, World};
 use crate::violation::{Checked, Guarantee, check};
 
@@ -33,8 +38,9 @@ type Run = (usize, u64);
 pub(super) struct Oracle {
     /// Each revision's cell and events.
     truth: BTreeMap<i64, (usize, Vec<Event>)>,
-    /// `told_of` holds the highest revision that any node has reported for each cell. `told_by` holds the highest
-    /// revision that each node has reported for any cell.
+    pub(super) moves: Record,
+    /// `told_of` holds the highest revision that any node has reported for each part; see [`Begun::parts`]. `told_by`
+    /// holds the highest revision that each node has reported for any cell.
     told_of: BTreeMap<usize, i64>,
     told_by: BTreeMap<Run, i64>,
     terms: BTreeMap<Run, u64>,
@@ -63,6 +69,9 @@ pub(super) struct Begun {
     pub(super) node: usize,
     pub(super) run: u64,
     groups: Groups,
+    /// The cells of `groups`, whose revisions are ordered across all nodes. Where ranges move, a group has no fixed
+    /// cell, so these are the groups themselves.
+    pub(super) parts: Vec<usize>,
     /// The minimum revision that the response may have.
     pub(super) least: i64,
 }
@@ -95,10 +104,13 @@ impl World {
     pub(super) fn begin(&self, node: usize, groups: &Groups) -> Begun {
         let run = self.nodes.lock()[node].run;
         let oracle = self.oracle.lock();
-        let told_of = self.layout.owners(groups).filter_map(|cell| oracle.told_of.get(&cell));
+        let parts: Vec<_> =
+            if self.has_moves() { groups.clone().collect() } else { self.layout.owners(groups).collect() };
+        let told_of = parts.iter().filter_map(|part| oracle.told_of.get(part));
         let is_counted = |teller: &Run| *teller == (node, run) || self.has(CellsBug::Gateways);
         let told_by = oracle.told_by.iter().filter(|(teller, _)| is_counted(teller)).map(|(_, told)| told);
-        Begun { node, run, groups: groups.clone(), least: told_of.chain(told_by).copied().max().unwrap_or(0) }
+        let least = told_of.chain(told_by).copied().max().unwrap_or(0);
+        Begun { node, run, groups: groups.clone(), parts, least }
     }
 
     /// Records a node's report that the cells involved in a call have reached `revision`.
@@ -106,8 +118,8 @@ impl World {
         let oracle = &mut *self.oracle.lock();
         let raise = |told: &mut i64| *told = revision.max(*told);
         raise(oracle.told_by.entry((call.node, call.run)).or_default());
-        for cell in self.layout.owners(&call.groups) {
-            raise(oracle.told_of.entry(cell).or_default());
+        for part in &call.parts {
+            raise(oracle.told_of.entry(*part).or_default());
         }
     }
 
@@ -166,23 +178,62 @@ impl World {
 }
 
 impl Oracle {
+    pub(super) fn new(layout: Layout) -> Self {
+        Self { moves: Record::new(layout), ..Self::default() }
+    }
+
     /// Returns the events in `groups` after `from`, up to `to`.
     pub(super) fn events(&self, groups: &Groups, from: i64, to: i64) -> impl Iterator<Item = &Event> {
-        let (start, end) = layout::range(groups);
-        let events = self.truth.range(from + 1..to.max(from).saturating_add(1)).flat_map(|(_, (_, events))| events);
-        events.filter(move |event| event.kv.as_ref().is_some_and(|kv| start <= kv.key && kv.key < end))
+        let range = key_range(groups);
+        self.history(from, to).filter(move |event| range.contains(key_of(event)))
     }
 
     /// Returns the keys in `groups` at `revision`.
     pub(super) fn state(&self, groups: &Groups, revision: i64) -> Vec<KeyValue> {
-        let kvs = self.events(groups, 0, revision).filter_map(|event| event.kv.as_ref());
+        self.held(&key_range(groups), revision, |key| self.moves.owner(key, revision))
+    }
+
+    /// Returns the events after `from` and up to `to`, each with its cell.
+    fn applied(&self, from: i64, to: i64) -> impl Iterator<Item = (usize, &Event)> {
+        let records = self.truth.range(from + 1..to.max(from).saturating_add(1));
+        records.flat_map(|(_, (cell, events))| events.iter().map(|event| (*cell, event)))
+    }
+
+    /// Like [`Oracle::applied`], but without the events in copies that a cell has of a moving range.
+    fn history(&self, from: i64, to: i64) -> impl Iterator<Item = &Event> {
+        let is_owned = |(cell, event): &(usize, &Event)| *cell == self.moves.owner(key_of(event), revision_of(event));
+        self.applied(from, to).filter(is_owned).map(|(_, event)| event)
+    }
+
+    /// Returns the keys in `range` at `revision`, taking each from the cell that `holder` names.
+    fn held(&self, range: &KeyRange, revision: i64, holder: impl Fn(&[u8]) -> usize) -> Vec<KeyValue> {
+        let is_wanted =
+            |(cell, event): &(usize, &Event)| range.contains(key_of(event)) && *cell == holder(key_of(event));
+        let kvs = self.applied(0, revision).filter(is_wanted).filter_map(|(_, event)| event.kv.as_ref());
         let newest: BTreeMap<_, _> = kvs.map(|kv| (&kv.key, kv)).collect();
         newest.into_values().filter(|kv| kv.version > 0).cloned().collect()
     }
 
+    fn check_switches(&self) -> Checked {
+        for switch in &self.moves.switches {
+            let last = switch.boundary - 1;
+            let old = self.held(&switch.range, last, |_| switch.source);
+            switch.check_copy(&old, &self.held(&switch.range, last, |_| switch.target))?;
+            // A client at the revision before the switch could watch on, without learning the new mod revisions.
+            let is_listed = self.lists.iter().any(|(revision, groups, _)| *revision == last && switch.affects(groups));
+            let is_watched =
+                self.watched.iter().any(|it| it.from < last && last <= it.to && switch.affects(&it.groups));
+            check(!is_listed && !is_watched, Guarantee::Reliable, || {
+                format!("a {} has reached {switch:?}", if is_listed { "list" } else { "watcher" })
+            })?;
+        }
+        Ok(())
+    }
+
     fn check(&self) -> Checked {
+        self.check_switches()?;
         let mut first_at = BTreeMap::new();
-        let kvs = self.truth.values().flat_map(|(_, events)| events).filter_map(|event| event.kv.as_ref());
+        let kvs = self.history(0, i64::MAX).filter_map(|event| event.kv.as_ref());
         for kv in kvs.filter(|kv| !kv.value.is_empty()) {
             let first = *first_at.entry(&kv.value).or_insert(kv.mod_revision);
             check(first == kv.mod_revision, Guarantee::AtMostOnce, || {
@@ -190,7 +241,7 @@ impl Oracle {
             })?;
         }
         for (revision, value) in &self.writes {
-            let events = self.truth.get(revision).into_iter().flat_map(|(_, events)| events);
+            let events = self.history(revision - 1, *revision);
             let is_kept = events.filter_map(|event| event.kv.as_ref()).any(|kv| kv.value == value);
             check(is_kept, Guarantee::Durable, || format!("the write at {revision} is not in the history"))?;
         }
@@ -213,4 +264,13 @@ impl Oracle {
         }
         Ok(())
     }
+}
+
+fn key_of(event: &Event) -> &[u8] {
+    event.kv.as_ref().map_or(&[], |kv| &kv.key)
+}
+
+fn key_range(groups: &Groups) -> KeyRange {
+    let (start, end) = layout::range(groups);
+    KeyRange::Span(start, end)
 }

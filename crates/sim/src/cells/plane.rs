@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
-use tailwater_api::cells::Cell;
+use tailwater_api::cells::{Cell, leader_request};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, Consensus, ConsensusStatus, ProposeError, Reply};
@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::World;
 use super::nodes::REQUEST_TIMEOUT;
 
+#[derive(Clone)]
 pub(super) struct SimPlane {
     world: Weak<World>,
     from: usize,
@@ -82,7 +83,8 @@ impl SimPlane {
 impl Plane for SimPlane {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         let Proposal { command, caller, floor, flow, .. } = proposal;
-        let command = command.into_owned();
+        let mut command = command.into_owned();
+        self.world().spoil_repair(&mut command);
         self.ask(move |leader| {
             leader.propose(Proposal {
                 command: Cow::Owned(command.clone()),
@@ -99,6 +101,12 @@ impl Plane for SimPlane {
             self.world().spoil_question(request);
         }
         Box::pin(async move {
+            if let Request::Cells(request) = &mut request
+                && let Some(leader_request::Request::Moving(request)) = &mut request.request
+            {
+                self.world().spoil_move_request(self.cell, request);
+                self.world().disturb(self, request).await;
+            }
             let asked = request.clone();
             let mut response = self.ask(move |leader| leader.ask_leader(asked.clone())).await?;
             if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
@@ -106,6 +114,7 @@ impl Plane for SimPlane {
                     self.world().spoil_word(request, word);
                 }
                 self.world().spoil_answer(answer);
+                self.world().spoil_move_answer(self.cell, answer);
             }
             Ok(response)
         })

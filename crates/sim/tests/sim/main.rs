@@ -4,6 +4,7 @@
 mod archives;
 mod cells;
 mod mirrors;
+mod moves;
 mod planted;
 mod space;
 mod tenant;

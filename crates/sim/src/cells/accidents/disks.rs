@@ -19,7 +19,7 @@ const WRITABLE: &str = "the world's directory can be written";
 
 /// All keys at one revision, as in a snapshot.
 pub(super) struct Backup {
-    table: CellTable,
+    pub(super) table: CellTable,
     revision: Revision,
     pub(super) keys: Vec<KeyValue>,
 }
@@ -34,6 +34,11 @@ impl Backup {
             Ok(Self { table: CellTable::new(shown.table.unwrap_or_default())?, revision: Revision(revision), keys })
         };
         insist(world, "backup", take).await
+    }
+
+    /// Returns the same keys, to be restored into the cells that `table` gives them to.
+    pub(super) fn with_layout(&self, table: &CellTable) -> Self {
+        Self { table: table.clone(), revision: self.revision, keys: self.keys.clone() }
     }
 
     /// Restores the cell in `slot`. Without a slot, restores all keys, with no table of cells.

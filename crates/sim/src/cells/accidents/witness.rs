@@ -94,7 +94,7 @@ impl Witness {
         }
     }
 
-    async fn put(&self, node: usize, group: usize, lease: i64) -> Result<(), String> {
+    pub(super) async fn put(&self, node: usize, group: usize, lease: i64) -> Result<(), String> {
         let (key, era) = (layout::key(group, self.world.random.lock().any()), self.known.lock().groups[group].era);
         let put = pb::PutRequest { key: key.clone(), lease, ..Default::default() };
         let written = revision(self.world.call::<pb::PutResponse>(node, PUT, &put).await?.header);
@@ -191,6 +191,15 @@ impl Witness {
         let name = insist(&self.world, "role add", add).await?;
         self.known.lock().roles.push(name);
         Some(())
+    }
+
+    /// Records which cell's loss would affect a group.
+    pub(super) fn set_slot(&self, group: usize, slot: usize) {
+        self.known.lock().groups[group].slot = slot;
+    }
+
+    pub(super) fn allow_relist(&self, group: usize) {
+        self.known.lock().groups[group].may_relist = true;
     }
 
     /// Accepts the loss of the cells in `slots`. From now on, they are only required to have the keys in `backup`.
