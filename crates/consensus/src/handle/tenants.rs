@@ -147,7 +147,8 @@ impl Consensus {
 
     /// The response is empty if this is the home cell, or if the home cell doesn't respond.
     async fn ask_home(&self, request: LeaderRequest) -> LeaderResponse {
-        let Some(home) = self.home() else { return LeaderResponse::default() };
+        // A new watcher may be waiting for this response, and mustn't be delayed by a home that is known to be away.
+        let Some(home) = self.home().filter(|_| !self.is_home_silent()) else { return LeaderResponse::default() };
         match timeout(REPORT_INTERVAL / 2, home.ask_leader(plane::Request::Tenants(request.into()))).await {
             Ok(Ok(plane::Response::Tenants(response))) => *response,
             _ => LeaderResponse::default(),

@@ -122,6 +122,12 @@ impl Consensus {
         Slots::of(Slot::HOME).and(other.map(Slots::of).unwrap_or_default())
     }
 
+    /// Whether the home cell didn't answer this leader's last contact.
+    pub(in crate::handle) fn is_home_silent(&self) -> bool {
+        let Some(table) = self.current_table() else { return false };
+        self.shared.cells.links.lock().silent.contains(&table[Slot::HOME].name)
+    }
+
     /// Contacts another cell. Fails only on a local error; an unreachable cell yields `Answer::Silent`.
     async fn contact(&self, cell: &Cell) -> Result<Answer, ProposeError> {
         match self.ask_cell(cell, Request::Contact(self.contact_for(cell.cluster_id).await?)).await {
