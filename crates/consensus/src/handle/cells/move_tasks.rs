@@ -9,7 +9,7 @@ use tailwater_api::cells::{Carry, EventPlace, Measure, MoveRequest, MoveResponse
 use tailwater_api::cells::{CopyReport, move_request::Task, move_step, step::Change};
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_eventlog::EventLog;
-use tailwater_model::{Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, Revision};
+use tailwater_model::{Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, LiveChunk, Revision};
 use tailwater_state::machine::{MOVES_LEVEL, RangeCopy};
 
 use super::refused;
@@ -17,6 +17,8 @@ use crate::{ApplyError, Consensus, ProposeError};
 
 /// The size of the keys and values in one carry. It bounds how long a carry delays the target's other writes.
 const CARRY_BYTES: usize = 1 << 20;
+/// The log reads several keys at a time, so large values overshoot that size. Beyond this one, keys are left for later.
+const CARRY_BYTES_MAX: usize = 8 * CARRY_BYTES;
 /// The number of keys that one request adds to a report, so that a large range can't make the request time out.
 const MEASURED_KEYS: usize = 100_000;
 /// Carries leave the quota divided by this number free, so that they never cause a NOSPACE alarm.
@@ -84,7 +86,7 @@ impl Consensus {
         // Read the revision first, so that every later change is either in the keys or above that revision.
         let next = Some(EventPlace { revision: self.events.state().revision.next().0, sub: 0 });
         let range = KeyRange::from(&span);
-        let live = self.read_log(move |log| Ok(log.live(&range, None, CARRY_BYTES, None)?)).await?;
+        let live = self.read_log(move |log| Ok(cut(log.live(&range, None, CARRY_BYTES, None)?))).await?;
         if let Some(last) = live.resume_after {
             span.end = Span::from(&KeyRange::Key(last)).end;
         }
@@ -185,6 +187,21 @@ impl Consensus {
         };
         result.map_err(|error| refused(format!("its keys can't be read: {error}")))
     }
+}
+
+/// Drops the keys that don't fit into one carry, but keeps the first.
+fn cut(mut live: LiveChunk) -> LiveChunk {
+    let mut bytes = 0;
+    let fitting = live.events.iter().take_while(|event| {
+        bytes += event.bytes().len();
+        bytes <= CARRY_BYTES_MAX
+    });
+    let kept = fitting.count().max(1);
+    if kept < live.events.len() {
+        live.events.truncate(kept);
+        live.resume_after = live.events.last().map(|last| Bytes::copy_from_slice(last.key()));
+    }
+    live
 }
 
 /// Continues or updates `base`, or starts a new report if that isn't possible.

@@ -132,3 +132,21 @@ fn a_write_may_not_cross_the_new_border_and_an_emptied_cell_is_removed_without_a
     assert_eq!(home.ok(&format!("get a --rev={first}")), "a\n1\n");
     assert!(home.server.as_ref().unwrap().resumes("a", start));
 }
+
+#[test]
+fn large_values_move_in_several_carries() {
+    let (home, cell) = home_and_spare("");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut kv = runtime.block_on(home.server.as_ref().unwrap().kv());
+    for key in 0..12u8 {
+        let put =
+            pb::PutRequest { key: format!("mbig{key}").into(), value: vec![key; 1 << 20].into(), ..Default::default() };
+        runtime.block_on(kv.put(put)).unwrap();
+    }
+    assert!(home.ok(MOVE).contains("Keys moved: 13."));
+    for key in 0..12u8 {
+        let get = pb::RangeRequest { key: format!("mbig{key}").into(), ..Default::default() };
+        assert!(runtime.block_on(kv.range(get)).unwrap().into_inner().kvs[0].value == vec![key; 1 << 20]);
+    }
+    cell.stores(13);
+}
