@@ -110,8 +110,17 @@ impl Run<'_> {
             if begun.plan.is_empty() {
                 break;
             }
-            if let Some(ended) = self.follow(begun.move_id, 0).await?.filter(|it| it.phase() == Phase::Cancelled) {
-                bail!("the move was cancelled, and its keys stay where they were: {}", ended.reason);
+            match self.follow(begun.move_id, 0).await? {
+                Some(ended) if ended.phase() == Phase::Cancelled => {
+                    bail!("the move was cancelled, and its keys stay where they were: {}", ended.reason);
+                }
+                Some(_) => {}
+                // Going on could begin a move again that an operator has just cancelled.
+                None => ensure!(
+                    is_routed(&self.table().await?, &target)?,
+                    "another move has run in the meantime, so this one may have been cancelled; see `tailwater cells \
+                     show`, or run the command again"
+                ),
             }
         }
         self.await_routes(&target).await?;
@@ -178,12 +187,13 @@ impl Run<'_> {
         self.follow(open.id, table.step).await.map(drop)
     }
 
-    /// Prints a move's progress until it has ended, and returns it. Returns `None` if a later move has ended too. Fails
-    /// if the move is stuck, or is held in a step after `released`.
+    /// Prints a move's progress until it has ended, and returns it. Returns `None` if a later move has replaced its
+    /// outcome before that was seen. Fails if the move is stuck, or is held in a step after `released`.
     async fn follow(&mut self, id: u64, released: u64) -> anyhow::Result<Option<RangeMove>> {
         let mut progress = Progress::default();
         let mut seen_at = Instant::now();
         let mut healthy_at = Instant::now();
+        let mut decided = None;
         loop {
             let shown = ask(&mut self.cluster, None).await.context(GOES_ON)?;
             let table = shown.table.context(NO_TABLE)?;
@@ -192,6 +202,7 @@ impl Run<'_> {
                 Some((open, status)) if open.is_held && table.step > released => bail!(status.problem),
                 Some((open, status)) => {
                     seen_at = Instant::now();
+                    decided = matches!(open.phase(), Phase::Moved | Phase::Cancelled).then(|| open.clone());
                     if status.problem.is_empty() {
                         healthy_at = seen_at;
                         progress.print(status.summary())?;
@@ -202,7 +213,7 @@ impl Run<'_> {
                     }
                 }
                 None if table.step > id => {
-                    let ended = table.last_move.filter(|ended| ended.id == id);
+                    let ended = table.last_move.filter(|ended| ended.id == id).or(decided);
                     let home = told.into_iter().next().flatten();
                     let last = home.and_then(|home| home.links?.progress).filter(|it| it.id == id && it.pause_ms > 0);
                     let has_moved = released == 0 && ended.as_ref().is_some_and(|it| it.phase() == Phase::Moved);
@@ -220,16 +231,7 @@ impl Run<'_> {
     /// Waits until the endpoint routes all spans of `target` to that cell.
     async fn await_routes(&mut self, target: &Cell) -> anyhow::Result<()> {
         let began = Instant::now();
-        loop {
-            let table = self.table().await?;
-            let slot = table.named(&target.name).map_err(anyhow::Error::msg)?;
-            let is_routed = |span: &Span| {
-                let (key, range_end) = KeyRange::from(span).to_etcd();
-                table.owners(&key, &range_end).sole() == Some(slot)
-            };
-            if target.spans.iter().all(is_routed) {
-                return Ok(());
-            }
+        while !is_routed(&self.table().await?, target)? {
             ensure!(
                 began.elapsed() < LEARNED_WITHIN,
                 "the endpoint doesn't route the keys to the cell {}; see `tailwater cells show`",
@@ -237,6 +239,7 @@ impl Run<'_> {
             );
             sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Warns about what is allowed, but probably not intended.
@@ -282,6 +285,16 @@ impl Progress {
         }
         Ok(())
     }
+}
+
+/// Whether `table` gives all spans of `target` to the cell with its name.
+fn is_routed(table: &CellTable, target: &Cell) -> anyhow::Result<bool> {
+    let slot = table.named(&target.name).map_err(anyhow::Error::msg)?;
+    let is_owned = |span: &Span| {
+        let (key, range_end) = KeyRange::from(span).to_etcd();
+        table.owners(&key, &range_end).sole() == Some(slot)
+    };
+    Ok(target.spans.iter().all(is_owned))
 }
 
 /// Returns a request that only asks for the plan.

@@ -51,9 +51,15 @@ impl Cell {
         Running { process, output }
     }
 
+    /// Makes all cells fetch this home's table now, as the end of a lease does. Otherwise they lag by up to 200 ms.
+    fn spread_table(&self) {
+        self.ok(&format!("lease revoke {}", self.grant(60)));
+    }
+
     /// Starts this home at a peer URL that the other cells don't know. They can't hear of a move then, so a move that
     /// begins makes no progress. Returns the command that ends this.
     fn stall_moves(&mut self) -> String {
+        self.spread_table();
         self.kill();
         let update = self.start_elsewhere();
         self.says("cells show", "link down");
@@ -139,6 +145,7 @@ fn keys_move_there_and_back_and_change_only_their_mod_revision() {
 #[test]
 fn dry_runs_and_mistakes_change_nothing() {
     let (home, cell) = home_and_spare("");
+    let new = Cell::started("");
     let plan = home.ok(&format!("{MOVE} --dry-run"));
     assert!(plan.starts_with("Move the keys that begin with m from the cell home to the cell x. Keys: 1,"), "{plan}");
     assert!(plan.contains("list them again") && plan.ends_with("Nothing was changed.\n"), "{plan}");
@@ -150,7 +157,7 @@ fn dry_runs_and_mistakes_change_nothing() {
         ("cells move --to=x", "--prefix or --range"),
         ("cells move --range n m --to=x", "end after it"),
         ("cells move --prefix=m --cancel", "cannot be used with"),
-        (&format!("cells add y --prefix=m --cell={}", cell.url()), "tailwater cells move"),
+        (&format!("cells add y --prefix=m --cell={}", new.url()), "tailwater cells move"),
     ] {
         home.refuses(line, cause);
     }

@@ -25,6 +25,7 @@ fn a_home_from_before_a_move_is_accepted_with_todays_layout() {
         );
         home.start();
         home.says(MOVE, "has the keys now");
+        home.spread_table();
         cell.ok("put m1 2");
         std::fs::write(&layout, cell.layout()).unwrap();
 
