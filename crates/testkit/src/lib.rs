@@ -1,5 +1,6 @@
 //! Test helpers shared by all crates. This crate depends on no other crate of the project, so any of them can use it.
 //!
+//! * [`command`] prepares a program without the settings of the caller's shell.
 //! * [`Process`] runs a server, and kills it when the test ends.
 //! * [`free_port`] returns a port that no other test gets.
 //! * [`wait_until`], [`until`] and [`eventually`] wait for a condition, for at most [`PATIENCE`].
@@ -9,12 +10,14 @@
 //!
 //! Everything works both with a process per test (cargo-nextest) and with a thread per test (`cargo test`).
 
+mod environment;
 mod ports;
 mod process;
 mod programs;
 mod settings;
 mod wait;
 
+pub use environment::command;
 pub use ports::free_port;
 pub use process::{Process, READY};
 pub use programs::{built, left_out, tool};
