@@ -43,6 +43,9 @@ const LONG_LOG_BYTES: u64 = 256 << 20;
 /// Each level of `base` is this many times as large as the one above. Moving a row down a level rewrites about this
 /// many rows, so a smaller ratio writes less but keeps more superseded rows.
 const BASE_LEVEL_RATIO: f64 = 5.0;
+/// The format of the table files, which every release reads. RocksDB's default may rise with an update of the library,
+/// and an earlier release would then report corruption after a rollback.
+const TABLE_FORMAT_VERSION: i32 = 7;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -387,17 +390,22 @@ fn database_options() -> Result<Options, StorageError> {
     Ok(options)
 }
 
-fn unused_options(cache: &Cache) -> Options {
+fn table_options(cache: &Cache) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
+    blocks.set_format_version(TABLE_FORMAT_VERSION);
     blocks.set_block_cache(cache);
+    blocks
+}
+
+fn unused_options(cache: &Cache) -> Options {
+    let blocks = table_options(cache);
     let mut options = Options::default();
     options.set_block_based_table_factory(&blocks);
     options
 }
 
 fn family_options(family: Family, memtable_bytes: usize, cache: &Cache) -> Options {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(cache);
+    let mut blocks = table_options(cache);
     // Index and filter blocks also count against the cache size.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
