@@ -1,6 +1,7 @@
 //! The three kinds of process (member, fanout and gateway): how each one starts, runs and drains.
 
 mod alarm;
+mod alone;
 pub mod archiving;
 pub(crate) mod describe;
 pub(crate) mod fanout_node;

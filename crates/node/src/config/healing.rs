@@ -16,6 +16,8 @@ pub(crate) struct Healing {
     pub(crate) is_on: bool,
     /// `--initial-cluster-token`, which the leader and an empty member must share.
     pub(crate) token: String,
+    /// The names in `--initial-cluster`. Empty if it is missing or malformed, which an existing data directory allows.
+    pub(crate) initial_names: Vec<String>,
     pub(crate) members_file: Option<PathBuf>,
 }
 
@@ -27,8 +29,13 @@ impl Healing {
         if members_file.is_some() && !(roles.is_member() && flags.replace_lost_members) {
             return Err("--members-file can only be used on a member, and requires --replace-lost-members".into());
         }
-        let healing =
-            Self { is_on: flags.replace_lost_members, token: flags.initial_cluster_token.clone(), members_file };
+        let named = flags.initial_cluster.as_ref().and_then(|text| named_members("initial-cluster", text).ok());
+        let healing = Self {
+            is_on: flags.replace_lost_members,
+            token: flags.initial_cluster_token.clone(),
+            initial_names: named.unwrap_or_default().into_keys().collect(),
+            members_file,
+        };
         healing.read_members().map(|_| healing)
     }
 
@@ -57,7 +64,8 @@ mod tests {
     #[test]
     fn a_member_that_is_commented_out_is_not_wanted() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let healing = Healing { is_on: true, token: String::new(), members_file: Some(file.path().into()) };
+        let members_file = Some(file.path().into());
+        let healing = Healing { is_on: true, token: String::new(), initial_names: Vec::new(), members_file };
         let names = |text: &str| {
             std::fs::write(&file, text).expect("written");
             healing.read_members().map(|members| Vec::from_iter(members.into_iter().map(|member| member.name)))

@@ -206,19 +206,30 @@ pub enum Ending {
     Signal(i32),
 }
 
-/// Waits for SIGTERM or SIGINT.
+/// Waits for SIGTERM, SIGINT or SIGHUP. A process that ignores SIGHUP keeps ignoring it.
 ///
 /// # Errors
 /// Fails if the signal handlers can't be installed.
 pub async fn told_to_end() -> anyhow::Result<Ending> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = hangup_ends_process().then(|| signal(SignalKind::hangup())).transpose()?;
     let (kind, name) = tokio::select! {
         _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
         _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),
+        Some(()) = async { hangup.as_mut()?.recv().await } => (SignalKind::hangup(), "hangup"),
     };
     tracing::info!(signal = name, "received signal; shutting down");
     Ok(Ending::Signal(kind.as_raw_value()))
+}
+
+/// Whether SIGHUP would end this process. It doesn't under `nohup`, or for PID 1 in a container.
+fn hangup_ends_process() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    let bit = 1_u128 << (libc::SIGHUP - 1);
+    std::process::id() != 1 && ignored.is_some_and(|ignored| ignored & bit == 0)
 }
 
 /// Exits without running exit handlers. The handlers could destroy objects while a thread is still reading the

@@ -24,7 +24,7 @@ use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, old_data};
 use crate::node::host::{Ending, Host, told_to_end};
-use crate::node::{alarm, archiving, mirroring, remedy};
+use crate::node::{alarm, alone, archiving, mirroring, remedy};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
@@ -83,7 +83,7 @@ pub(crate) struct MemberNode {
     /// Whether this member is quarantined: it rejects clients because its data has diverged from the cluster's.
     is_quarantined: watch::Receiver<bool>,
     /// Keeps the data directory locked.
-    _data_dir: DataDir,
+    data_dir: DataDir,
     /// Names and peer URLs of the other initial members.
     others: String,
     consensus: Consensus,
@@ -141,6 +141,7 @@ impl MemberNode {
                         compaction,
                         self.keep_members(),
                         self.keep_alarm(),
+                        self.report_if_alone(),
                         self.keep_mirror_led(),
                         check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
                     )
@@ -192,6 +193,11 @@ impl MemberNode {
         if self.config.disarms_nospace {
             alarm::end_when_there_is_room(&self.consensus, &*self.write_plane).await;
         }
+    }
+
+    async fn report_if_alone(&self) {
+        let names = &self.config.healing.initial_names;
+        alone::report(&self.data_dir.members, names, &self.peer.directory(), &self.problems).await;
     }
 
     /// Deletes or keeps the predecessor's data once this member is a voter, and then keeps applying `--members-file`.

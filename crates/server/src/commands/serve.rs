@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use signal_hook::consts::SIGHUP;
 use tailwater_node::config::Config;
 use tailwater_node::etcd_name::{self, Note};
 use tailwater_node::flags::Flags;
@@ -27,6 +28,9 @@ pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
     match serve(config) {
         // Like etcd, let the parent process see which signal terminated this process.
         Ok(Ending::Signal(signal)) if as_etcd => host::end_by(signal),
+        // Nobody sends SIGHUP to stop a service for good. A service manager restarts it only after a failure, and
+        // systemd counts death by this signal as a success, so exit with the status that a shell would report.
+        Ok(Ending::Signal(SIGHUP)) => host::end_at_once(128 + SIGHUP),
         Ok(Ending::Again) => {
             data_dir::original_umask().map(rustix::process::umask);
             let error = host::begin_again();

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
+mod alone;
 mod archive;
 mod cells;
 mod checks;
@@ -15,6 +16,7 @@ mod etcd_name;
 mod first_start;
 mod flags;
 mod grpc;
+mod hangup;
 mod healing;
 mod http;
 mod idle;

@@ -135,7 +135,7 @@ impl MemberNode {
             _tasks: tasks,
             archiving,
             is_quarantined,
-            _data_dir: data_dir,
+            data_dir,
             others,
             consensus,
             source,
