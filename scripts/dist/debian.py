@@ -17,9 +17,8 @@ SETTINGS = {
 
 
 def unit(entry: Entry) -> Entry:
-    """A unit with the user that the package makes, so that both units can read the same keys."""
-    text = (entry.content or b"").replace(b"DynamicUser=yes\n", b"DynamicUser=yes\nUser=tailwater\n")
-    return Entry(f"usr/lib/systemd/system/{Path(entry.path).name}", text)
+    """A unit, where systemd looks for those of packages."""
+    return Entry(f"usr/lib/systemd/system/{Path(entry.path).name}", entry.content)
 
 
 def named(entry: Entry) -> Entry:

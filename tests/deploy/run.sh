@@ -39,6 +39,13 @@ else
   left_out 'the files of a release (they are packed on Debian, and tried by root)' || failed=1
 fi
 
+echo '== the units and the package'
+if missing=$("$here/units/machine.sh" --check); then
+  TAILWATER_BIN=$binary PYTHONDONTWRITEBYTECODE=1 python3 "$here/units/test_units.py" || failed=1
+else
+  left_out "the units under systemd (they need $missing)" || failed=1
+fi
+
 echo '== deploy'
 if command -v go >/dev/null; then
   cd "$here"

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use tailwater_testkit::left_out;
+use tailwater_testkit::{command, left_out};
 use tailwater_tests::{Kind, program};
 
 use super::{read, root};
 
 fn in_namespaces() -> Command {
-    let mut unshare = Command::new("unshare");
+    let mut unshare = command("unshare");
     unshare.args(["-rnmpf", "--kill-child", "--mount-proc"]);
     unshare
 }

@@ -1,0 +1,300 @@
+"""Installs and upgrades the units and the Debian package under a real systemd, on a new machine for each test.
+
+The folder 0.3.0 has that release's units and scripts. Earlier releases use the same users and paths.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+sys.path.insert(0, str(ROOT / "scripts/dist"))
+
+import archives
+import debian
+
+PATIENCE_SECONDS = 120
+UNITS = ("tailwater", "tailwater-fanout")
+MEMBER, FANOUT = UNITS
+OLD = "/var/lib/private/tailwater"
+FANOUT_SETTINGS = """
+TAILWATER_UPSTREAM=http://127.0.0.1:2380
+TAILWATER_LISTEN_CLIENT_URLS=http://127.0.0.1:3379
+TAILWATER_ADVERTISE_CLIENT_URLS=http://127.0.0.1:3379
+TAILWATER_ARCHIVE=file:///var/backup
+TAILWATER_ARCHIVE_KEY_FILE=/etc/tailwater/archive.key
+"""
+
+
+def package(sources, version, change_unit=lambda text: text):
+    """Packs deploy/ of `sources`, with a link in place of the program."""
+    os.chdir(sources)
+    papers = []
+    for path in sorted(Path("deploy/systemd").iterdir()):
+        papers.append(archives.Entry(str(path), change_unit(path.read_bytes())))
+    program = archives.Entry("tailwater", link="/run/program", mode=0o777)
+    return debian.package(program, [], [], papers, version, "all", 0)
+
+
+def with_packaged_user(unit):
+    return unit.replace(b"DynamicUser=yes\n", b"DynamicUser=yes\nUser=tailwater\n")
+
+
+def setUpModule():
+    global FILES
+    FILES = Path(tempfile.mkdtemp())
+    unittest.addModuleCleanup(shutil.rmtree, FILES)
+    for release in ("old", "new"):
+        for folder in ("deploy/debian", "deploy/systemd"):
+            shutil.copytree(ROOT / folder, FILES / release / folder)
+    for path in (HERE / "0.3.0").iterdir():
+        shutil.copy(path, FILES / "old/deploy" / ("systemd" if path.suffix == ".service" else "debian"))
+    (FILES / "old.deb").write_bytes(package(FILES / "old", "0.3.0", with_packaged_user))
+    (FILES / "new.deb").write_bytes(package(FILES / "new", "99"))
+    os.chdir(ROOT)
+
+
+def manual(page, text):
+    """The commands of a page of the manual that contain this text."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/operating" / page).read_text(), re.DOTALL)
+    return next(block for block in blocks if text in block)
+
+
+class Machine(unittest.TestCase):
+    def setUp(self):
+        command = [HERE / "machine.sh", FILES, os.environ["TAILWATER_BIN"]]
+        machine = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.addCleanup(machine.communicate)
+        outer = machine.stdout.readline().strip()
+        children = Path(f"/proc/{outer}/task/{outer}/children")
+        self.init = self.wait_until(lambda: children.read_text().strip())
+        # Until then, commands would see this machine's files.
+        self.wait_until(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n")
+        self.wait_for("systemctl is-active multi-user.target")
+
+    def wait_until(self, look):
+        end = time.monotonic() + PATIENCE_SECONDS
+        while not (found := look()):
+            if time.monotonic() > end:
+                self.fail(f"it didn't happen in time\n{self.logs()}")
+            time.sleep(0.05)
+        return found
+
+    def wait_for(self, commands):
+        self.wait_until(lambda: self.attempt(commands).returncode == 0)
+
+    def attempt(self, commands):
+        return subprocess.run(
+            ["nsenter", f"--target={self.init}", "--all", "bash", "-ec", 'sudo() { "$@"; }\n' + commands],
+            env={"PATH": "/usr/sbin:/usr/bin"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_SECONDS,
+            check=False,
+        )
+
+    def sh(self, commands):
+        done = self.attempt(commands)
+        if done.returncode:
+            self.fail(f"{commands}\n{done.stdout}{done.stderr}\n{self.logs()}")
+        return done.stdout.strip()
+
+    def logs(self):
+        return self.attempt("tail -n 20 /dev/console /run/units.log").stdout
+
+    def install(self, release):
+        self.sh(f"dpkg --force-depends --install /run/files/{release}.deb")
+
+    def copy_unit(self, release, unit=MEMBER):
+        self.sh(f"""ln -sf /run/program /usr/bin/tailwater
+            cp /run/files/{release}/deploy/systemd/{unit}.service /etc/systemd/system/
+            systemctl daemon-reload""")
+
+    def show(self, unit, name):
+        return self.sh(f"systemctl show --value --property={name} {unit}")
+
+    def enabled(self):
+        return [unit for unit in UNITS if self.show(unit, "UnitFileState") == "enabled"]
+
+    def start_with_a_key(self):
+        self.sh("systemctl start tailwater; tailwater put greeting hello")
+
+    def assert_has_the_key(self):
+        self.wait_for("systemctl is-active tailwater")
+        self.assertEqual(self.sh("tailwater get greeting --print-value-only"), "hello")
+
+    def set_up_fanout(self, key_group, archive_owner):
+        drop_in = "/etc/systemd/system/tailwater-fanout.service.d/archive.conf"
+        self.sh(f"""printf %064d 1 | install -D -m 640 -g {key_group} /dev/stdin /etc/tailwater/archive.key
+            install -d -m 700 -o {archive_owner} /var/backup
+            printf '[Service]\\nReadWritePaths=/var/backup\\n' | install -D -m 644 /dev/stdin {drop_in}
+            echo '{FANOUT_SETTINGS}' >/etc/tailwater/fanout.env
+            systemctl daemon-reload""")
+
+    def assert_fanout_uses_its_files(self):
+        self.sh("systemctl start tailwater; systemctl start tailwater-fanout")
+        process = self.show(FANOUT, "MainPID")
+        self.assertEqual(self.sh(f"stat -c %u /proc/{process}"), self.sh("stat -c %u /var/backup"))
+        self.sh(f"nsenter --target={process} --mount test -w /var/backup")
+
+
+class NewInstall(Machine):
+    def test_nothing_is_enabled_or_started_and_both_users_have_the_id_of_the_manual(self):
+        self.install("new")
+        self.assertEqual(self.enabled(), [])
+        self.sh("systemctl restart multi-user.target; test ! -e /var/lib/tailwater")
+        self.assertEqual([self.sh(f"id -u {unit}") for unit in UNITS], ["2379", "2379"])
+        self.assertEqual(self.sh("systemd-analyze verify --man=no tailwater.service tailwater-fanout.service 2>&1"), "")
+
+    def test_fanout_reads_the_keys_of_the_manual(self):
+        self.install("new")
+        self.set_up_fanout(FANOUT, FANOUT)
+        self.sh("echo TAILWATER_AUDIT_LOG=audit.log >>/etc/tailwater/fanout.env")
+        self.assert_fanout_uses_its_files()
+
+    def test_member_runs_on_a_disk_of_its_own_with_an_audit_log_and_is_restored_by_the_manual(self):
+        self.install("new")
+        self.sh("""mkdir /var/lib/tailwater; mount -t tmpfs disk /var/lib/tailwater
+            echo TAILWATER_AUDIT_LOG=audit.log >>/etc/tailwater/tailwater.env
+            echo TAILWATER_AUDIT_LEVEL=writes >>/etc/tailwater/tailwater.env""")
+        self.start_with_a_key()
+        self.wait_for("grep greeting /var/lib/tailwater/audit.log")
+        self.sh("tailwater snapshot save /tmp/saved.db; tailwater put greeting later")
+        self.sh(manual("installing.md", "tailwater.old"))
+        self.sh("""test -f /var/lib/tailwater.old.*/IDENTITY
+            tailwater snapshot restore /tmp/saved.db --data-dir=/var/lib/tailwater
+            systemctl start tailwater""")
+        self.assert_has_the_key()
+
+    def test_services_come_back_after_sighup(self):
+        self.install("new")
+        self.set_up_fanout(FANOUT, FANOUT)
+        self.start_with_a_key()
+        self.sh("systemctl start tailwater-fanout")
+        for unit in (FANOUT, MEMBER):
+            self.sh(f"kill -HUP {self.show(unit, 'MainPID')}")
+            self.wait_for(f"systemctl show --property=NRestarts {unit} | grep =1; systemctl is-active {unit}")
+        self.assert_has_the_key()
+
+
+class PackageUpgrade(Machine):
+    def upgrade(self):
+        self.sh("dpkg --force-depends --force-confold --install /run/files/new.deb")
+
+    def test_enabled_member_stays_enabled_and_keeps_its_data(self):
+        self.install("old")
+        self.start_with_a_key()
+        self.upgrade()
+        self.assertEqual(self.enabled(), [MEMBER])
+        self.assert_has_the_key()
+        self.sh(f"test ! -e {OLD}; test ! -L /var/lib/tailwater")
+
+        self.install("old")
+        self.assert_has_the_key()
+        self.upgrade()
+        self.sh("dpkg --purge tailwater; test -f /var/lib/tailwater/IDENTITY")
+        self.assertEqual(self.sh("find /etc/systemd/system -type l"), "")
+
+    def test_disabled_member_stays_disabled_and_the_fanout_keeps_the_files_of_tailwater(self):
+        self.install("old")
+        self.set_up_fanout(MEMBER, MEMBER)
+        self.sh("systemctl disable tailwater; systemctl enable tailwater-fanout")
+        self.upgrade()
+        self.assertEqual(self.enabled(), [FANOUT])
+        self.assertEqual(self.show(MEMBER, "ActiveState"), "inactive")
+        self.assert_fanout_uses_its_files()
+
+    def upgrade_with_two_users(self, key_group, archive_owner):
+        self.install("old")
+        self.sh("useradd --uid 2379 tailwater-fanout")
+        self.set_up_fanout(key_group, archive_owner)
+        self.upgrade()
+        self.assert_fanout_uses_its_files()
+
+    def test_fanout_of_two_users_keeps_the_archive_of_tailwater(self):
+        self.upgrade_with_two_users(key_group=FANOUT, archive_owner=MEMBER)
+
+    def test_fanout_of_two_users_keeps_the_archive_of_tailwater_fanout(self):
+        self.upgrade_with_two_users(key_group=MEMBER, archive_owner=FANOUT)
+
+    def test_fanout_whose_unit_was_copied_keeps_its_user(self):
+        self.install("old")
+        self.sh("useradd --uid 2379 tailwater-fanout")
+        self.copy_unit("old", FANOUT)
+        self.set_up_fanout(FANOUT, FANOUT)
+        self.upgrade()
+        self.assert_fanout_uses_its_files()
+        self.copy_unit("new", FANOUT)
+        self.sh("systemctl stop tailwater-fanout")
+        self.assert_fanout_uses_its_files()
+
+    def test_package_takes_over_from_a_running_dynamic_user(self):
+        self.copy_unit("old")
+        self.start_with_a_key()
+        self.install("new")
+        self.sh("rm /etc/systemd/system/tailwater.service; systemctl daemon-reload; systemctl restart tailwater")
+        self.assert_has_the_key()
+
+
+class CopiedUnit(Machine):
+    def run_old_unit(self):
+        self.copy_unit("old")
+        self.start_with_a_key()
+        self.sh("systemctl stop tailwater")
+
+    def start_new_unit(self):
+        self.sh("useradd tailwater")
+        self.copy_unit("new")
+        self.sh("systemctl start --no-block tailwater")
+
+    def test_data_waits_until_the_user_is_created_as_the_manual_says(self):
+        self.copy_unit("old")
+        self.start_with_a_key()
+        self.copy_unit("new")
+        self.assertNotEqual(self.attempt("systemctl restart tailwater").returncode, 0)
+        self.sh("cd /run/files/new/deploy\n" + manual("upgrading.md", "useradd"))
+        self.assert_has_the_key()
+
+    def test_data_without_its_link_is_found(self):
+        self.run_old_unit()
+        self.sh("rm /var/lib/tailwater")
+        self.start_new_unit()
+        self.assert_has_the_key()
+        self.sh(f"test ! -e {OLD}")
+
+    def test_data_on_a_disk_of_its_own_is_found_at_every_boot(self):
+        self.sh(f"install -d -m 700 /var/lib/private {OLD}; mount -t tmpfs disk {OLD}")
+        self.run_old_unit()
+        self.start_new_unit()
+        self.assert_has_the_key()
+        self.sh("systemctl restart tailwater")
+        self.assert_has_the_key()
+        self.sh("systemctl stop tailwater; umount /var/lib/tailwater; systemctl start tailwater")
+        self.assert_has_the_key()
+        self.sh(f"test {OLD} -ef /var/lib/tailwater")
+
+    def test_data_on_another_file_system_stays_there(self):
+        self.sh("mkdir /var/lib/private; mount -t tmpfs -o mode=700 disk /var/lib/private")
+        self.run_old_unit()
+        self.start_new_unit()
+        self.assert_has_the_key()
+        self.sh(f"test {OLD} -ef /var/lib/tailwater")
+
+    def test_empty_disk_does_not_take_the_place_of_the_data(self):
+        self.run_old_unit()
+        self.sh("rm /var/lib/tailwater; mkdir /var/lib/tailwater; mount -t tmpfs disk /var/lib/tailwater")
+        self.start_new_unit()
+        self.wait_for(f"grep '{OLD} holds the data of a member' /run/units.log")
+        self.assertEqual(self.sh(f"test -f {OLD}/IDENTITY; ls -A /var/lib/tailwater"), "")
+
+
+if __name__ == "__main__":
+    unittest.main()
