@@ -321,8 +321,9 @@ impl Stalled {
     }
 }
 
-fn signal(name: &str, id: u32) -> anyhow::Result<()> {
-    let done = std::process::Command::new("kill").args([name, &id.to_string()]).status()?;
+/// Sends a signal such as `-STOP`. It uses the shell's `kill`, because small images lack the program of that name.
+pub(crate) fn signal(name: &str, id: u32) -> anyhow::Result<()> {
+    let done = std::process::Command::new("sh").args(["-c", &format!("kill {name} {id}")]).status()?;
     anyhow::ensure!(done.success(), "kill {name} failed");
     Ok(())
 }

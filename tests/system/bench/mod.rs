@@ -8,7 +8,7 @@ mod replay;
 use std::process::Output;
 
 use anyhow::Context;
-use tailwater_testkit::left_out;
+use tailwater_testkit::{command, left_out};
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server, program};
 
@@ -28,7 +28,7 @@ const RANGE: &[&str] = &["range", "--puts=300", "--clients=4", "--rate=1500", "-
 
 async fn bench(endpoint: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     let program = program(Kind::Tailwater)?;
-    let output = tokio::process::Command::new(program)
+    let output = tokio::process::Command::from(command(program))
         .arg("bench")
         .args(arguments)
         .args(["--endpoints", endpoint, "--json"])
@@ -53,6 +53,15 @@ async fn passes(endpoint: &str, arguments: &[&str]) -> anyhow::Result<serde_json
 
 fn figure(report: &serde_json::Value, name: &str) -> anyhow::Result<f64> {
     report["figures"][name].as_f64().with_context(|| format!("{name} is missing: {report}"))
+}
+
+/// Returns the count from which the report has computed a rate.
+fn count(report: &serde_json::Value, rate: &str) -> anyhow::Result<f64> {
+    Ok((figure(report, rate)? * seconds(report)?).round())
+}
+
+fn seconds(report: &serde_json::Value) -> anyhow::Result<f64> {
+    report["seconds"].as_f64().with_context(|| format!("the duration is missing: {report}"))
 }
 
 /// Returns Tailwater, plus etcd if it is installed.
@@ -118,10 +127,11 @@ async fn consistent_reads_ask_for_progress_only_beside_puts_and_at_most_every_10
         let server = Server::start(kind, &Options::default()).await?;
         let quiet = passes(server.url(), &["consistent-read", "--puts=0", "--total=5"]).await?;
         anyhow::ensure!(figure(&quiet, "progress requests/s")? <= 0.0, "{kind:?}: {quiet}");
-        let busy = passes(server.url(), &["consistent-read", "--seconds=2", "--validate"]).await?;
-        let seconds = busy["seconds"].as_f64().context("a report has a duration")?;
-        let requests = (figure(&busy, "progress requests/s")? * seconds).round();
-        anyhow::ensure!(requests >= 1.0 && requests <= 1.0 + seconds * 10.0, "{kind:?}: {busy}");
+        // The run ends after a number of reads, because a stall could leave a fixed time with only one.
+        let reads = ["consistent-read", "--total=100", "--seconds=60", "--validate"];
+        let busy = passes(server.url(), &reads).await?;
+        let requests = count(&busy, "progress requests/s")?;
+        anyhow::ensure!(requests >= 1.0 && requests <= 1.0 + seconds(&busy)? * 10.0, "{kind:?}: {busy}");
     }
     Ok(())
 }
@@ -138,6 +148,17 @@ async fn kubernetes_1_38_has_gets_and_no_previous_values() -> anyhow::Result<()>
         bytes_per_event.push(figure(&report, "watch MB/s")? * 1e6 / figure(&report, "events/s")?);
     }
     anyhow::ensure!(bytes_per_event[0] > bytes_per_event[1], "{bytes_per_event:?}");
+    Ok(())
+}
+
+/// A write that met a conflict was counted but dropped. So after a stall, the model created pods and updated none.
+#[tokio::test]
+async fn kubernetes_makes_every_write_although_they_conflict() -> anyhow::Result<()> {
+    // At this rate, each pod's creation and its update are sent at once.
+    let kube = ["kube", "--nodes=1", "--pods=20", "--prefixes=3", "--total=40", "--pods-per-second=100000"];
+    let server = Server::start(Kind::Tailwater, &Options::default()).await?;
+    let report = passes(server.url(), &[&kube[..], &["--api-servers=1", "--validate"]].concat()).await?;
+    anyhow::ensure!(count(&report, "events/s")? == 40.0, "{report}");
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::command;
 use tailwater_tests::{Kind, Options, Server, program};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -19,7 +20,7 @@ async fn a_recording_replays_and_leaves_the_recorded_keys_alone() -> anyhow::Res
         let nodes = ["put", "--prefix=/registry/minions/", "--sequential", "--clients=20", "--total=600"];
         passes(server.url(), &nodes).await?;
 
-        let mut recorder = tokio::process::Command::new(program(Kind::Tailwater)?)
+        let mut recorder = tokio::process::Command::from(command(program(Kind::Tailwater)?))
             .args(["bench", "record", &file, "--total=30", "--seconds=120", "--json", "--endpoints", server.url()])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -382,9 +382,7 @@ impl Clients {
 
     /// Sends SIGSTOP or SIGCONT to the process.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
-        let done = std::process::Command::new("kill").args([name, &self.id()?.to_string()]).status()?;
-        anyhow::ensure!(done.success(), "kill {name} failed");
-        Ok(())
+        crate::stalled::signal(name, self.id()?)
     }
 
     /// Stops the process.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use tailwater_api::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -17,6 +18,7 @@ use super::Common;
 use super::cluster::{Cluster, Fanout};
 use super::figures::{Figures, verdict};
 use super::puts::Target;
+use crate::load::{connect, kv};
 use crate::server::Program;
 use crate::stalled::millis;
 
@@ -110,9 +112,13 @@ async fn phase(
     }
     // Keep the initial state transfer out of the measurement.
     tokio::time::sleep(Duration::from_millis(500)).await;
+    catch_up(&fanouts).await?;
     let before = (cluster.members.leader_usage()?.cpu_seconds, cluster.cpu_seconds()?.0, counter.sent());
     let measured = target.open_loop(rate, Duration::from_secs(arguments.seconds)).await?;
-    let after = (cluster.members.leader_usage()?.cpu_seconds, cluster.cpu_seconds()?.0, counter.sent());
+    let cpu = (cluster.members.leader_usage()?.cpu_seconds, cluster.cpu_seconds()?.0);
+    // The last puts may still be on their way to the fanouts.
+    catch_up(&fanouts[..direct]).await?;
+    let after = (cpu.0, cpu.1, counter.sent());
     anyhow::ensure!(measured.failed == 0, "{} puts failed", measured.failed);
     let puts = measured.latency.len().max(1) as f64;
     for (figure, value) in [
@@ -123,6 +129,15 @@ async fn phase(
         ("bytes sent/put", (after.2 - before.2) as f64 / puts),
     ] {
         figures.add(program.name, name, figure, value);
+    }
+    Ok(())
+}
+
+/// Waits until the fanouts have every acknowledged write, as they do once they answer a linearizable read.
+async fn catch_up(fanouts: &[Fanout]) -> anyhow::Result<()> {
+    for fanout in fanouts {
+        let read = pb::RangeRequest { key: "/none".into(), ..Default::default() };
+        kv(&connect(&fanout.endpoint, 1).await?[0]).range(read).await?;
     }
     Ok(())
 }

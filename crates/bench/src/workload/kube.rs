@@ -181,6 +181,30 @@ impl Writer {
         *self.shared.event_lease.lock() = (id, 1);
         Ok(id)
     }
+
+    /// Applies `operation` if the object is unchanged. After a conflict, it continues with the revision that it has
+    /// just read, as an API server does. Otherwise a store that falls behind would have fewer writes to make.
+    ///
+    /// Returns the object's previous revision, which is 0 if it didn't exist, and the store's revision after the write.
+    async fn write(&mut self, key: &Bytes, operation: pb::request_op::Request) -> anyhow::Result<(i64, i64)> {
+        // This is the revision of the object's last completed write. Writes in flight are not reflected.
+        let mut known = self.known.lock().get(key).copied().unwrap_or_default();
+        loop {
+            let mut request = compare_and_put(key.clone(), known, Bytes::new());
+            request.success[0].request = Some(operation.clone());
+            let answer = self.kv.txn(request).await?.into_inner();
+            if answer.succeeded {
+                return Ok((known, answer.header.context("a response has no header")?.revision));
+            }
+            let response = answer.responses.into_iter().next().and_then(|response| response.response);
+            let Some(pb::response_op::Response::ResponseRange(range)) = response else {
+                anyhow::bail!("a transaction that failed didn't return the object");
+            };
+            let found = range.kvs.first().map_or(0, |kv| kv.mod_revision);
+            anyhow::ensure!(found != known, "a transaction failed although the object had the expected revision");
+            known = found;
+        }
+    }
 }
 
 impl Client for Writer {
@@ -193,37 +217,23 @@ impl Client for Writer {
             Mark { number: self.shared.marks.fetch_add(1, Ordering::Relaxed) + 1, sent: micros(self.shared.begin) };
         let value = mark.value(self.kind.bytes());
         let bytes = if is_delete { 0 } else { (key.len() + value.len()) as u64 };
-        // Use the revision of the object's last completed write. Writes in flight are not reflected.
-        let known = self.known.lock().get(&key).copied().unwrap_or_default();
-        let mut request = compare_and_put(key.clone(), known, value);
-        if let Some(pb::request_op::Request::RequestPut(put)) =
-            request.success.first_mut().and_then(|first| first.request.as_mut())
-        {
-            put.lease = lease;
-        }
-        if is_delete {
+        let operation = if is_delete {
             let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
-            request.success =
-                vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
-        }
-        let answer = match self.kv.txn(request).await {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => {
+            pb::request_op::Request::RequestDeleteRange(delete)
+        } else {
+            pb::request_op::Request::RequestPut(pb::PutRequest { key: key.clone(), value, lease, ..Default::default() })
+        };
+        let (replaced, revision) = match self.write(&key, operation).await {
+            Ok(revisions) => revisions,
+            Err(error) => {
                 if let Some(validator) = &self.shared.validator {
                     validator.unknown(mark.number);
                 }
-                return Err(status.into());
+                return Err(error);
             }
         };
-        let revision = answer.header.as_ref().context("a response has no header")?.revision;
-        if !answer.succeeded {
-            // A conflict, which also happens in Kubernetes. The object's next write uses the revision just read.
-            if let Some(pb::response_op::Response::ResponseRange(range)) =
-                answer.responses.into_iter().next().and_then(|response| response.response)
-            {
-                let found = range.kvs.first().map_or(0, |kv| kv.mod_revision);
-                self.known.lock().insert(key, found);
-            }
+        if is_delete && replaced == 0 {
+            // The delete has overtaken the pod's creation, so it has no event.
             return Ok(0);
         }
         if let Some(validator) = &self.shared.validator {
@@ -276,9 +286,6 @@ async fn watch(
 ) -> anyhow::Result<()> {
     loop {
         let response = feed.next().await?;
-        if let Some((validator, watcher)) = &validator {
-            validator.received(*watcher, &response);
-        }
         let now = micros(watched.begin);
         for event in &response.events {
             let kv = event.kv.as_ref().context("an event has no key")?;
@@ -289,6 +296,10 @@ async fn watch(
             if let Some(mark) = Mark::of(&kv.value) {
                 watched.lag.lock().record(now.saturating_sub(mark.sent).max(1))?;
             }
+        }
+        // This comes last, because the figures are read as soon as the validator has seen every event.
+        if let Some((validator, watcher)) = &validator {
+            validator.received(*watcher, &response);
         }
     }
 }
