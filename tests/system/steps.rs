@@ -1,22 +1,20 @@
 //! Checks that the scripts behind `make test` and CI can't pass silently.
 
-use std::process::Command;
-
 /// Runs `script` with scripts/test/steps.sh, and returns whether it passed, and its summary.
-fn run(script: &str, ci: &str) -> (bool, String) {
-    let mut bash = Command::new("bash");
+fn run(script: &str, no_skips: &str) -> (bool, String) {
+    let mut bash = tailwater_testkit::command("bash");
     bash.args(["-euc", &format!("source scripts/test/steps.sh; {script}")]);
-    bash.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).env("CI", ci);
+    bash.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).env("CI", "true").env("TEST_NO_SKIPS", no_skips);
     let output = bash.env_remove("TEST_REPORT").env_remove("ACCEPTANCE").output().expect("bash runs");
     let text = String::from_utf8_lossy(&output.stdout);
     (output.status.success(), text.split_once("== summary").expect("a summary").1.to_owned())
 }
 
 #[test]
-fn a_skip_is_listed_and_fails_only_in_ci() {
-    for (ci, passes) in [("", true), ("true", false)] {
-        let (passed, summary) = run("suite() { left_out 'no browser'; echo ignored; }; step one 60 suite", ci);
-        assert!(passed == passes && summary.contains("LEFT OUT: no browser"), "CI={ci}: {summary}");
+fn a_skip_is_listed_and_fails_only_if_skips_are_forbidden() {
+    for (no_skips, passes) in [("", true), ("1", false)] {
+        let (passed, summary) = run("suite() { left_out 'no browser'; echo ignored; }; step one 60 suite", no_skips);
+        assert!(passed == passes && summary.contains("LEFT OUT: no browser"), "TEST_NO_SKIPS={no_skips}: {summary}");
     }
 }
 
@@ -30,6 +28,6 @@ fn a_failed_step_fails_the_run_after_the_later_steps() {
 
 #[test]
 fn a_step_over_its_budget_passes_with_a_warning() {
-    let (passed, summary) = run("step one 0 sleep 1", "true");
+    let (passed, summary) = run("step one 0 sleep 1", "1");
     assert!(passed && summary.contains("WARNING: one took"), "{summary}");
 }

@@ -171,6 +171,24 @@ fn no_crate_reaches_up() {
     }
 }
 
+/// Any other way would pass the caller's `ETCD*`, `TAILWATER_*` and cloud variables on. Slim images have no `kill`.
+#[test]
+fn tests_start_and_signal_programs_through_the_testkit() {
+    let mut files = Vec::new();
+    rust_files(&root().join("crates"), &mut files);
+    rust_files(&root().join("tests/system"), &mut files);
+    let is_test = |file: &&PathBuf| {
+        let inside = file.strip_prefix(root()).expect("it was found there");
+        inside.iter().any(|part| part == "tests" || part == "tests.rs") && !inside.ends_with("system/tidy.rs")
+    };
+    let is_at_fault = |file: &&PathBuf| {
+        let text = code(file).replace("clap::Command::new(", "");
+        text.contains("Command::new(") || text.contains("command(\"kill\")")
+    };
+    let at_fault: Vec<_> = files.iter().filter(is_test).filter(is_at_fault).collect();
+    assert!(at_fault.is_empty(), "use `command`, `async_command` and `signal` of the testkit in {at_fault:#?}");
+}
+
 /// entry → route → service → wire.
 #[test]
 fn no_layer_of_the_gateway_reaches_up() {
@@ -221,7 +239,7 @@ fn every_crate_has_its_place_in_the_layers() {
 
 /// Returns each package that cargo would compile for `selection`, with its features.
 fn features(selection: &[&str]) -> BTreeSet<String> {
-    let mut tree = std::process::Command::new(env!("CARGO"));
+    let mut tree = tailwater_testkit::command(env!("CARGO"));
     tree.args(["tree", "--frozen", "--prefix=none", "--format={p} {f}"]).args(selection).current_dir(root());
     let output = tree.output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

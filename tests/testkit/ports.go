@@ -4,12 +4,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 )
 
 // The same blocks as in crates/testkit/src/ports.rs, which explains them.
 const firstPort, blocks, blockPorts = 10_400, 300, 32
+
+var devPorts = []int{12_379, 12_380, 13_379}
 
 var reserved struct {
 	sync.Mutex
@@ -32,6 +35,9 @@ func FreePort(t testing.TB) int {
 			}
 		}
 		first := firstPort + block*blockPorts
+		if slices.ContainsFunc(devPorts, func(port int) bool { return first <= port && port < first+blockPorts }) {
+			continue
+		}
 		if socket, err := net.ListenPacket("udp", loopback(first)); err == nil {
 			reserved.sockets = append(reserved.sockets, socket)
 			reserved.next, reserved.end = first, first+blockPorts

@@ -7,12 +7,13 @@ import (
 	"testing"
 )
 
-// LeftOut skips a test that can't run on this machine. `make test-all` lists it at the end. With CI=true it fails.
+// LeftOut skips a test that can't run on this machine. `make test-all` lists it at the end. With TEST_NO_SKIPS=1 it
+// fails.
 func LeftOut(t testing.TB, format string, arguments ...any) {
 	t.Helper()
 	line := fmt.Sprintf("LEFT OUT: %s: %s", t.Name(), fmt.Sprintf(format, arguments...))
 	report(t, line)
-	if os.Getenv("CI") == "true" {
+	if os.Getenv("TEST_NO_SKIPS") == "1" {
 		t.Fatal(line)
 	}
 	t.Skip(line)

@@ -35,6 +35,11 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// Like [`command`], for a program that the test awaits.
+pub fn async_command(program: impl AsRef<OsStr>) -> tokio::process::Command {
+    command(program).into()
+}
+
 fn is_setting(name: &str) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || PROXIES.iter().any(|proxy| name.eq_ignore_ascii_case(proxy))

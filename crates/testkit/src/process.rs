@@ -5,7 +5,8 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::PATIENCE;
 use crate::wait::poll;
@@ -71,14 +72,12 @@ impl Process {
             .with_context(|| format!("the process is still running after {PATIENCE:?}:\n{}", self.log()))
     }
 
-    /// Sends a signal, named as for kill(1).
+    /// Sends a signal to the process.
     ///
     /// # Errors
-    /// When the process is gone.
+    /// See [`signal`].
     pub fn signal(&self, name: &str) -> anyhow::Result<()> {
-        let sent = Command::new("kill").args([format!("-{name}"), self.id().to_string()]).status()?;
-        ensure!(sent.success(), "can't signal process {} with SIG{name}", self.id());
-        Ok(())
+        signal(self.id(), name)
     }
 
     /// Returns a field of `/proc/PID/status` in bytes, such as `VmRSS` or `VmHWM`.
@@ -114,14 +113,48 @@ impl Drop for Process {
     }
 }
 
+/// Sends a signal to a child of this process. The signal is named as for kill(1), such as `TERM`.
+///
+/// # Errors
+/// When the name is unknown, or the child's exit status has been collected.
+pub fn signal(child: u32, name: &str) -> anyhow::Result<()> {
+    let signal = match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => bail!("the testkit doesn't know SIG{name}"),
+    };
+    let id = Pid::from_raw(child.try_into()?).context("no process has the ID 0")?;
+    // The ID of a collected child may belong to another process by now. This call fails unless it is still ours.
+    waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT)
+        .and_then(|_| kill_process(id, signal))
+        .with_context(|| format!("can't signal process {child} with SIG{name}"))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
     use super::*;
+    use crate::command;
+
+    #[test]
+    fn a_signal_reaches_a_child_until_it_is_collected() -> anyhow::Result<()> {
+        let mut process = Process::spawn(command("sleep").arg("600"))?;
+        assert!(process.signal("NONE").is_err());
+        process.signal("TERM")?;
+        assert_eq!(process.wait_for_exit()?.signal(), Some(Signal::TERM.as_raw()));
+        assert!(process.signal("CONT").is_err());
+        Ok(())
+    }
 
     #[test]
     fn the_log_of_a_process_that_exits_is_searched_and_shown() -> anyhow::Result<()> {
         let log = tempfile::NamedTempFile::new()?;
-        let mut process = Process::logged(Command::new("sh").args(["-c", "echo no disk >&2; exit 3"]), log.path())?;
+        let mut process = Process::logged(command("sh").args(["-c", "echo no disk >&2; exit 3"]), log.path())?;
         assert!(process.wait_for_log(READY).is_err_and(|error| error.to_string().contains("no disk")));
         assert_eq!(process.wait_for_exit()?.code(), Some(3));
         process.wait_for_log("no disk")
@@ -129,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_dropped_process_is_gone() -> anyhow::Result<()> {
-        let process = Process::spawn(Command::new("sleep").arg("600"))?;
+        let process = Process::spawn(command("sleep").arg("600"))?;
         let entry = PathBuf::from(format!("/proc/{}", process.id()));
         assert!(entry.exists());
         drop(process);

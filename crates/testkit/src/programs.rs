@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 
+use crate::command;
+
 /// Finds a program of this workspace, such as `tailwater-bench`: through its variable (`TAILWATER_BENCH`), or else in
 /// the build that the running test belongs to.
 ///
@@ -30,7 +32,7 @@ pub fn tool(name: &str) -> anyhow::Result<PathBuf> {
 /// Reports that a test is skipped, and why. `make test` lists these reports at the end.
 ///
 /// # Panics
-/// When `CI` is `true`, because a skipped test counts as a failure in CI.
+/// With `TEST_NO_SKIPS=1`, which `.ci/run` sets.
 pub fn left_out(test: &str, reason: &str) {
     let line = format!("LEFT OUT: {test}: {reason}\n");
     // Test runners hide what a passing test prints, so write to the report file if there is one. Otherwise write
@@ -42,7 +44,17 @@ pub fn left_out(test: &str, reason: &str) {
         None => std::io::stderr().write_all(line.as_bytes()),
     };
     written.expect("the skip can be reported");
-    assert!(env::var("CI").as_deref() != Ok("true"), "{line}");
+    assert!(env::var("TEST_NO_SKIPS").as_deref() != Ok("1"), "{line}");
+}
+
+/// Returns true, and reports `test` as [`left_out`], unless `program --version` works on this machine.
+#[must_use]
+pub fn lacks(program: &str, test: &str) -> bool {
+    let works = command(program).arg("--version").output().is_ok_and(|output| output.status.success());
+    if !works {
+        left_out(test, &format!("it needs the program `{program}`"));
+    }
+    !works
 }
 
 fn find(name: &str, folders: impl IntoIterator<Item = PathBuf>, remedy: &str) -> anyhow::Result<PathBuf> {

@@ -7,7 +7,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Yields the pauses between attempts until [`PATIENCE`] has passed. The pauses get longer over time, so that a short
 /// wait ends promptly and a long one costs little.
-fn pauses() -> impl Iterator<Item = Duration> {
+pub(crate) fn pauses() -> impl Iterator<Item = Duration> {
     let begun = Instant::now();
     std::iter::repeat_with(move || begun.elapsed())
         .take_while(|waited| *waited < PATIENCE)

@@ -1,13 +1,11 @@
 //! Requests that need a store, sent to a node that has none.
 
-use std::process::Command;
-
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::kv_client::KvClient;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tailwater_api::v3lockpb::LockRequest;
 use tailwater_api::v3lockpb::lock_client::LockClient;
-use tailwater_testkit::left_out;
+use tailwater_testkit::{command, left_out};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tailwater_tests::{Kind, program};
 
@@ -42,10 +40,10 @@ async fn a_fanout_serves_requests_that_need_a_store() {
     let lock = LockRequest { name: b"door".to_vec(), lease: 0 };
     let held = LockClient::new(channel(&url)).lock(lock).await.unwrap().into_inner();
     assert!(held.key.starts_with(b"door/"));
-    if Command::new("curl").arg("--version").output().is_err() {
+    if command("curl").arg("--version").output().is_err() {
         return left_out("JSON of a fanout", "no curl on PATH");
     }
-    let range = Command::new("curl").args(["-s", "-d", r#"{"key":"aw=="}"#, &format!("{url}/v3/kv/range")]).output();
+    let range = command("curl").args(["-s", "-d", r#"{"key":"aw=="}"#, &format!("{url}/v3/kv/range")]).output();
     let range = String::from_utf8(range.unwrap().stdout).unwrap();
     assert!(range.contains(r#""value":"dg==""#), "{range}");
 }

@@ -2,9 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 
-use tailwater_testkit::{PATIENCE, free_port, left_out};
+use tailwater_testkit::{PATIENCE, command, free_port, left_out};
 use tailwater_tests::{Kind, Options, Server, program};
 
 use crate::api::client::Api;
@@ -99,7 +98,7 @@ const OWN: &[&str] = &[
 fn curl(url: &str, arguments: &[&str]) -> String {
     let is_endless = ["/watch", "/observe"].iter().any(|path| url.ends_with(path));
     let seconds = if is_endless { "1" } else { "30" };
-    let output = Command::new("curl").args(["-s", "-i", "-m", seconds]).args(arguments).arg(url).output().unwrap();
+    let output = command("curl").args(["-s", "-i", "-m", seconds]).args(arguments).arg(url).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -142,7 +141,7 @@ fn without_blanks(json: &str) -> String {
 #[tokio::test]
 async fn json_responses_match_etcd() {
     let test = "JSON beside etcd";
-    if Command::new("curl").arg("--version").output().is_err() {
+    if command("curl").arg("--version").output().is_err() {
         return left_out(test, "no curl on PATH");
     }
     for kind in [Kind::Tailwater, Kind::Etcd] {
@@ -195,7 +194,7 @@ fn with_token(ours: &Server, etcd: &Server) {
 #[tokio::test]
 async fn cors_and_the_host_whitelist_match_etcd() {
     let test = "CORS and hosts";
-    if Command::new("curl").arg("--version").output().is_err() {
+    if command("curl").arg("--version").output().is_err() {
         return left_out(test, "no curl on PATH");
     }
     let flags = ["--cors=http://a:1,http://b:2", "--host-whitelist=good.example,127.0.0.1", "--metrics=extensive"];

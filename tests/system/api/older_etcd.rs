@@ -3,9 +3,8 @@
 //! `older_etcd/record.sh` made the files from Debian's builds of etcd.
 
 use std::path::Path;
-use std::process::Command;
 
-use tailwater_testkit::{left_out, tool};
+use tailwater_testkit::{command, left_out, tool};
 use tailwater_tests::{Kind, program};
 
 use crate::api::snapshots::restored;
@@ -20,7 +19,7 @@ async fn snapshots_of_older_releases_keep_history_leases_and_users() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("api/older_etcd");
     for version in ["3.4.23", "3.5.16"] {
         let server = restored(Kind::Tailwater, &folder.join(format!("{version}.db")), &[]).await;
-        let mut read = Command::new(folder.join("read.sh"));
+        let mut read = command(folder.join("read.sh"));
         let output = read.env("PATH", &path).env("ETCDCTL_ENDPOINTS", server.url()).output().unwrap();
         assert!(output.status.success(), "{version}: {}", String::from_utf8_lossy(&output.stderr));
         let expected = std::fs::read_to_string(folder.join(format!("{version}.txt"))).unwrap();

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
@@ -133,7 +132,7 @@ async fn leases(channel: Channel) -> BTreeMap<i64, (i64, Vec<Vec<u8>>)> {
 
 /// Runs a program, and returns what it printed.
 fn run(program: &Path, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output().unwrap();
+    let output = tailwater_testkit::command(program).args(arguments).output().unwrap();
     let (out, log) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{} {arguments:?}: {out}{log}", program.display());
     out.into_owned()
@@ -278,7 +277,7 @@ async fn a_snapshot_preserves_users_and_roles() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("file");
         auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-        let save = Command::new(tool("etcdctl").unwrap())
+        let save = tailwater_testkit::command(tool("etcdctl").unwrap())
             .args(["--user", "root:secret", "--command-timeout=60s", "--endpoints", origin.url(), "snapshot", "save"])
             .arg(&file)
             .output()
@@ -314,7 +313,7 @@ async fn an_etcd_data_directory_can_be_restored() {
     let last = fill(origin.url()).await;
     let oldest = oldest_readable(origin.url(), last / 2).await;
     let wanted = view(origin.url(), oldest, oldest + 5).await;
-    let in_use = Command::new(program(Kind::Tailwater).unwrap())
+    let in_use = tailwater_testkit::command(program(Kind::Tailwater).unwrap())
         .args(["snapshot", "restore", origin.data().to_str().unwrap(), "--data-dir"])
         .arg(origin.data().join("copy"))
         .output()

@@ -1,8 +1,7 @@
 //! Mistakes and accidents that must not lose or hide data.
 
-use std::process::Command;
-
 use tailwater_api::etcdserverpb::{self as pb, lease_client::LeaseClient};
+use tailwater_testkit::command;
 use tailwater_tests::cells::steer;
 use tailwater_tests::cluster::connect;
 use tailwater_tests::{Kind, Server, program};
@@ -12,7 +11,7 @@ use crate::cells::support::{add, keys, list, put, server, try_put};
 
 /// Runs a client command, and returns its output.
 fn ask(url: &str, words: &[&str]) -> String {
-    let output = Command::new(program(Kind::Tailwater).unwrap()).args(words).args(["--endpoints", url]).output();
+    let output = command(program(Kind::Tailwater).unwrap()).args(words).args(["--endpoints", url]).output();
     String::from_utf8(output.unwrap().stdout).unwrap()
 }
 

@@ -18,7 +18,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
 
 pub(super) async fn restored(kind: Kind, tool: &Path, file: &Path, flags: &[&str]) -> Server {
     let restore = |data: &Path, peer: &str| {
-        let mut command = Command::new(tool);
+        let mut command = tailwater_testkit::command(tool);
         command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(data).args(flags);
         run(command
             .arg(format!("--initial-cluster=default={peer}"))
@@ -38,7 +38,7 @@ async fn a_snapshot_of_three_cells_is_restored_into_one_into_two_and_into_etcd()
     }
     let last = try_put(url, "b2", 7).await.unwrap();
     let saved = list(url).await;
-    run(Command::new(&tailwater).args(["snapshot", "save", "--endpoints", url]).arg(&file)).unwrap();
+    run(tailwater_testkit::command(&tailwater).args(["snapshot", "save", "--endpoints", url]).arg(&file)).unwrap();
     drop(cells);
 
     let mut homes = vec![restored(Kind::Tailwater, &tailwater, &file, &[]).await];

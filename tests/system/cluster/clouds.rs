@@ -6,19 +6,18 @@ use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
-use tailwater_testkit::{eventually, left_out, seed, tool, until};
+use tailwater_testkit::{async_command, eventually, left_out, seed, tool, until};
 use tailwater_tests::azurite::{ACCOUNT, Azurite, KEY, SAS};
 use tailwater_tests::cluster::Cluster;
 use tailwater_tests::google::Google;
 use tailwater_tests::s3::BUCKET;
 use tailwater_tests::{Kind, metric, program};
-use tokio::process::Command;
 
 use crate::cluster::run::turn;
 
 /// Runs `tailwater archive check`. The error has its message.
 async fn check(url: &str, variables: &[(&str, &str)]) -> anyhow::Result<()> {
-    let mut command = Command::new(program(Kind::Tailwater)?);
+    let mut command = async_command(program(Kind::Tailwater)?);
     let output = command.args(["archive", "check", "--archive", url]).envs(variables.iter().copied()).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
     Ok(())

@@ -1,13 +1,12 @@
 //! Full disks and power cuts.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tailwater_testkit::{left_out, scaled, seed};
+use tailwater_testkit::{command, left_out, scaled, seed};
 use tailwater_tests::cluster::{Cluster, Setup};
 use tailwater_tests::{Cut, Kind, SyncedDisk};
 
@@ -32,7 +31,7 @@ impl SmallDisk {
     /// Returns `None` if this process isn't allowed to mount.
     fn mount(at: &Path) -> Option<Self> {
         let size = format!("size={}m", scaled(DISK_MIB.0, DISK_MIB.1));
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tailwater-test"]).arg(at).output();
+        let mounted = command("mount").args(["-t", "tmpfs", "-o", &size, "tailwater-test"]).arg(at).output();
         mounted.is_ok_and(|output| output.status.success()).then(|| Self(at.to_owned()))
     }
 
@@ -58,7 +57,7 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, because the member may still be running.
-        let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
+        let unmounted = command("umount").arg("-l").arg(&self.0).status();
         debug_assert!(unmounted.is_ok_and(|status| status.success()), "what was mounted can be unmounted");
     }
 }

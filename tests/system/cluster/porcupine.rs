@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::Context;
 use serde::Serialize;
-use tailwater_testkit::{left_out, tool};
+use tailwater_testkit::{command, left_out, tool};
 
 use crate::cluster::history::{Action, Answer, Operation, Outcome, Record, is_put, kv, text};
 use crate::cluster::oracle::claimed;
@@ -68,7 +68,7 @@ impl Checker {
 
     fn run(&self, record: &Record, picture: &Path) -> anyhow::Result<()> {
         let lines = serde_json::to_vec(&lines(record))?;
-        let mut child = Command::new(&self.0)
+        let mut child = command(&self.0)
             .arg("-picture")
             .arg(picture)
             .stdin(Stdio::piped())

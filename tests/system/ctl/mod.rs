@@ -8,7 +8,7 @@ mod sockets;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use tailwater_api::etcdserverpb::StatusRequest;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -67,11 +67,8 @@ fn run(etcdctl: &Path, url: &str, terms: &[String], closed: u16) -> Vec<Outcome>
     let endpoint = url.trim_start_matches("http://");
     let port = endpoint.rsplit(':').next().unwrap();
     let run = |line| {
-        let mut command = Command::new("timeout");
+        let mut command = tailwater_testkit::command("timeout");
         command.args([SECONDS_MAX, "sh", "-c", line]).current_dir(dir.path()).stdin(Stdio::null());
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCDCTL")) {
-            command.env_remove(name);
-        }
         command.env("PATH", &path).env("ETCDCTL_ENDPOINTS", endpoint).env("closed", closed.to_string());
         // Password checks are slow on a busy machine.
         command.env("ETCDCTL_DIAL_TIMEOUT", "60s");

@@ -32,7 +32,7 @@ fn members_and_etcdctl_reach_each_other_through_sockets() {
     let names = ["a", "b", "c"];
     let cluster = names.map(|name| format!("{name}={}", url(name, "peers"))).join(",");
     let start = |name: &str| {
-        let mut command = Command::new(&tailwater);
+        let mut command = tailwater_testkit::command(&tailwater);
         command.args(["serve", &format!("--name={name}"), &format!("--initial-cluster={cluster}")]);
         command.arg(format!("--data-dir={}", dir.path().join(name).display()));
         for (flag, side) in [
@@ -48,7 +48,7 @@ fn members_and_etcdctl_reach_each_other_through_sockets() {
     let _members = names.map(start);
     let call = |client: &Path, name: &str, arguments: &[&str]| {
         output(|| {
-            let mut command = Command::new(client);
+            let mut command = tailwater_testkit::command(client);
             command.args(arguments).arg(format!("--endpoints={}", url(name, "clients")));
             command
         })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::acceptance;
+use tailwater_testkit::{acceptance, async_command};
 use tailwater_tests::{Node, SyncedDisk, metric};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -152,7 +152,7 @@ async fn timed_a_thousand_clients_share_a_slow_sync() {
 async fn generate_load(endpoint: &str) -> anyhow::Result<()> {
     let program = tailwater_tests::program(tailwater_tests::Kind::Tailwater)?;
     let arguments = ["bench", "put", "--clients=1000", "--conns=100", "--seconds=6", "--endpoints", endpoint];
-    let status = tokio::process::Command::new(program).args(arguments).status().await?;
+    let status = async_command(program).args(arguments).status().await?;
     anyhow::ensure!(status.success(), "the load generator failed");
     Ok(())
 }

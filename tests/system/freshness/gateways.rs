@@ -1,8 +1,6 @@
 //! Gateways send clients to fresh replicas. The fanouts here have no peer URL, so discovery knows them only as readers.
 
-use std::process::Command;
-
-use tailwater_testkit::{Process, free_port, until};
+use tailwater_testkit::{free_url, until};
 use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, connect};
 use tailwater_tests::{Kind, metric, program};
 use tempfile::NamedTempFile;
@@ -13,20 +11,18 @@ use crate::tier::client;
 /// A node outside the cluster's slots, which reaches all members.
 struct Node {
     url: String,
-    _process: (Process, NamedTempFile),
-}
-
-fn free_url() -> String {
-    format!("http://127.0.0.1:{}", free_port())
+    _process: (tailwater_testkit::Node, NamedTempFile),
 }
 
 impl Node {
     fn start(cluster: &Cluster, roles: &str, url: &str, advertised: &str) -> Self {
         cluster.links().admit_strangers();
-        let (mut command, log) = (Command::new(program(Kind::Tailwater).unwrap()), NamedTempFile::new().unwrap());
+        let log = NamedTempFile::new().unwrap();
+        let mut command = tailwater_testkit::command(program(Kind::Tailwater).unwrap());
         command.args(["serve", "--roles", roles, "--upstream", &cluster.peer_url(0)]);
         command.args(["--listen-client-urls", url, "--advertise-client-urls", advertised]);
-        Self { url: url.to_owned(), _process: (Process::logged(&mut command, log.path()).unwrap(), log) }
+        let process = tailwater_testkit::Node::started(command, log.path()).unwrap();
+        Self { url: url.to_owned(), _process: (process, log) }
     }
 
     async fn gateway(cluster: &Cluster, replicas: f64) -> Self {

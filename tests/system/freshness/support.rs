@@ -1,7 +1,7 @@
 //! Clusters, clients and probes that the tests share.
 
 use tailwater_api::etcdserverpb::{self as pb, watch_client::WatchClient};
-use tailwater_testkit::{PATIENCE, eventually, until};
+use tailwater_testkit::{PATIENCE, async_command, eventually, until};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup, connect, printed};
 use tailwater_tests::{Kind, metric, program};
 use tokio_stream::StreamExt as _;
@@ -43,7 +43,7 @@ pub(super) async fn until_fresh(url: &str) {
 
 /// Returns what `tailwater status` prints.
 pub(super) async fn status(url: &str) -> String {
-    let mut command = tokio::process::Command::new(program(Kind::Tailwater).unwrap());
+    let mut command = async_command(program(Kind::Tailwater).unwrap());
     printed(&command.args(["status", "--endpoints", url]).output().await.unwrap()).unwrap()
 }
 

@@ -1,6 +1,6 @@
 //! Runs the client crate's `controller` example as a separate process.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Instant;
 
 use tailwater_client::Client;
@@ -12,7 +12,7 @@ use crate::informer::kinds;
 use crate::informer::support::{client, put};
 
 fn start(url: &str) -> Process {
-    let mut command = Command::new(built("examples/controller").unwrap());
+    let mut command = tailwater_testkit::command(built("examples/controller").unwrap());
     Process::spawn(command.arg(url).stdin(Stdio::null()).stderr(Stdio::null())).unwrap()
 }
 

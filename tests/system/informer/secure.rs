@@ -1,7 +1,7 @@
 //! Mutual TLS.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tailwater_client::{Client, Phase, TlsFiles};
@@ -43,7 +43,7 @@ impl Secure {
         let url = format!("https://127.0.0.1:{}", free_port());
         let peer = format!("http://127.0.0.1:{}", free_port());
         let data = tempfile::tempdir()?;
-        let mut command = Command::new(program(kind)?);
+        let mut command = tailwater_testkit::command(program(kind)?);
         if kind == Kind::Tailwater {
             command.arg("serve");
         }

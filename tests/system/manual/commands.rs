@@ -7,12 +7,11 @@ use std::fs::File;
 use std::io::{PipeWriter, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use regex::Regex;
-use tailwater_testkit::{PATIENCE, Process};
+use tailwater_testkit::{PATIENCE, Process, lacks, left_out, reserve_dev_ports};
 use tailwater_tests::{Kind, program};
 
 use super::{read, root};
@@ -22,6 +21,9 @@ const PRELUDE: &str =
     r#"make() { command make -o quick -o prepare-rust-tests $([ "$1" != test ] || echo --dry-run) "$@"; }"#;
 const ISOLATED: &str = "MANUAL_HAS_OWN_NETWORK";
 const UNSHARE: [&str; 5] = ["-rn", "sh", "-c", r#"ip link set lo up && exec "$@""#, "-"];
+/// The ports that the pages name or imply.
+const PORTS: [u16; 5] = [2379, 2380, 3379, 12379, 13379];
+const TEST: &str = "the commands of the README and the start page";
 
 const CTRL_C: &[u8] = b"\x03";
 
@@ -41,7 +43,7 @@ impl Drop for Terminal {
 fn run(script: &str, expected: Option<&str>, folder: &Path) -> anyhow::Result<Terminal> {
     let output = tempfile::NamedTempFile::new()?;
     let (input, keyboard) = std::io::pipe()?;
-    let mut shell = Command::new("script");
+    let mut shell = tailwater_testkit::command("script");
     shell.args(["-qefc", r#"exec bash -ec "$BLOCK""#, "/dev/null"]).current_dir(folder).env_clear().stdin(input);
     shell.env("BLOCK", format!("{PRELUDE}\n{script}")).env("NO_COLOR", "1");
     shell.env("PATH", format!("{}/target/quick:{}", folder.display(), std::env::var("PATH")?)).env("TMPDIR", folder);
@@ -81,15 +83,23 @@ fn follow(page: &str) -> anyhow::Result<usize> {
 
 #[test]
 fn the_readme_and_the_start_page_work() -> anyhow::Result<()> {
+    if lacks("script", TEST) {
+        return Ok(());
+    }
     // The pages use the default ports, so the test takes a network namespace where it may.
-    let may = || Command::new("unshare").args(UNSHARE).arg("true").output().is_ok_and(|it| it.status.success());
+    let may =
+        || tailwater_testkit::command("unshare").args(UNSHARE).arg("true").output().is_ok_and(|it| it.status.success());
     if std::env::var_os(ISOLATED).is_none() && may() {
-        let mut again = Command::new("unshare");
+        let mut again = tailwater_testkit::command("unshare");
         again.args(UNSHARE).arg(std::env::current_exe()?).arg("manual::commands::").env(ISOLATED, "1");
         ensure!(again.status()?.success(), "it failed in the namespace");
         return Ok(());
     }
-    ensure!(TcpListener::bind("127.0.0.1:2379").is_ok(), "stop the server on port 2379 for this test");
+    let _ports = reserve_dev_ports();
+    if let Some(port) = PORTS.into_iter().find(|port| TcpListener::bind(("127.0.0.1", *port)).is_err()) {
+        left_out(TEST, &format!("port {port} is taken, and a network of its own needs user namespaces and iproute2"));
+        return Ok(());
+    }
     for page in ["README.md", "docs/start/README.md"] {
         ensure!(follow(page)? >= 4, "{page} has too few commands");
     }

@@ -1,7 +1,6 @@
 //! Generates the reference of commands and flags from the program's help.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use tailwater_tests::{Kind, program};
 
@@ -31,7 +30,7 @@ const SHARED_FLAGS_MIN: usize = 4;
 
 /// Returns what the program prints, which must fit 100 columns.
 fn help(arguments: &[&str]) -> String {
-    let mut command = Command::new(program(Kind::Tailwater).expect("the program"));
+    let mut command = tailwater_testkit::command(program(Kind::Tailwater).expect("the program"));
     let output = command.args(arguments).env_clear().output().expect("it starts");
     assert!(output.status.success() && output.stderr.is_empty(), "{arguments:?}: {output:?}");
     let help = String::from_utf8(output.stdout).expect("text");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
 use tailwater_client::Client;
-use tailwater_testkit::until;
+use tailwater_testkit::{async_command, until};
 use tailwater_tests::cluster::{Cluster, Gate, Link, Setup, printed};
 use tailwater_tests::{Kind, Node, program};
 use tokio::process::Command;
@@ -28,7 +28,7 @@ async fn restart(mut node: Node, urls: &str) -> Node {
 }
 
 fn command(url: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program(Kind::Tailwater).unwrap());
+    let mut command = async_command(program(Kind::Tailwater).unwrap());
     command.args(["move", "--endpoints", url]).args(arguments).kill_on_drop(true);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -136,7 +136,7 @@ async fn forgotten_clients_are_named_and_keep_their_locks() {
     watch.next().await.unwrap().unwrap();
     let lease = format!("at the etcd: {:016x} with \"lock\\n\".", direct.lease());
     until("the lease is named", async || plan().await.contains(&lease)).await;
-    let mut quota = std::process::Command::new(program(Kind::Tailwater).unwrap());
+    let mut quota = tailwater_testkit::command(program(Kind::Tailwater).unwrap());
     quota.args(["quota", "set", "--prefix=full/", "--keys=1", "--endpoints", node.endpoint()]);
     printed(&quota.output().unwrap()).unwrap();
     put(&front, "full/1", "").await;
@@ -173,16 +173,9 @@ async fn a_move_ends_on_ctrl_c_and_on_request() {
         let moving = command(node.endpoint(), &[]).spawn().unwrap();
         until_status(node.endpoint(), "A move is running").await;
         if by_signal {
-            assert!(
-                Command::new("kill")
-                    .args(["-INT", &moving.id().unwrap().to_string()])
-                    .status()
-                    .await
-                    .unwrap()
-                    .success()
-            )
+            tailwater_testkit::signal(moving.id().unwrap(), "INT").unwrap();
         } else {
-            assert!(steer(&node, &["--cancel"]).await.unwrap().contains("The job has ended"))
+            assert!(steer(&node, &["--cancel"]).await.unwrap().contains("The job has ended"));
         }
         assert!(refusal(printed(&moving.wait_with_output().await.unwrap())).contains(said));
     }
@@ -202,7 +195,7 @@ async fn the_cure_for_a_full_etcd_works_through_the_mirror() {
     until_status(node.endpoint(), "has a NOSPACE alarm").await;
     compact(&front, contents(&front).await.unwrap().revision).await;
     for words in [&["defrag"][..], &["alarm", "disarm"]] {
-        let mut command = Command::new(program(Kind::Tailwater).unwrap());
+        let mut command = async_command(program(Kind::Tailwater).unwrap());
         printed(&command.args(words).args(["--endpoints", node.endpoint()]).output().await.unwrap()).unwrap();
     }
     put(&front, "large", &large).await;

@@ -2,7 +2,7 @@
 
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_client::Client;
-use tailwater_testkit::until;
+use tailwater_testkit::{async_command, until};
 use tailwater_tests::cluster::{Cluster, Mirrored, Setup, printed};
 use tailwater_tests::{Kind, Node, program};
 
@@ -63,7 +63,7 @@ async fn each_obstacle_to_a_move_is_named() {
     (0..3).for_each(|slot| mirrored.cluster.resume(slot).unwrap());
     until_problem(&mirrored, "has taken writes").await;
     assert!(old.put(put_request("fenced", "", 0)).await.unwrap_err().to_string().contains("corrupt cluster"));
-    let mut status = tokio::process::Command::new(program(Kind::Tailwater).unwrap());
+    let mut status = async_command(program(Kind::Tailwater).unwrap());
     let shown =
         printed(&status.args(["status", "--endpoints", mirrored.cluster.url(3)]).output().await.unwrap()).unwrap();
     assert!(shown.contains("has taken writes") && !shown.contains("stray key"), "{shown}");
@@ -80,7 +80,7 @@ async fn a_cluster_with_its_own_data_never_becomes_a_mirror() {
     node.start(Vec::new()).await.unwrap();
     let etcd = Cluster::start(Setup::new(Kind::Etcd, 1)).await.unwrap();
     for (url, reason) in [(node.endpoint(), "is not a mirror"), (etcd.url(0), "is an etcd")] {
-        let mut command = tokio::process::Command::new(program(Kind::Tailwater).unwrap());
+        let mut command = async_command(program(Kind::Tailwater).unwrap());
         assert!(refusal(printed(&command.args(["move", "--endpoints", url]).output().await.unwrap())).contains(reason));
     }
     node.terminate().unwrap();

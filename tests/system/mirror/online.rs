@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use tailwater_client::Client;
+use tailwater_testkit::async_command;
 use tailwater_tests::cluster::printed;
 use tailwater_tests::{Kind, Options, Server, program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -13,7 +14,7 @@ use crate::mirror::obstacles::enable_auth;
 use crate::mirror::support::*;
 
 fn restore(from: &str, data: &Path) -> Command {
-    let mut command = Command::new(program(Kind::Tailwater).unwrap());
+    let mut command = async_command(program(Kind::Tailwater).unwrap());
     command.args(["snapshot", "restore", "--from", from, "--data-dir"]).arg(data).kill_on_drop(true);
     command
 }

@@ -5,10 +5,10 @@ use std::process::Stdio;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tailwater_client::{Client, TlsFiles};
-use tailwater_testkit::{free_port, until};
+use tailwater_testkit::{async_command, free_port, until};
 use tailwater_tests::cluster::Mirrored;
 use tailwater_tests::{Kind, program};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
 use crate::mirror::support::*;
 
@@ -17,7 +17,7 @@ fn start(home: &Path, arguments: &[&str]) -> (Child, String) {
     let link = home.join("etcd");
     std::os::unix::fs::symlink(std::fs::canonicalize(program(Kind::Tailwater).unwrap()).unwrap(), &link).unwrap();
     let address = format!("127.0.0.1:{}", free_port());
-    let mut command = Command::new(link);
+    let mut command = async_command(link);
     command.current_dir(home).args(arguments).args(["--listen-addr", &address]).stderr(Stdio::null());
     (command.kill_on_drop(true).spawn().unwrap(), address)
 }

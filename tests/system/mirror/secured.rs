@@ -2,30 +2,24 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use prost::Message as _;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-use tailwater_api::errors;
 use tailwater_client::{Client, TlsFiles};
-use tailwater_testkit::{PATIENCE, Process, free_port, tool};
+use tailwater_testkit::{Node, free_port, tool};
 use tailwater_tests::cluster::{Mirrored, printed};
-use tailwater_tests::{Kind, RawClient, program};
+use tailwater_tests::{Kind, RawClient, program, wait_until_serving};
 use tempfile::TempDir;
-
-use super::support::everything;
 
 /// A directory with data, logs, and certificates for `server`, `root` and `carol`.
 pub(crate) struct Site(TempDir);
 
 /// A running server.
 pub(crate) struct Secured {
-    pub(crate) process: Process,
+    pub(crate) process: Node,
     pub(crate) url: String,
     pub(crate) tls_url: String,
     pub(crate) peer_url: String,
-    command: Command,
-    log: PathBuf,
 }
 
 fn free_url(scheme: &str) -> String {
@@ -53,7 +47,7 @@ impl Site {
     }
 
     fn command(&self, program: PathBuf, line: &str) -> Command {
-        let mut command = Command::new(program);
+        let mut command = tailwater_testkit::command(program);
         command.current_dir(self.0.path()).args(line.split_whitespace());
         command
     }
@@ -74,9 +68,8 @@ impl Site {
              {peer_flags} --bcrypt-cost=4 --log-format=json \
              --client-cert-auth --trusted-ca-file=ca.pem --cert-file=server.pem --key-file=server.key"
         );
-        let (mut command, log) = (self.command(program, &line), self.0.path().join(format!("{name}.log")));
-        let process = Process::logged(&mut command, &log).unwrap();
-        Secured { process, url, tls_url, peer_url: peer_url.to_owned(), command, log }
+        let process = Node::started(self.command(program, &line), self.0.path().join(format!("{name}.log"))).unwrap();
+        Secured { process, url, tls_url, peer_url: peer_url.to_owned() }
     }
 
     /// Starts an etcd, from the snapshot `NAME.db` if that exists.
@@ -88,7 +81,7 @@ impl Site {
             printed(&self.command(tool("etcdutl").unwrap(), &line).output().unwrap()).unwrap();
         }
         let program = Mirrored::chosen_etcd().unwrap_or_else(|| program(Kind::Etcd).unwrap());
-        let etcd = self.launch(program, name, &peer, &format!("{own} --unsafe-no-fsync {flags}"));
+        let mut etcd = self.launch(program, name, &peer, &format!("{own} --unsafe-no-fsync {flags}"));
         etcd.until_serving().await;
         etcd
     }
@@ -104,7 +97,7 @@ impl Site {
         }
         let line = format!("serve --roles=fanout,gateway --upstream={} {flags}", peers.join(","));
         nodes.push(self.launch(program, "fanout", "", &line));
-        for node in &nodes {
+        for node in &mut nodes {
             node.until_serving().await;
         }
         nodes
@@ -113,7 +106,7 @@ impl Site {
     /// Starts a gateway that forwards to the fanout.
     pub(crate) async fn gateway(&self, upstream: &Secured, flags: &str) -> Secured {
         let line = format!("serve --roles=gateway --upstream={} {flags}", upstream.peer_url);
-        let gateway = self.launch(program(Kind::Tailwater).unwrap(), "gateway", "", &line);
+        let mut gateway = self.launch(program(Kind::Tailwater).unwrap(), "gateway", "", &line);
         gateway.until_serving().await;
         gateway
     }
@@ -137,29 +130,12 @@ impl Secured {
         format!("--follow-etcd={} {files}", self.tls_url)
     }
 
-    pub(crate) async fn until_serving(&self) {
-        let deadline = Instant::now() + PATIENCE;
-        while let Err(error) = self.raw().unary("/etcdserverpb.KV/Range", everything().encode_to_vec().into()).await
-            && error.message != errors::USER_EMPTY
-        {
-            assert!(Instant::now() < deadline, "{} doesn't serve: {error:?}", self.url);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+    async fn until_serving(&mut self) {
+        wait_until_serving(&mut self.process, &self.url, "a").await.unwrap();
     }
 
+    /// Kills the server and starts it again. It doesn't wait, because a mirror can't serve while its etcd is paused.
     pub(crate) fn restart(&mut self) {
-        self.process.signal("KILL").unwrap();
-        self.process.wait_for_exit().unwrap();
-        self.process = Process::logged(&mut self.command, &self.log).unwrap();
-    }
-}
-
-impl Drop for Secured {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.process.log();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("==== the end of {}\n{}", self.log.display(), lines[lines.len().saturating_sub(12)..].join("\n"));
-        }
+        self.process.restart().unwrap();
     }
 }

@@ -15,10 +15,12 @@ use crate::odd::state::{self, State};
 pub(crate) async fn check(url: &str, wanted: &State, compacted: i64, kind: Kind) -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("snapshot");
-    run(Command::new(program(Kind::Tailwater)?).args(["snapshot", "save", "--endpoints", url]).arg(&file))?;
+    run(tailwater_testkit::command(program(Kind::Tailwater)?)
+        .args(["snapshot", "save", "--endpoints", url])
+        .arg(&file))?;
     let prepare = |data: &Path, peer: &str| {
         let tool = if kind == Kind::Etcd { tool("etcdutl")? } else { program(Kind::Tailwater)? };
-        let mut command = Command::new(tool);
+        let mut command = tailwater_testkit::command(tool);
         command.args(["snapshot", "restore", "--name=default", "--data-dir"]).arg(data).arg(&file);
         command.arg(format!("--initial-cluster=default={peer}")).arg(format!("--initial-advertise-peer-urls={peer}"));
         run(&mut command)

@@ -1,7 +1,7 @@
 //! Azurite, Microsoft's emulator of Azure Storage, on the loopback interface. tests/azurite/install.sh installs it.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::ensure;
 use http::{Method, Request};
@@ -34,7 +34,7 @@ impl Azurite {
     /// # Errors
     /// When the program can't be started, or refuses the container.
     pub async fn start(program: &Path) -> anyhow::Result<Self> {
-        let (port, folder, mut command) = (free_port(), tempfile::tempdir()?, Command::new(program));
+        let (port, folder, mut command) = (free_port(), tempfile::tempdir()?, tailwater_testkit::command(program));
         command.args(["--disableTelemetry", "--inMemoryPersistence", "--silent"]).current_dir(&folder);
         command.args(["--blobHost", "127.0.0.1", "--blobPort", &port.to_string()]);
         command.env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}"));

@@ -6,9 +6,8 @@
 mod ledger;
 mod renumber;
 
-use std::process::Command;
-
 use anyhow::ensure;
+use tailwater_testkit::command;
 use tailwater_tls::TlsConfig;
 
 use crate::{Kind, Options, Server, program};
@@ -40,7 +39,7 @@ pub fn cell_of(key: &[u8]) -> usize {
 /// When the command fails. The error is what it printed.
 pub fn steer(endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
     let output =
-        Command::new(program(Kind::Tailwater)?).arg("cells").args(words).args(["--endpoints", endpoint]).output()?;
+        command(program(Kind::Tailwater)?).arg("cells").args(words).args(["--endpoints", endpoint]).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -18,12 +18,12 @@ mod sick_disk;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::{PATIENCE, Process, free_port};
+use tailwater_testkit::{Node, free_port};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
@@ -37,10 +37,7 @@ use sick_disk::SickDisk;
 pub use sick_disk::Sickness;
 
 use crate::process::disk_folder;
-use crate::{Kind, program};
-
-/// Number of lines of each member's log that a failing test prints.
-const LOG_LINES: usize = 40;
+use crate::{Kind, program, wait_until_serving};
 
 /// The token of every cluster.
 const TOKEN: &str = "tailwater-cluster-test";
@@ -112,7 +109,7 @@ struct Member {
     disk: Option<SickDisk>,
     /// Program to run instead of the one under test.
     program: Option<PathBuf>,
-    child: Option<Process>,
+    node: Node,
     lives: usize,
 }
 
@@ -218,13 +215,13 @@ impl Cluster {
     /// The command that starts the program of `slot`, without arguments.
     fn program(&self, slot: usize) -> anyhow::Result<Command> {
         let own = self.members[slot].program.clone();
-        Ok(Command::new(own.map_or_else(|| program(self.setup.kind), Ok)?))
+        Ok(tailwater_testkit::command(own.map_or_else(|| program(self.setup.kind), Ok)?))
     }
 
     /// Returns the member's log since its last start.
     #[must_use]
     pub fn log(&self, slot: usize) -> String {
-        std::fs::read_to_string(self.members[slot].log(self.dir.path())).unwrap_or_default()
+        self.members[slot].node.log()
     }
 
     /// A lazily connecting client of `slot`.
@@ -258,24 +255,21 @@ impl Cluster {
 
     /// Whether the process of `slot` has been started and has not ended.
     pub fn is_running(&mut self, slot: usize) -> bool {
-        self.members[slot].child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.members[slot].node.is_running()
     }
 
     /// Returns the exit status of the process in `slot`, if it exited by itself.
     pub fn exit_status(&mut self, slot: usize) -> Option<ExitStatus> {
-        self.members[slot].child.as_mut()?.try_wait().ok()?
+        self.members[slot].node.exit_status()
     }
 
     /// Sends SIGKILL to the process in `slot`, if it is running.
     ///
     /// # Errors
-    /// When the signal can't be sent.
+    /// Never.
     pub fn kill(&mut self, slot: usize) -> anyhow::Result<()> {
         self.links.runs(slot, None);
-        if let Some(mut child) = self.members[slot].child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
+        self.members[slot].node.kill();
         Ok(())
     }
 
@@ -285,7 +279,9 @@ impl Cluster {
     /// When a signal can't be sent.
     pub fn kill_all(&mut self) -> anyhow::Result<()> {
         for member in &mut self.members {
-            member.child.as_deref_mut().map_or(Ok(()), Child::kill)?;
+            if member.node.is_running() {
+                member.node.signal("KILL")?;
+            }
         }
         (0..self.slots()).try_for_each(|slot| self.kill(slot))
     }
@@ -293,19 +289,9 @@ impl Cluster {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// When the process isn't running, or doesn't exit within 30 s.
+    /// When the process isn't running, or doesn't exit in time.
     pub async fn stop(&mut self, slot: usize) -> anyhow::Result<()> {
-        self.signal(slot, "TERM")?;
-        let mut child = self.members[slot].child.take().context("the member does not run")?;
-        let begin = Instant::now();
-        while child.try_wait()?.is_none() {
-            if begin.elapsed() > Duration::from_secs(30) {
-                child.kill()?;
-                child.wait()?;
-                bail!("member {slot} did not end within 30 s of SIGTERM");
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        self.members[slot].node.stop().await.with_context(|| format!("stopping member {slot}"))?;
         self.links.runs(slot, None);
         Ok(())
     }
@@ -315,7 +301,7 @@ impl Cluster {
     /// # Errors
     /// When the process isn't running.
     pub fn pause(&self, slot: usize) -> anyhow::Result<()> {
-        self.signal(slot, "STOP")
+        self.members[slot].node.signal("STOP")
     }
 
     /// Sends SIGCONT.
@@ -323,11 +309,7 @@ impl Cluster {
     /// # Errors
     /// When the process isn't running.
     pub fn resume(&self, slot: usize) -> anyhow::Result<()> {
-        self.signal(slot, "CONT")
-    }
-
-    fn signal(&self, slot: usize, signal: &str) -> anyhow::Result<()> {
-        self.members[slot].child.as_ref().context("the member does not run")?.signal(signal)
+        self.members[slot].node.signal("CONT")
     }
 
     /// Starts a new process in `slot` without waiting for it to serve.
@@ -336,10 +318,10 @@ impl Cluster {
     /// When the program is missing.
     pub fn launch(&mut self, slot: usize) -> anyhow::Result<()> {
         self.kill(slot)?;
-        let mut command = self.command(slot)?;
-        let child = Process::logged(&mut command, &self.members[slot].log(self.dir.path()))?;
-        self.links.runs(slot, Some(child.id()));
-        self.members[slot].child = Some(child);
+        let command = self.command(slot)?;
+        let member = &mut self.members[slot];
+        member.node = Node::started(command, member.log(self.dir.path()))?;
+        self.links.runs(slot, member.node.id());
         Ok(())
     }
 
@@ -399,24 +381,15 @@ impl Cluster {
         if !self.serves_clients(slot) {
             return Ok(());
         }
-        let mut kv = pb::kv_client::KvClient::new(self.channel(slot)?);
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            anyhow::ensure!(self.is_running(slot), "member {slot} ended before it served");
-            let key = self.key_within(slot);
-            let read = pb::RangeRequest { key: key.into(), ..Default::default() };
-            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(2), kv.range(read)).await {
-                return Ok(());
-            }
-            anyhow::ensure!(Instant::now() < deadline, "member {slot} did not serve within {PATIENCE:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let key = self.key_within(slot);
+        let member = &mut self.members[slot];
+        wait_until_serving(&mut member.node, &member.client, &key).await.with_context(|| format!("member {slot}"))
     }
 
     /// The process ID of `slot`, if it has been started.
     #[must_use]
     pub fn process(&self, slot: usize) -> Option<u32> {
-        self.members[slot].child.as_deref().map(Child::id)
+        self.members[slot].node.id()
     }
 
     /// Returns the status of `slot`, if it responds within a second.
@@ -508,7 +481,7 @@ impl Cluster {
     /// When the restore fails. The error includes the tool's output.
     pub fn restore(&mut self, slot: usize, file: &Path) -> anyhow::Result<()> {
         let member = &self.members[slot];
-        let mut command = Command::new(program(Kind::Tailwater)?);
+        let mut command = tailwater_testkit::command(program(Kind::Tailwater)?);
         command.args(["snapshot", "restore", "--name", &member.name, "--data-dir"]).arg(&member.data).arg(file);
         command.arg(format!("--initial-cluster={}", member.initial.0));
         command.arg(format!("--initial-advertise-peer-urls={}", member.proxy.url()));
@@ -527,24 +500,14 @@ impl Cluster {
     pub fn keep_nothing(&mut self) {
         self.passed = true;
     }
-
-    fn show_logs(&self) {
-        for member in &self.members {
-            let file = member.log(self.dir.path());
-            let log = std::fs::read_to_string(&file).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-            eprintln!("==== the end of {}\n{end}\n", file.display());
-        }
-    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         let ended = self.kill_all();
-        if !self.passed {
-            self.dir.disable_cleanup(true);
-            self.show_logs();
+        self.dir.disable_cleanup(!self.passed);
+        for member in &mut self.members {
+            member.node.show_log_on_drop(!self.passed);
         }
         debug_assert!(ended.is_ok(), "children can be killed: {ended:?}");
     }
@@ -556,6 +519,7 @@ impl Member {
         let data = dir.join(&name).join("data");
         std::fs::create_dir(dir.join(&name))?;
         let initial = (String::new(), "new");
+        let node = Node::new(dir.join(format!("{name}.0.log")));
         Ok(Self {
             name,
             data,
@@ -568,7 +532,7 @@ impl Member {
             environment: Vec::new(),
             disk: None,
             program: None,
-            child: None,
+            node,
             lives: 0,
         })
     }

@@ -31,6 +31,6 @@ pub use disk::{Cut, SyncedDisk, written_end};
 pub use methods::{Method, methods};
 pub use metrics::metric;
 pub use node::{Node, copy_tree};
-pub use process::{Kind, Options, Server, program};
+pub use process::{Kind, Options, Server, program, wait_until_serving};
 pub use raw::{Failure, RawClient};
 pub use wall_clock::WallClock;

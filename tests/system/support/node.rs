@@ -2,17 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
-use tailwater_testkit::{Process, READY, until};
+use tailwater_testkit::{READY, free_url, until};
 use tempfile::TempDir;
 
 use crate::Kind;
-use crate::process::{command, disk_folder, free_urls};
+use crate::process::{command, disk_folder};
 
 /// A server that can be killed and restarted with the same data and ports.
 pub struct Node {
     /// Declared first, so that the server is killed before its directory is removed.
-    child: Option<Process>,
+    process: tailwater_testkit::Node,
     dir: TempDir,
     client: String,
     peer: String,
@@ -24,8 +23,8 @@ impl Node {
     pub fn new() -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-crash-").tempdir_in(disk_folder())?;
         std::fs::create_dir(dir.path().join("root"))?;
-        let [client, peer] = free_urls();
-        Ok(Self { dir, client, peer, arguments: Vec::new(), child: None })
+        let process = tailwater_testkit::Node::new(dir.path().join("log"));
+        Ok(Self { process, dir, client: free_url(), peer: free_url(), arguments: Vec::new() })
     }
 
     /// Adds arguments of `tailwater serve`.
@@ -40,7 +39,7 @@ impl Node {
     /// # Errors
     /// When the server isn't running.
     pub fn memory_bytes(&self, name: &str) -> anyhow::Result<u64> {
-        self.child.as_ref().context("the server does not run")?.memory_bytes(name)
+        self.process.memory_bytes(name)
     }
 
     /// The directory that holds the data directory and nothing else.
@@ -55,7 +54,7 @@ impl Node {
 
     /// Returns the server's log since its last start.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+        self.process.log()
     }
 
     /// The client URL.
@@ -63,7 +62,7 @@ impl Node {
         &self.client
     }
 
-    /// Starts the server and waits until it is ready.
+    /// Starts the server and waits until it is ready. A member says so only after it has committed an entry.
     pub async fn start(&mut self, environment: Vec<(String, String)>) -> anyhow::Result<()> {
         anyhow::ensure!(self.try_start(environment).await?, "the server ended at its start:\n{}", self.log());
         Ok(())
@@ -71,33 +70,25 @@ impl Node {
 
     /// Like [`Node::start`], but returns `false` if the server refuses to start.
     pub async fn try_start(&mut self, environment: Vec<(String, String)>) -> anyhow::Result<bool> {
-        let log = self.dir.path().join("log");
         let mut command = command(Kind::Tailwater, &self.data(), &self.client, &self.peer)?;
         command.args(&self.arguments).envs(environment);
-        let mut child = Process::logged(&mut command, &log)?;
-        until("the server starts or exits", async || child.exit_status().is_some() || child.log().contains(READY))
-            .await;
-        if !child.log().contains(READY) {
-            return Ok(false);
-        }
-        self.child = Some(child);
-        Ok(true)
+        let process = &mut self.process;
+        process.start(command)?;
+        until("the server starts or exits", async || !process.is_running() || process.log().contains(READY)).await;
+        Ok(process.log().contains(READY))
     }
 
     /// Sends SIGKILL and waits for the server to exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
-        if let Some(mut child) = self.child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
+        self.process.kill();
         Ok(())
     }
 
     /// Sends SIGTERM and waits for the server to exit.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
-        if let Some(mut child) = self.child.take() {
-            child.signal("TERM")?;
-            child.wait()?;
+        if self.process.is_running() {
+            self.process.signal("TERM")?;
+            self.process.wait_for_exit()?;
         }
         Ok(())
     }

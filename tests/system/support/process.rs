@@ -2,14 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::bail;
-use bytes::Bytes;
-use tailwater_testkit::{PATIENCE, Process, built, free_port, tool};
+use anyhow::{Context, bail};
+use prost::Message as _;
+use tailwater_api::{errors, etcdserverpb as pb};
+use tailwater_testkit::{Node, built, free_url, tool};
 use tempfile::TempDir;
 
 use crate::RawClient;
+
+/// A read that was sent before an election may never be answered, so a wait sends another after this time.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The server program that a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +37,7 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Server {
     kind: Kind,
-    child: Process,
+    node: Node,
     url: String,
     peer: String,
     /// The nodes between this one and the member, and the member.
@@ -77,17 +81,16 @@ impl Server {
         prepare: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<Self> {
         let dir = TempDir::new()?;
-        let [client, peer] = free_urls();
+        let (client, peer) = (free_url(), free_url());
         prepare(&dir.path().join("data"), &peer)?;
         let mut command = command(kind, &dir.path().join("data"), &client, &peer)?;
         command.args(&options.flags);
         if kind == Kind::Etcd {
             command.args(&options.etcd_flags);
         }
-        let child = Process::logged(&mut command, &dir.path().join("log"))?;
-        let mut server = Self { kind, child, url: client, peer, _behind: Vec::new(), dir };
-        server.wait_until_serving().await?;
-        Ok(server)
+        let mut node = Node::started(command, dir.path().join("log"))?;
+        wait_until_serving(&mut node, &client, "a").await?;
+        Ok(Self { kind, node, url: client, peer, _behind: Vec::new(), dir })
     }
 
     /// With `GATEWAY=1`, puts a fanout and a gateway in front of this member, and returns the gateway.
@@ -98,12 +101,13 @@ impl Server {
         for roles in
             ["fanout,gateway", "gateway"].into_iter().filter(|_| tailwater_testkit::number("GATEWAY") == Some(1))
         {
-            let (dir, [url, _], mut command) = (TempDir::new()?, free_urls(), Command::new(program(Kind::Tailwater)?));
+            let (dir, url) = (TempDir::new()?, free_url());
+            let mut command = tailwater_testkit::command(program(Kind::Tailwater)?);
             command.args(["serve", "--roles", roles, "--upstream", &self.peer]).args(&options.flags);
             command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-            let child = Process::logged(&mut command, &dir.path().join("log"))?;
-            self = Self { kind: self.kind, child, url, peer: self.peer.clone(), _behind: vec![self], dir };
-            self.wait_until_serving().await?;
+            let mut node = Node::started(command, dir.path().join("log"))?;
+            wait_until_serving(&mut node, &url, "a").await?;
+            self = Self { kind: self.kind, node, url, peer: self.peer.clone(), _behind: vec![self], dir };
         }
         Ok(self)
     }
@@ -123,10 +127,9 @@ impl Server {
     /// Kills the process but keeps the data directory.
     ///
     /// # Errors
-    /// When the process can't be killed.
+    /// Never.
     pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
+        self.node.kill();
         Ok(())
     }
 
@@ -137,15 +140,18 @@ impl Server {
     }
 
     /// The process id.
+    ///
+    /// # Panics
+    /// After [`Server::kill`].
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.node.id().expect("the server runs")
     }
 
     /// Returns the process's log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        self.child.log()
+        self.node.log()
     }
 
     /// Resident memory in bytes.
@@ -153,36 +159,33 @@ impl Server {
     /// # Errors
     /// When /proc doesn't report the value.
     pub fn resident_bytes(&self) -> anyhow::Result<u64> {
-        self.child.memory_bytes("VmRSS")
+        self.node.memory_bytes("VmRSS")
     }
+}
 
-    async fn wait_until_serving(&mut self) -> anyhow::Result<()> {
-        let client = RawClient::new(&self.url)?;
-        let deadline = Instant::now() + PATIENCE;
-        // A linearizable read of the key "a", which only succeeds once there is a leader.
-        let read = Bytes::from_static(b"\x0a\x01a");
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("{:?} ended with {status} before it served; its log:\n{}", self.kind, self.log());
-            }
-            let call = client.unary("/etcdserverpb.KV/Range", read.clone());
-            match tokio::time::timeout(Duration::from_secs(2), call).await {
-                Ok(Ok(_)) => return Ok(()),
-                // The restored data has auth enabled. This error shows that the server is up.
-                Ok(Err(failure)) if failure.message.contains("user name is empty") => return Ok(()),
-                _ => {}
-            }
-            if Instant::now() > deadline {
-                bail!("{:?} did not serve within {PATIENCE:?}; its log:\n{}", self.kind, self.log());
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+/// Waits until `node` answers a linearizable read of `key` at `url`, which needs a leader.
+///
+/// # Errors
+/// When the process exits, or doesn't serve in time. The error includes the end of its log.
+pub async fn wait_until_serving(node: &mut Node, url: &str, key: &str) -> anyhow::Result<()> {
+    let client = RawClient::new(url)?;
+    node.wait_until("it served a read", || read(&client, key)).await
+}
+
+async fn read(client: &RawClient, key: &str) -> anyhow::Result<()> {
+    let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
+    let call = client.unary("/etcdserverpb.KV/Range", request.encode_to_vec().into());
+    match tokio::time::timeout(READ_TIMEOUT, call).await.context("the read has no answer")? {
+        Ok(_) => Ok(()),
+        // Auth is enabled, and a client without a name can learn no more.
+        Err(failure) if failure.message == errors::USER_EMPTY => Ok(()),
+        Err(failure) => bail!("{failure:?}"),
     }
 }
 
 /// Builds the command for a single-member cluster that serves `data`.
 pub(crate) fn command(kind: Kind, data: &Path, client: &str, peer: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(program(kind)?);
+    let mut command = tailwater_testkit::command(program(kind)?);
     if kind == Kind::Tailwater {
         command.arg("serve");
     }
@@ -208,11 +211,6 @@ pub fn program(kind: Kind) -> anyhow::Result<PathBuf> {
         Kind::Tailwater => built("tailwater"),
         Kind::Etcd => tool("etcd"),
     }
-}
-
-/// Two loopback URLs whose ports were free a moment ago.
-pub(crate) fn free_urls() -> [String; 2] {
-    [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()))
 }
 
 /// Returns the folder for temporary data whose syncs must reach a disk. `make test` keeps other data in memory.

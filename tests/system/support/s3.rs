@@ -2,7 +2,7 @@
 //! tests/s3/install.sh installs.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ impl S3 {
     /// When the server doesn't answer within a minute.
     pub async fn start(program: &Path) -> anyhow::Result<Self> {
         let (port, begun) = (free_port(), Instant::now());
-        let mut command = Command::new(program);
+        let mut command = tailwater_testkit::command(program);
         command.args(["-H", "127.0.0.1", "-p", &port.to_string()]).stdout(Stdio::null()).stderr(Stdio::null());
         let server = Process::spawn(&mut command)?;
         let create = || Request::put(format!("/{BUCKET}")).header("host", "127.0.0.1").body(Full::default());

@@ -2,9 +2,8 @@
 //! load.
 
 use anyhow::Context;
-use tailwater_testkit::{built, left_out};
+use tailwater_testkit::{async_command, built, left_out};
 use tailwater_tests::{Kind, program};
-use tokio::process::Command;
 
 use crate::tier::run::{Plan, Standing, say, standing};
 
@@ -21,7 +20,7 @@ async fn run(experiment: &str, arguments: &[&str]) -> anyhow::Result<Option<Stri
         return Ok(None);
     };
     let _turn = Plan::turn().await?;
-    let mut command = Command::new(bench);
+    let mut command = async_command(bench);
     command.arg(experiment).arg("--tailwater").arg(server).args(arguments).kill_on_drop(true);
     let output = command.output().await.with_context(|| format!("starting {command:?}"))?;
     let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

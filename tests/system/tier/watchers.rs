@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tailwater_testkit::async_command;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 
 /// Timeout for the program's replies. Its internal timeouts are shorter.
 const ANSWER_SECONDS_MAX: u64 = 300;
@@ -83,7 +84,7 @@ impl Watchers {
         log: &[String],
         amount: &Amount,
     ) -> anyhow::Result<Self> {
-        let mut child = Command::new(program)
+        let mut child = async_command(program)
             .arg(format!("-endpoints={}", endpoints.join(",")))
             .arg(format!("-log={}", log.join(",")))
             .arg(format!("-watchers={}", amount.watchers))

@@ -7,11 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use tailwater_testkit::{left_out, tool, until};
+use tailwater_testkit::{async_command, left_out, tool, until};
 use tailwater_tests::{RawClient, metric};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::auth::client::enable;
@@ -185,7 +184,7 @@ async fn survive_a_killed_fanout(next_starts_late: bool) {
     let leased = pb::PutRequest { lease: grant.id, ..put("w/0002/leased", 1) };
     let start = writer.call::<pb::PutResponse>("KV/Put", &leased).await.unwrap().header.unwrap().revision + 1;
 
-    let mut command = Command::new(program);
+    let mut command = async_command(program);
     command.args([&WATCHERS.to_string(), &start.to_string(), &first.url, &next.url]);
     let mut go = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut said = BufReader::new(go.stdout.take().unwrap()).lines();

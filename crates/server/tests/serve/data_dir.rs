@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use tailwater_testkit::free_port;
+use tailwater_testkit::{command, free_port};
 
 use crate::support::{Server, limited, outcome, serve_flags, tailwater};
 
@@ -72,7 +72,7 @@ async fn a_copy_of_a_data_directory_does_not_use_the_original_raft_log() {
     drop(server);
     let start_copy = |how: &str| {
         let (copy, port) = (home.path().join(format!("copy{how}")), free_port());
-        let mut cp = std::process::Command::new("cp");
+        let mut cp = command("cp");
         assert!(cp.arg(how).arg(home.path().join("data")).arg(&copy).status().unwrap().success());
         let flags = [serve_flags(port, &copy), vec!["--force-new-cluster".into()]].concat();
         Server::spawn(port, copy.with_extension("log"), &flags)

@@ -4,12 +4,13 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::process::Stdio;
 
-use tailwater_testkit::Process;
+use tailwater_testkit::{Process, reserve_dev_ports};
 
 use crate::support::{get, tailwater};
 
 #[test]
 fn dev_runs_members_and_fanouts_until_it_is_interrupted() {
+    let _ports = reserve_dev_ports();
     let temporary = tempfile::tempdir().unwrap();
     let mut command = tailwater(&["dev"]);
     let mut child = Process::spawn(command.env("TMPDIR", temporary.path()).stdout(Stdio::piped())).unwrap();

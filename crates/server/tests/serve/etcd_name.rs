@@ -17,10 +17,7 @@ fn etcd(dir: &Path, arguments: &[&str]) -> Command {
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_tailwater"), &link).unwrap();
     }
-    let mut command = Command::new(&link);
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD_")) {
-        command.env_remove(name);
-    }
+    let mut command = tailwater_testkit::command(&link);
     command.args(arguments).current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
 }
@@ -98,8 +95,7 @@ fn serves_from_flags_variables_or_a_file_and_exits_by_signal() {
         }
         let told = if by_file { "\"key\":\"whatever\"" } else { "\"environment-variable\":\"ETCD_PORT\"" };
         assert!(log.contains(told), "{log}");
-        let sent = Command::new("kill").args(["-TERM", &running.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        running.signal("TERM").unwrap();
         assert_eq!(running.wait_for_exit().unwrap().signal(), Some(15), "{}", running.log());
     }
 }

@@ -2,9 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use tailwater_testkit::wait_until;
+use tailwater_testkit::{command, wait_until};
 
 use crate::cluster::kill;
 use crate::support::{Server, get, outcome, tailwater};
@@ -20,7 +19,7 @@ pub(crate) fn stop(mut server: Server) {
 }
 
 pub(crate) fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    assert!(command("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// Changes a byte of `key` in the raft log.
@@ -128,7 +127,7 @@ fn an_interrupted_export_leaves_nothing_behind() {
     let (data, file) = (home.path().join("data"), out.path().join("export.db"));
     // Copying a pipe lasts for as long as it is open.
     let pipe = data.join("state.9");
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    assert!(command("mkfifo").arg(&pipe).status().unwrap().success());
     let mut export =
         tailwater(&["snapshot", "export", data.to_str().unwrap(), file.to_str().unwrap()]).spawn().unwrap();
     let _open = fs::File::options().read(true).write(true).open(pipe).unwrap();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use tailwater_testkit::wait_until;
+use tailwater_testkit::{lacks, wait_until};
 use tempfile::TempDir;
 
 use crate::support::{Server, outcome, tailwater};
@@ -34,6 +34,9 @@ fn archived() -> (Server, Vec<String>, TempDir) {
 
 #[test]
 fn a_terminal_shows_the_cluster_and_the_counts_and_asks() {
+    if lacks("script", "the tests in a terminal") {
+        return;
+    }
     let (server, restore, _folder) = archived();
     let (program, address) = (tailwater(&[]), address(&server));
     let start =
@@ -80,6 +83,9 @@ fn variables_give_a_script_a_login_but_never_another_cluster() {
 
 #[test]
 fn a_terminal_asks_although_the_output_goes_to_a_pipe() {
+    if lacks("script", "the tests in a terminal") {
+        return;
+    }
     let (server, restore, _folder) = archived();
     let line = format!(
         "{} {} --endpoints={} 2>&1 | cat",
@@ -97,7 +103,7 @@ fn a_terminal_asks_although_the_output_goes_to_a_pipe() {
 fn a_lagging_archive_an_unused_prefix_and_missing_rights_are_named() {
     let ((server, _, folder), copy) = (archived(), tempfile::tempdir().unwrap());
     server.signal("STOP");
-    std::process::Command::new("cp").arg("-aT").args([folder.path(), copy.path()]).status().unwrap();
+    tailwater_testkit::command("cp").arg("-aT").args([folder.path(), copy.path()]).status().unwrap();
     server.signal("CONT");
     let users =
         "user add root:x,user grant-role root root,role add r,role grant-permission r read / --prefix,user add u:x";

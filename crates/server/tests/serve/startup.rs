@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::free_port;
@@ -125,7 +125,7 @@ fn low_thread_limit_is_reported() {
     let flags = serve_flags(free_port(), &home.path().join("data"));
     // Run the binary through an open file descriptor, because the other user may not have access to its directory.
     let program = File::open(env!("CARGO_BIN_EXE_tailwater")).unwrap();
-    let mut command = Command::new("bash");
+    let mut command = tailwater_testkit::command("bash");
     command.args(["-c", "ulimit -u 6; exec /proc/self/fd/0 \"$@\"", "bash"]).args(&flags).env_clear().current_dir("/");
     command.stdin(program).stdout(Stdio::null()).stderr(Stdio::piped());
     if std::fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0) {

@@ -7,28 +7,23 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_model::KeyRange;
-use tailwater_testkit::{PATIENCE, Process, READY, free_port};
+use tailwater_testkit::{Node, PATIENCE, Process, READY, free_port};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 /// Builds a `tailwater` command that discards stdout, pipes stderr, and inherits no configuration from the environment.
 /// `SERVE_PROGRAM` selects another build, for example to see that a test fails on an older one.
 pub(crate) fn tailwater(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var("SERVE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_tailwater").into()));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD")) {
-        command.env_remove(name);
-    }
+    let program = std::env::var("SERVE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_tailwater").into());
+    let mut command = tailwater_testkit::command(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
 }
 
 /// Wraps a command in a shell that sets a limit first, for example `ulimit -n 256`.
 pub(crate) fn limited(limit: &str, command: &Command) -> Command {
-    let mut shell = Command::new("sh");
+    let mut shell = tailwater_testkit::command("sh");
     shell.args(["-c", &format!("{limit}; exec \"$0\" \"$@\"")]).arg(command.get_program()).args(command.get_args());
-    for (name, _) in command.get_envs() {
-        shell.env_remove(name);
-    }
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     shell
 }
@@ -49,7 +44,7 @@ pub(crate) fn serve_flags(port: u16, data_dir: &Path) -> Vec<String> {
 
 /// A serving process; killed when dropped.
 pub(crate) struct Server {
-    child: Process,
+    node: Node,
     pub(crate) port: u16,
     pub(crate) metrics_port: u16,
     pub(crate) arguments: Vec<String>,
@@ -99,8 +94,8 @@ impl Server {
         let metrics_port = free_port();
         let mut command = limited(limit, &tailwater(&arguments.iter().map(String::as_str).collect::<Vec<_>>()));
         command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"));
-        let child = Process::logged(&mut command, &log).unwrap();
-        Self { child, port, metrics_port, arguments: arguments.to_vec(), _own: None }
+        let node = Node::started(command, log).unwrap();
+        Self { node, port, metrics_port, arguments: arguments.to_vec(), _own: None }
     }
 
     /// Starts a new process with the same arguments. The old process must have exited.
@@ -108,18 +103,18 @@ impl Server {
         Self::spawn(self.port, log, &self.arguments)
     }
 
-    /// Waits until the server is ready.
+    /// Waits until the server is ready. A member says so only after it has committed an entry, so there is a leader.
     pub(crate) fn wait_ready(&mut self) {
         self.wait_for(READY);
     }
 
     /// Waits until the log contains `text`.
     pub(crate) fn wait_for(&mut self, text: &str) {
-        self.child.wait_for_log(text).unwrap();
+        self.node.wait_for_log(text).unwrap();
     }
 
     pub(crate) fn log(&self) -> String {
-        self.child.log()
+        self.node.log()
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -169,22 +164,22 @@ impl Server {
 
     /// Sends a signal, named as for kill(1).
     pub(crate) fn signal(&self, name: &str) {
-        self.child.signal(name).unwrap();
+        self.node.signal(name).unwrap();
     }
 
     /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.child.wait_for_exit().unwrap()
+        self.node.wait_for_exit().unwrap()
     }
 
     /// Returns a value from `/proc/<pid>/status` in bytes, such as `VmRSS`.
     pub(crate) fn memory_bytes(&self, name: &str) -> u64 {
-        self.child.memory_bytes(name).unwrap()
+        self.node.memory_bytes(name).unwrap()
     }
 
     /// Returns the name and nice value of each thread (field 19 of stat in proc(5)).
     pub(crate) fn threads(&self) -> Vec<(String, i32)> {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.node.id().unwrap())).unwrap();
         // A thread may exit during the scan.
         let stats = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("stat")).ok());
         let thread = |stat: String| {
@@ -196,7 +191,7 @@ impl Server {
 
     /// Returns how often the running threads have gone to sleep.
     pub(crate) fn wake_ups(&self) -> u32 {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.node.id().unwrap())).unwrap();
         let statuses = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("status")).ok());
         let count = |status: String| {
             let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));

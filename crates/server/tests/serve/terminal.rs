@@ -3,16 +3,14 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use tailwater_testkit::{Process, free_port};
+use tailwater_testkit::{PATIENCE, Process, free_port, lacks};
 
-use crate::support::{get, serve_flags, tailwater};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::{get, serve_flags};
 
 /// A program running in its own terminal. It is killed on drop.
 pub(crate) struct Terminal {
@@ -26,10 +24,7 @@ impl Terminal {
     pub(crate) fn start(program: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Self {
         let line = std::iter::once(program.display().to_string()).chain(arguments.iter().cloned());
         let line: Vec<String> = line.map(|word| format!("'{word}'")).collect();
-        let mut command = Command::new("script");
-        for (name, _) in tailwater(&[]).get_envs() {
-            command.env_remove(name);
-        }
+        let mut command = tailwater_testkit::command("script");
         command.args(["--quiet", "--flush", "--return", "--command", &format!("exec {}", line.join(" ")), "/dev/null"]);
         command.env("SHELL", "/bin/sh").env("TERM", "xterm").env_remove("NO_COLOR").envs(variables.iter().copied());
         let mut script = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
@@ -80,6 +75,9 @@ impl Terminal {
 
 #[test]
 fn a_person_sees_a_readable_log_and_what_to_try() {
+    if lacks("script", "the tests in a terminal") {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     for (variables, has_colours) in [(&[][..], true), (&[("NO_COLOR", "1")], false)] {
         let port = free_port();
@@ -100,6 +98,9 @@ fn a_person_sees_a_readable_log_and_what_to_try() {
 
 #[test]
 fn terminal_gets_json_when_requested_or_run_as_etcd() {
+    if lacks("script", "the tests in a terminal") {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let etcd = home.path().join("etcd");
     symlink(env!("CARGO_BIN_EXE_tailwater"), &etcd).unwrap();
@@ -125,6 +126,9 @@ fn terminal_gets_json_when_requested_or_run_as_etcd() {
 
 #[test]
 fn an_error_at_a_terminal_is_one_plain_sentence() {
+    if lacks("script", "the tests in a terminal") {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("raft"), "").unwrap();
     let arguments = serve_flags(free_port(), home.path());

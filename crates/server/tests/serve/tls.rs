@@ -13,7 +13,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rcgen::ExtendedKeyUsagePurpose;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::{PATIENCE, free_port};
+use tailwater_testkit::{PATIENCE, command, free_port};
 use tailwater_tls::{ClientTls, Protocol};
 use tonic::transport::{Channel, Endpoint};
 
@@ -415,7 +415,7 @@ async fn auto_tls_certificates_are_generated_and_reused() {
 
 /// Runs `tailwater bench put` with extra arguments. Returns whether it succeeded, and its output.
 fn bench(port: u16, arguments: &[String]) -> (bool, String) {
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_tailwater"))
+    let output = command(env!("CARGO_BIN_EXE_tailwater"))
         .args(["bench", "put", "--total=20", "--conns=2", "--clients=4", "--json"])
         .arg(format!("--endpoints=https://127.0.0.1:{port}"))
         .args(arguments)

@@ -1,7 +1,9 @@
 //! Tests which commit a build reports.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use tailwater_testkit::lacks;
 
 use crate::support::tailwater;
 
@@ -10,8 +12,10 @@ use crate::support::tailwater;
 mod build;
 
 fn git(dir: &Path, arguments: &[&str]) {
-    let mut command = Command::new("git");
-    command.args(["-c", "user.name=x", "-c", "user.email=x@example.com", "-c", "commit.gpgsign=false"]);
+    let mut command = tailwater_testkit::command("git");
+    command.args(["-c", "user.name=x", "-c", "user.email=x@example.com"]);
+    // The user's own settings may name hooks or templates.
+    command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1");
     let output = command.args(arguments).current_dir(dir).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -27,6 +31,9 @@ fn the_first_line_is_the_version_and_a_second_one_the_commit() {
 
 #[test]
 fn a_commit_is_known_only_in_the_repository_that_has_the_file() {
+    if lacks("git", "the commit in `--version`") {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let package = home.path().join("crates/server");
     std::fs::create_dir_all(&package).unwrap();

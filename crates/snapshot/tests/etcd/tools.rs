@@ -31,43 +31,43 @@ impl Tools {
 
     pub(crate) fn fill(&self, endpoint: &str, keys: usize, leases: usize) -> anyhow::Result<()> {
         let counts = [keys.to_string(), leases.to_string()];
-        output(Command::new(&self.program).args(["fill", endpoint]).args(counts)).map(drop)
+        output(tailwater_testkit::command(&self.program).args(["fill", endpoint]).args(counts)).map(drop)
     }
 
     /// Returns all data of the server at `endpoint` as text.
     pub(crate) fn dump(&self, endpoint: &str) -> anyhow::Result<String> {
-        output(Command::new(&self.program).args(["dump", endpoint]))
+        output(tailwater_testkit::command(&self.program).args(["dump", endpoint]))
     }
 
     /// Runs bbolt's own consistency check.
     pub(crate) fn check(&self, file: &Path) -> anyhow::Result<()> {
-        output(Command::new(&self.program).arg("check").arg(file)).map(drop)
+        output(tailwater_testkit::command(&self.program).arg("check").arg(file)).map(drop)
     }
 
     pub(crate) fn save(&self, endpoint: &str, to: &Path) -> anyhow::Result<()> {
         let user = ["--user", "root:of-the-root", "--endpoints", endpoint, "snapshot", "save"];
-        output(Command::new(&self.etcdctl).args(user).arg(to)).map(drop)
+        output(tailwater_testkit::command(&self.etcdctl).args(user).arg(to)).map(drop)
     }
 
     /// Returns the current revision of a server that has auth disabled.
     pub(crate) fn revision(&self, endpoint: &str) -> anyhow::Result<i64> {
         let get = ["--endpoints", endpoint, "get", "k", "-w", "json"];
-        let answer: Value = serde_json::from_str(&output(Command::new(&self.etcdctl).args(get))?)?;
+        let answer: Value = serde_json::from_str(&output(tailwater_testkit::command(&self.etcdctl).args(get))?)?;
         answer["header"]["revision"].as_i64().context("an answer without a revision")
     }
 
     pub(crate) fn snapshot_status(&self, file: &Path) -> anyhow::Result<Value> {
         let status = ["snapshot", "status", "-w", "json"];
-        Ok(serde_json::from_str(&output(Command::new(&self.etcdutl).args(status).arg(file))?)?)
+        Ok(serde_json::from_str(&output(tailwater_testkit::command(&self.etcdutl).args(status).arg(file))?)?)
     }
 
     /// etcd's hash of the history. `etcdutl` 3.6.16 panics on a file in which a key has a lease.
     pub(crate) fn hash_kv(&self, file: &Path) -> anyhow::Result<String> {
-        output(Command::new(&self.etcdutl).args(["hashkv", "-w", "json"]).arg(file))
+        output(tailwater_testkit::command(&self.etcdutl).args(["hashkv", "-w", "json"]).arg(file))
     }
 
     pub(crate) fn restore(&self, file: &Path, data_dir: &Path, options: &[&str]) -> anyhow::Result<()> {
-        let mut command = Command::new(&self.etcdutl);
+        let mut command = tailwater_testkit::command(&self.etcdutl);
         command.args(["snapshot", "restore", "--data-dir"]).arg(data_dir).args(options).arg(file);
         output(&mut command).map(drop)
     }
@@ -94,7 +94,7 @@ impl Etcd {
         let [endpoint, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         let (client_url, peer_url) = (format!("http://{endpoint}"), format!("http://{peer}"));
         let log_path = data_dir.with_extension("log");
-        let mut command = Command::new(&tools.etcd);
+        let mut command = tailwater_testkit::command(&tools.etcd);
         command
             .args([OsStr::new("--data-dir"), data_dir.as_os_str()])
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])

@@ -8,10 +8,9 @@ use anyhow::{Context, ensure};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use tailwater_testkit::PATIENCE;
+use tailwater_testkit::{PATIENCE, async_command};
 use tailwater_tests::{Kind, program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -79,7 +78,7 @@ impl Mover {
 
     async fn command(&mut self, words: &[&str]) -> anyhow::Result<Output> {
         let endpoint = self.endpoints.choose(&mut self.random).unwrap();
-        let mut command = Command::new(program(Kind::Tailwater)?);
+        let mut command = async_command(program(Kind::Tailwater)?);
         command.args(["cells", "move", "--endpoints", endpoint]).args(words).kill_on_drop(true);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

@@ -1,23 +1,21 @@
 //! Members, fanouts and gateways as processes. Each may advertise the URL of a proxy instead of its own.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use tailwater_testkit::{Process, eventually, free_port, until};
-use tailwater_tests::{Kind, metric, program};
+use anyhow::ensure;
+use tailwater_testkit::{free_url, until};
+use tailwater_tests::{Kind, metric, program, wait_until_serving};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::client::Client;
 
-/// Number of lines of each node's log that a failing test prints.
-const LOG_LINES: usize = 15;
-
 /// A server that keeps its ports when it restarts. Dropping it kills the process.
 pub(crate) struct Node {
     /// Declared first, so that the server is killed before its directory is removed.
-    process: Option<Process>,
+    process: tailwater_testkit::Node,
+    has_run: bool,
     dir: TempDir,
     program: PathBuf,
     flags: Vec<String>,
@@ -36,10 +34,11 @@ pub(crate) struct Tier {
 
 impl Node {
     fn new(peer: String) -> Self {
-        let url = free_url();
+        let (url, dir) = (free_url(), TempDir::new().unwrap());
         Self {
-            process: None,
-            dir: TempDir::new().unwrap(),
+            process: tailwater_testkit::Node::new(dir.path().join("log")),
+            has_run: false,
+            dir,
             program: program(Kind::Tailwater).unwrap(),
             flags: vec!["--bcrypt-cost=4".to_owned()],
             advertised: url.clone(),
@@ -99,32 +98,30 @@ impl Node {
         gateway
     }
 
-    /// Starts the process, and waits until it is ready.
+    /// Starts the process, and waits until it is ready. After a restart, it also waits for a linearizable read.
     pub(crate) async fn start(&mut self) {
-        let mut command = Command::new(&self.program);
+        let mut command = tailwater_testkit::command(&self.program);
         command.arg("serve").args(&self.flags);
         command.args(["--listen-client-urls", &self.url, "--advertise-client-urls", &self.advertised]);
-        self.process = Some(Process::logged(&mut command, &self.dir.path().join("log")).unwrap());
-        until("the node is ready", async || {
-            assert_eq!(self.process.as_mut().unwrap().exit_status(), None, "the node has exited");
-            self.is_ready().await
-        })
-        .await;
+        self.process.start(command).unwrap();
+        self.process.wait_until("it was ready", || check_ready(&self.url)).await.unwrap();
+        if self.has_run {
+            wait_until_serving(&mut self.process, &self.url, "a").await.unwrap();
+        }
+        self.has_run = true;
     }
 
     /// Sends SIGTERM, and waits until the process has exited.
     pub(crate) async fn stop(&mut self) {
-        self.signal("TERM");
-        let mut process = self.process.take().unwrap();
-        eventually("the node exits", async || process.exit_status()).await;
+        self.process.stop().await.unwrap();
     }
 
     pub(crate) fn kill(&mut self) {
-        self.process = None;
+        self.process.kill();
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        self.process.as_ref().unwrap().signal(name).unwrap();
+        self.process.signal(name).unwrap();
     }
 
     /// Returns a client with a connection of its own.
@@ -134,16 +131,11 @@ impl Node {
 
     /// Returns the status code and the body of a page, or `None` if the node doesn't answer.
     pub(crate) async fn page(&self, path: &str) -> Option<(u16, String)> {
-        let mut socket = TcpStream::connect(self.url.trim_start_matches("http://")).await.ok()?;
-        socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
-        Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+        page(&self.url, path).await
     }
 
     pub(crate) async fn is_ready(&self) -> bool {
-        matches!(self.page("/readyz").await, Some((200, _)))
+        check_ready(&self.url).await.is_ok()
     }
 
     pub(crate) async fn until_it_uses(&self, replicas: u32) {
@@ -159,17 +151,6 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-            eprintln!("==== the log of {} {:?}\n{end}\n", self.url, self.flags);
-        }
-    }
-}
-
 impl Tier {
     pub(crate) async fn start(fanout_flags: &[&str], gateway_flags: &[&str]) -> Self {
         let member = Node::member().started().await;
@@ -179,6 +160,17 @@ impl Tier {
     }
 }
 
-fn free_url() -> String {
-    format!("http://127.0.0.1:{}", free_port())
+async fn page(url: &str, path: &str) -> Option<(u16, String)> {
+    let mut socket = TcpStream::connect(url.trim_start_matches("http://")).await.ok()?;
+    socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await.ok()?;
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).await.ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+async fn check_ready(url: &str) -> anyhow::Result<()> {
+    let answer = page(url, "/readyz").await;
+    ensure!(matches!(answer, Some((200, _))), "/readyz answers {answer:?}");
+    Ok(())
 }

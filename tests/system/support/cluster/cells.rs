@@ -1,9 +1,9 @@
 //! Several cells whose nodes share one set of slots and links.
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use anyhow::{Context, ensure};
+use tailwater_testkit::command;
 use tokio::net::TcpListener;
 
 use super::{Cluster, Member, PeerProxy};
@@ -31,7 +31,7 @@ impl Cluster {
         // The commands that set up the cells are no nodes.
         self.links.admit_strangers();
         // The proxies of a dozen nodes need more than the usual 1,024 descriptors.
-        let raised = Command::new("sh").args(["-c", "prlimit --pid $PPID --nofile=$(ulimit -Hn)"]).status()?;
+        let raised = command("sh").args(["-c", "prlimit --pid $PPID --nofile=$(ulimit -Hn)"]).status()?;
         ensure!(raised.success(), "can't raise the limit of open files; install prlimit, which is part of util-linux");
         Ok(())
     }

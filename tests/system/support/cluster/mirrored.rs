@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use anyhow::ensure;
-use tailwater_testkit::tool;
+use tailwater_testkit::{async_command, tool};
 use tokio::process::Command;
 
 use super::{Cluster, Fanout, Setup};
@@ -74,7 +74,7 @@ impl Mirrored {
     /// # Errors
     /// When the program is missing.
     pub fn move_command(&self, arguments: &[&str]) -> anyhow::Result<Command> {
-        let mut command = Command::new(program(Kind::Tailwater)?);
+        let mut command = async_command(program(Kind::Tailwater)?);
         command.arg("move").arg(format!("--endpoints={}", self.fanout_urls().join(","))).args(arguments);
         command.kill_on_drop(true);
         Ok(command)
@@ -101,7 +101,7 @@ impl Cluster {
     /// # Errors
     /// When no node provides one.
     pub async fn save(&self, file: &Path) -> anyhow::Result<()> {
-        let mut command = Command::new(program(Kind::Tailwater)?);
+        let mut command = async_command(program(Kind::Tailwater)?);
         command.args(["snapshot", "save", &format!("--endpoints={}", self.urls().join(","))]).arg(file);
         printed(&command.output().await?).map(drop)
     }
@@ -117,7 +117,7 @@ impl Cluster {
             if member.data.exists() {
                 std::fs::remove_dir_all(&member.data)?;
             }
-            let mut command = Command::new(tool("etcdutl")?);
+            let mut command = async_command(tool("etcdutl")?);
             command.args(["snapshot", "restore", "--name", &member.name, "--data-dir"]).arg(&member.data).arg(file);
             command.arg(format!("--initial-cluster={}", member.initial.0));
             command.arg(format!("--initial-advertise-peer-urls={}", member.proxy.url()));

@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use tailwater_testkit::tool;
+use tailwater_testkit::{command, tool};
 use tempfile::TempDir;
 
 use super::Cluster;
@@ -82,7 +82,7 @@ impl SickDisk {
     pub(super) fn get_well(&mut self) -> anyhow::Result<()> {
         if let Some(mut strace) = self.strace.take() {
             // SIGTERM makes strace detach cleanly. It may already have exited along with the process.
-            Command::new("kill").args(["-TERM", &strace.id().to_string()]).stderr(Stdio::null()).status()?;
+            tailwater_testkit::signal(strace.id(), "TERM")?;
             strace.wait()?;
         }
         self.set([0; 3])
@@ -94,7 +94,7 @@ impl SickDisk {
     }
 
     fn delay_syncs(&mut self, process: u32, delay: Duration) -> anyhow::Result<()> {
-        let mut strace = Command::new(tool("strace")?);
+        let mut strace = command(tool("strace")?);
         strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-p", &process.to_string(), "-e"]);
         strace.arg(format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros()));
         self.strace = Some(strace.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?);

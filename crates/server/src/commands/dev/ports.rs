@@ -100,6 +100,7 @@ mod tests {
 
     #[test]
     fn a_directory_keeps_its_ports() {
+        let _ports = tailwater_testkit::reserve_dev_ports();
         let home = tempfile::tempdir().expect("a directory");
         let first = Ports::of(home.path()).expect("free ports");
         let _taken = TcpListener::bind(("127.0.0.1", first.0[0]));

@@ -207,7 +207,7 @@ fn a_survivor_continues_the_archive_but_an_empty_cluster_with_its_id_does_not() 
 fn writes_that_a_rollback_has_lost_show_in_the_status() {
     let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
     archived.restart(&[], |it| {
-        std::process::Command::new("cp").arg("-a").args([it.path("data"), it.path("old")]).status().unwrap();
+        tailwater_testkit::command("cp").arg("-a").args([it.path("data"), it.path("old")]).status().unwrap();
     });
     archived.server.wait_ready();
     archived.write(2, "put key lost");

@@ -1,6 +1,6 @@
 //! Cells that are emptied, restored, rolled back, moved and lost.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use super::{Cell, assemble, assert_refused, replace, two_cells};
@@ -63,7 +63,13 @@ fn a_home_that_is_restored_alone_is_replaced_and_the_other_cell_loses_nothing() 
 fn a_cell_on_old_disks_or_with_a_forced_quorum_serves_nothing_until_the_loss_is_accepted() {
     let (mut home, mut cell) = two_cells();
     cell.kill();
-    assert!(Command::new("cp").args(["-a", &cell.path("data"), &cell.path("old")]).status().unwrap().success());
+    assert!(
+        tailwater_testkit::command("cp")
+            .args(["-a", &cell.path("data"), &cell.path("old")])
+            .status()
+            .unwrap()
+            .success()
+    );
     home.says("cells show", "no answer");
     cell.start();
     home.says("put b 2", "OK");

@@ -241,7 +241,7 @@ async fn commands_and_nodes_learn_why_their_certificate_is_refused() {
     site.peer = format!("https://127.0.0.1:{}", site.member.port);
     let files = [flag("cacert", &site.authority.file()), flag("cert", &old.cert), flag("key", &old.key)];
     for words in ["put a b", "get a", "status", "snapshot save file"] {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_tailwater"));
+        let mut command = command(env!("CARGO_BIN_EXE_tailwater"));
         command.args(words.split(' ')).args(["--endpoints", &site.peer]).args(&files).current_dir(site.home.path());
         // On a busy machine, the search for the reason may run out of time.
         until(words, async || String::from_utf8_lossy(&command.output().unwrap().stderr).contains(&reason)).await;

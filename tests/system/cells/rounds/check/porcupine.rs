@@ -5,11 +5,11 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
-use tailwater_testkit::{left_out, tool};
+use tailwater_testkit::{command, left_out, tool};
 
 use super::history::Inferred;
 use crate::cells::rounds::record::{Action, Answer, Operation, Record};
@@ -31,7 +31,7 @@ impl Checker {
             let keys = record.keys.all().filter(|key| operation.span.contains(key));
             lines.extend(keys.map(|key| line_of_operation(operation, answer, key)));
         }
-        let mut child = Command::new(&self.0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut child = command(&self.0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         child.stdin.take().context("the input is piped")?.write_all(&serde_json::to_vec(&lines)?)?;
         let output = child.wait_with_output()?;
         let verdict = String::from_utf8_lossy(&output.stdout);
