@@ -300,7 +300,7 @@ async fn serializable_read(run: &Run, slot: usize) -> anyhow::Result<()> {
     let read = Action::Read { serializable: true };
     let keys = ["kv/0".to_owned()];
     let asked = ask(run.cluster.channel(slot)?, &read, &keys);
-    let answered = tokio::time::timeout(Duration::from_secs(2), asked).await;
+    let answered = tokio::time::timeout(RESUME_MAX, asked).await;
     answered.context("a serializable read waits")?.context("a serializable read fails")?;
     Ok(())
 }

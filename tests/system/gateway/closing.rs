@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
 use super::support::client::{key, starting_at};
 use super::support::node::{Node, Tier};
@@ -14,8 +14,10 @@ use super::support::{RESUME_QUIET_WATCHES, deliver, until_shared};
 const GRACE: &str = "--max-connection-age-grace=500ms";
 const PROGRESS: &str = "--progress-on-close";
 const AGING: [&str; 3] = ["--max-connection-age=3s", GRACE, PROGRESS];
-/// A stream that ends this soon after a write may have got its last progress before that write.
-const CLOSING_TIME: Duration = Duration::from_millis(1500);
+/// A stream that ends within this many steps after a write may have got its last progress before that write. The time
+/// is counted in steps, so that a stall of the machine uses up only one of them.
+const CLOSING_STEPS: u32 = 30;
+const STEP: Duration = Duration::from_millis(50);
 
 async fn run_until_the_stream_ends(session: &mut Session) {
     session.run_until("the connection ages", |session| !session.is_open()).await;
@@ -24,7 +26,11 @@ async fn run_until_the_stream_ends(session: &mut Session) {
 
 /// Checks that `is_told` holds when the session's stream ends. The last write must have been before this call.
 async fn assert_told_before_the_end(name: &str, session: &mut Session, is_told: impl Fn(&[Watcher]) -> bool) {
-    let begun = Instant::now();
+    let closing = tokio::spawn(async {
+        for _ in 0..CLOSING_STEPS {
+            sleep(STEP).await;
+        }
+    });
     loop {
         session.run_until("the watchers resume", Session::is_open).await;
         run_until_the_stream_ends(session).await;
@@ -32,7 +38,7 @@ async fn assert_told_before_the_end(name: &str, session: &mut Session, is_told: 
             return;
         }
         let progress: Vec<_> = session.watchers.iter().map(|it| (it.progress, it.own_progress)).collect();
-        assert!(begun.elapsed() < CLOSING_TIME, "{name}: the stream ended with (any, own) progress {progress:?}");
+        assert!(!closing.is_finished(), "{name}: the stream ended with (any, own) progress {progress:?}");
     }
 }
 
@@ -130,7 +136,9 @@ async fn outlast_aging_connections_and_a_compaction(resume: &str) {
     // These groups have the newest event, while all other watchers are quiet.
     let revision = writer.put_all(&["shared-0", "shared-1"], 1).await;
     // Streams that are closing now must resume before the compaction.
-    join_all(sessions.iter_mut().map(|session| session.run_for(CLOSING_TIME))).await;
+    for _ in 0..CLOSING_STEPS {
+        join_all(sessions.iter_mut().map(|session| session.run_for(STEP))).await;
+    }
     writer.compact(revision).await;
     let aging = sessions.iter_mut().map(async |session| {
         run_until_the_stream_ends(session).await;

@@ -1,13 +1,12 @@
 //! A token counts only when a client creates a watcher, and rights count for as long as the watcher runs. Each test
 //! expects the same at a fanout and at a gateway.
 
-use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::until;
+use tailwater_testkit::{command, eventually, until};
 use tailwater_tests::{Kind, RawClient, program};
 
 use super::support::client::{Client, INVALID_TOKEN, Stream, create, key};
@@ -46,23 +45,41 @@ impl Secured {
         Self { tier, writer, admin }
     }
 
-    /// Adds a user who may read the keys that begin with `a`. Returns a token that the fanout accepts.
+    /// Adds a user who may read the keys that begin with `a`. Returns a token that the fanout has accepted.
     async fn add_user(&self, name: &str) -> String {
         add_user(&self.admin, name).await;
         manage(&self.admin, "UserGrantRole", grant_role(name, "right")).await;
-        let token = self.tier.member.client().log_in(name).await.unwrap();
-        let client = self.tier.fanout.client().with_token(&token);
-        until("the fanout knows the user", async || client.get("a").await.is_ok()).await;
-        token
+        eventually("the fanout knows the user", async || {
+            let token = self.tier.member.client().log_in(name).await.unwrap();
+            self.tier.fanout.client().with_token(&token).get("a").await.ok().map(|_| token)
+        })
+        .await
     }
 
-    /// Returns two watchers of `name` that share a watch at the gateway, and then one at the fanout.
-    async fn watch_at_both(&self, token: &str, name: &str) -> Vec<Session> {
-        let watch = |node: &Node| Session::watching(Client::narrow(&node.url).with_token(token), [key(name)]);
-        let mut sessions = join_all([&self.tier.gateway; 2].map(watch)).await;
-        until_shared(&self.writer, &self.tier.fanout, name, &mut sessions).await;
-        sessions.push(watch(&self.tier.fanout).await);
-        sessions
+    /// Adds a user, and returns a token with the watchers that `watch` has created with it. `watch` returns `None` if
+    /// the token is refused. If the token had time to expire, it then gets a new one.
+    async fn watch_as<T>(&self, user: &str, watch: impl AsyncFn(&str) -> Option<T>) -> (String, T) {
+        self.add_user(user).await;
+        eventually("the watchers are created before their token expires", async || {
+            let begun = Instant::now();
+            let token = self.tier.member.client().log_in(user).await.unwrap();
+            let watchers = watch(&token).await;
+            assert!(watchers.is_some() || begun.elapsed() >= TTL, "a new token was refused");
+            Some((token, watchers?))
+        })
+        .await
+    }
+
+    /// Adds a user. Returns a token, two watchers of `name` that share a watch at the gateway, and one at the fanout.
+    async fn watch_at_both(&self, user: &str, name: &str) -> (String, Vec<Session>) {
+        self.watch_as(user, async |token: &str| {
+            let Tier { gateway, fanout, .. } = &self.tier;
+            let mut sessions = vec![session(gateway, token, name).await?, session(gateway, token, name).await?];
+            until_shared(&self.writer, fanout, name, &mut sessions).await;
+            sessions.push(session(fanout, token, name).await?);
+            Some(sessions)
+        })
+        .await
     }
 
     /// Each use of a token renews it, so each attempt waits for a whole TTL.
@@ -76,14 +93,23 @@ impl Secured {
     }
 }
 
+/// Returns a session that watches `name`, or `None` if the token is refused.
+async fn session(node: &Node, token: &str, name: &str) -> Option<Session> {
+    let mut session = Session::new(Client::narrow(&node.url).with_token(token), None);
+    if matches!(&session.add(key(name)).await.state, State::Ended(reason) if reason.ends_with(INVALID_TOKEN)) {
+        return None;
+    }
+    session.assert_none_was_ended();
+    Some(session)
+}
+
 #[tokio::test]
 async fn a_slow_shared_watcher_outlives_its_token() {
     // These add up to more than a shared watch keeps.
     const EVENTS: usize = 24;
     const VALUE_BYTES: usize = 500_000;
     let secured = Secured::start(TTL).await;
-    let token = secured.add_user("slow").await;
-    let mut sessions = secured.watch_at_both(&token, "a").await;
+    let (token, mut sessions) = secured.watch_at_both("slow", "a").await;
     secured.until_expired(&token).await;
 
     let mut last = 0;
@@ -115,19 +141,31 @@ async fn assert_new_watches_are_refused(stream: &mut Stream, case: &str) {
     }
 }
 
-#[tokio::test]
-async fn a_clients_new_watch_with_an_expired_token_is_refused_on_a_running_stream() {
-    let secured = Secured::start(TTL).await;
-    let token = secured.add_user("late").await;
+/// Opens a stream for each node and each choice of headers. Returns `None` if the token is refused.
+async fn watch_with_all_headers(tier: &Tier, token: &str) -> Option<Vec<(String, Stream)>> {
+    let request = create(pb::WatchCreateRequest { watch_id: 1, ..key("a") });
     let mut streams = Vec::new();
-    for (name, node) in [("the fanout", &secured.tier.fanout), ("the gateway", &secured.tier.gateway)] {
+    for (name, node) in [("the fanout", &tier.fanout), ("the gateway", &tier.gateway)] {
         for headers in [&[][..], &NODE_HEADERS[..]].into_iter().chain(NODE_HEADERS.chunks(1)) {
-            let client = node.client().with_token(&token);
+            let client = node.client().with_token(token);
             let client = headers.iter().fold(client, |client, (name, value)| client.with_header(name, value));
-            let stream = client.watch(pb::WatchCreateRequest { watch_id: 1, ..key("a") }).await;
+            let mut stream = client.open("Watch/Watch", &request).await.unwrap();
+            let created = stream.response().await;
+            if created.cancel_reason.ends_with(INVALID_TOKEN) {
+                return None;
+            }
+            assert!(created.created && !created.canceled, "{created:?}");
             streams.push((format!("at {name} with {headers:?}"), stream));
         }
     }
+    Some(streams)
+}
+
+#[tokio::test]
+async fn a_clients_new_watch_with_an_expired_token_is_refused_on_a_running_stream() {
+    let secured = Secured::start(TTL).await;
+    let watch = async |token: &str| watch_with_all_headers(&secured.tier, token).await;
+    let (token, mut streams) = secured.watch_as("late", watch).await;
     until("some watchers share", async || {
         let before = secured.tier.fanout.events_sent().await;
         assert_running(&secured.writer, &mut streams).await;
@@ -155,8 +193,8 @@ async fn a_lost_permission_and_a_deleted_user_cancel_watchers_whose_token_has_ex
     let secured = Secured::start(TTL).await;
     let (mut sessions, mut tokens) = (Vec::new(), Vec::new());
     for user in ["revoked", "deleted"] {
-        let token = secured.add_user(user).await;
-        sessions.extend(secured.watch_at_both(&token, &format!("a-{user}")).await);
+        let (token, of_user) = secured.watch_at_both(user, &format!("a-{user}")).await;
+        sessions.extend(of_user);
         tokens.push(token);
     }
     join_all(tokens.iter().map(|token| secured.until_expired(token))).await;
@@ -181,7 +219,7 @@ async fn watches_that_fit_a_quota_at_a_fanout_fit_through_a_gateway() {
     const QUOTA: usize = 10;
     let secured = Secured::start(Duration::from_secs(300)).await;
     let Tier { gateway, fanout, member } = &secured.tier;
-    let mut command = Command::new(program(Kind::Tailwater).unwrap());
+    let mut command = command(program(Kind::Tailwater).unwrap());
     command.args(["quota", "set", "--for-user=*", &format!("--watches={QUOTA}"), "--endpoints", &member.url]);
     let output = command.arg(format!("--user=root:{}", password("root"))).output().unwrap();
     assert!(output.status.success(), "{output:?}");

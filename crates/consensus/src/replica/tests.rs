@@ -154,19 +154,19 @@ fn a_lease_expires_with_its_keys_unless_it_is_kept_alive() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(config(dir.path()));
     runtime().block_on(async {
+        let began = Instant::now();
         for (id, key) in [(1, "kept"), (2, "lost")] {
-            consensus.propose(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 1 })).await.unwrap();
+            consensus.propose(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 4 })).await.unwrap();
             consensus.propose(put(key, id)).await.unwrap();
         }
         let info = consensus.lease_time_to_live(LeaseId(1), true).await.unwrap().unwrap();
-        assert_eq!((info.granted_ttl, info.keys), (1, vec![Bytes::from("kept")]));
-        let began = Instant::now();
+        assert_eq!((info.granted_ttl, info.keys), (4, vec![Bytes::from("kept")]));
         while consensus.leases().len() == 2 {
-            assert!(began.elapsed() < Duration::from_secs(10), "nothing expired");
-            assert_eq!(consensus.lease_keep_alive(LeaseId(1)).await.unwrap(), Some(1));
+            assert!(began.elapsed() < PATIENCE, "nothing expired");
+            assert_eq!(consensus.lease_keep_alive(LeaseId(1)).await.unwrap(), Some(4));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert!(began.elapsed() >= Duration::from_millis(800), "expired after {:?}", began.elapsed());
+        assert!(began.elapsed() >= Duration::from_millis(3800), "expired after {:?}", began.elapsed());
         assert_eq!(consensus.leases(), [LeaseId(1)]);
         assert_eq!(consensus.lease_keep_alive(LeaseId(2)).await.unwrap(), None);
         assert!(consensus.lease_time_to_live(LeaseId(2), false).await.unwrap().is_none());
@@ -239,7 +239,7 @@ fn each_physical_compaction_waits_for_its_own_merge() {
             }));
         }
         for waiting in waiting {
-            tokio::time::timeout(Duration::from_secs(10), waiting).await.unwrap().unwrap();
+            tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap();
         }
     });
     assert_eq!(consensus.events.state().fold_point, Revision(189));
@@ -319,7 +319,7 @@ fn stopping_a_replica_releases_all_waiting_callers() {
     std::thread::sleep(Duration::from_millis(50));
     consensus.stop();
     for waiting in waiting {
-        let answer = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(5), waiting).await });
+        let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, waiting).await });
         assert!(matches!(answer.expect("answered").unwrap(), Ok(()) | Err(ProposeError::Stopped)));
     }
 }

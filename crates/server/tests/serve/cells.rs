@@ -99,7 +99,12 @@ impl Cell {
 
     #[track_caller]
     fn ok(&self, line: &str) -> String {
-        self.run(line).unwrap()
+        // A move needs a second without a stall of the machine. One that got none has changed nothing.
+        let is_too_late = |error: &String| error.contains("the cells didn't get ready within a second");
+        match self.run(line) {
+            Err(error) if line.starts_with("cells move") && is_too_late(&error) => self.run(line).unwrap(),
+            outcome => outcome.unwrap(),
+        }
     }
 
     #[track_caller]

@@ -76,7 +76,7 @@ async fn a_stream_ends_at_its_deadline() {
     let mut watch = pb::watch_client::WatchClient::new(server.channel().await);
     let mut request = Request::new(tokio_stream::iter([create("k")]));
     // Avoid `set_timeout`, which would make the client end the call itself.
-    request.metadata_mut().insert("grpc-timeout", "400m".parse().unwrap());
+    request.metadata_mut().insert("grpc-timeout", "4000m".parse().unwrap());
     let mut stream = watch.watch(request).await.unwrap().into_inner();
     assert!(stream.message().await.unwrap().unwrap().created);
     let ended = tokio::time::timeout(Duration::from_secs(20), stream.message()).await.unwrap().unwrap_err();

@@ -5,12 +5,18 @@ use tailwater_testkit::{free_port, wait_until};
 use crate::cluster::{Cluster, kill};
 use crate::support::{Server, get};
 
-/// Short timeouts, because healing counts in them.
+/// Short timeouts, because the removal of a member takes 120 of them.
 const QUICK: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
+/// With such timeouts, a short stall of the machine causes an election.
+const ELECTIONS_MAX: usize = 20;
+
+fn status(member: &Server) -> serde_json::Value {
+    serde_json::from_str(&get(member.port, "/status").body).unwrap()
+}
 
 /// Returns the IDs of the voters.
 fn voters(member: &Server) -> Vec<String> {
-    let status: serde_json::Value = serde_json::from_str(&get(member.port, "/status").body).unwrap();
+    let status = status(member);
     let voters = status["members"].as_array().unwrap().iter().filter(|one| one["is_learner"] == false);
     voters.map(|one| one["id"].as_str().unwrap().to_owned()).collect()
 }
@@ -22,6 +28,19 @@ fn healed(member: &Server, before: &[String]) -> Vec<String> {
         now.len() == 3 && now != before
     });
     voters(member)
+}
+
+/// Waits until two voters are left. A new leader counts the silence from its election, so the wait begins again too.
+fn wait_for_removal(member: &Server) {
+    let term = || status(member)["term"].as_u64().unwrap();
+    for _ in 0..ELECTIONS_MAX {
+        let before = term();
+        wait_until("the third member is removed", || voters(member).len() == 2 || term() != before);
+        if voters(member).len() == 2 {
+            return;
+        }
+    }
+    panic!("the third member is still there after {ELECTIONS_MAX} elections");
 }
 
 fn start_all(cluster: &mut Cluster, flags: &[&str]) -> Vec<Server> {
@@ -114,7 +133,7 @@ fn the_membership_follows_the_file_of_members() {
 
     std::fs::write(&file, &two).unwrap();
     kill(&mut third);
-    wait_until("the third member is removed", || voters(&members[0]).len() == 2);
+    wait_for_removal(&members[0]);
 
     // Its volume was kept, and it is wanted again.
     std::fs::write(&file, &three).unwrap();

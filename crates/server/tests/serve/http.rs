@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::{free_port, left_out};
+use tailwater_testkit::{PATIENCE, free_port, left_out};
 
 use crate::support::{Server, get, request};
 
@@ -160,13 +160,13 @@ async fn metrics_parse_and_have_etcds_names() {
     kv.range(tailwater_api::etcdserverpb::RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     assert_eq!(get(server.port, "/readyz").status, 200);
     // The write plane sets its gauges at each tick of 100 ms.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let answer = get(server.port, "/metrics");
-    assert_eq!(answer.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8; escaping=underscores"));
     for (name, kind) in READ_BY_DASHBOARDS {
         let line = format!("# TYPE {name} {kind}");
-        assert!(answer.body.lines().any(|found| found == line), "no {line:?}");
+        let is_listed = || get(server.port, "/metrics").body.lines().any(|found| found == line);
+        tailwater_testkit::wait_until(&format!("the metrics have {line:?}"), is_listed);
     }
+    let answer = get(server.port, "/metrics");
+    assert_eq!(answer.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8; escaping=underscores"));
     let mut names = std::collections::HashSet::new();
     for line in answer.body.lines().filter(|line| !line.is_empty()) {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
@@ -235,11 +235,11 @@ async fn the_first_scrape_has_every_metric_with_its_help_in_order() {
     assert_eq!(server.metric("etcd_debugging_mvcc_db_compaction_keys_total "), 3.0);
 }
 
-/// Sends the given bytes, and collects HTTP/2 frames as (type, flags, payload) until the connection closes or goes
-/// idle.
-fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
+/// Sends the given bytes, and collects HTTP/2 frames as (type, flags, payload) until the connection closes, or goes
+/// idle after it has answered this many `pings`.
+fn frames(port: u16, sent: &[u8], pings: usize) -> Vec<(u8, u8, Vec<u8>)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(sent).unwrap();
     let mut found = Vec::new();
     let mut head = [0; 9];
@@ -247,6 +247,9 @@ fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
         let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
         stream.read_exact(&mut payload).unwrap();
         found.push((head[3], head[4], payload));
+        if found.iter().filter(|(kind, flags, _)| (*kind, *flags) == (6, 1)).count() == pings {
+            stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        }
     }
     found
 }
@@ -257,16 +260,16 @@ fn ping_rate_and_concurrent_streams_are_limited() {
     let server = Server::start(&["--max-concurrent-streams=7"]);
     let opening = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
     let ping = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
-    let few = frames(server.port, &[opening.clone(), ping.repeat(3)].concat());
+    let few = frames(server.port, &[opening.clone(), ping.repeat(3)].concat(), 3);
     assert!(few.iter().all(|(kind, ..)| *kind != 7), "{few:?}");
     assert_eq!(few.iter().filter(|(kind, flags, _)| (*kind, *flags) == (6, 1)).count(), 3, "{few:?}");
     let (_, _, settings) = few.iter().find(|(kind, ..)| *kind == 4).unwrap();
     assert!(settings.chunks(6).any(|setting| setting == [0, 3, 0, 0, 0, 7]), "{settings:?}");
-    let many = frames(server.port, &[opening.clone(), ping.repeat(9)].concat());
+    let many = frames(server.port, &[opening.clone(), ping.repeat(9)].concat(), 9);
     let (kind, _, payload) = many.last().unwrap();
     assert_eq!((*kind, payload.as_slice()), (7, b"\0\0\0\0\0\0\0\x0btoo_many_pings".as_slice()), "{many:?}");
     let lenient = Server::start(&["--grpc-keepalive-min-time=0s"]);
-    let all = frames(lenient.port, &[opening, ping.repeat(9)].concat());
+    let all = frames(lenient.port, &[opening, ping.repeat(9)].concat(), 9);
     assert_eq!(all.iter().filter(|(kind, flags, _)| (*kind, *flags) == (6, 1)).count(), 9, "{all:?}");
 }
 

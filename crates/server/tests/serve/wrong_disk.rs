@@ -9,10 +9,8 @@ use crate::cluster::{Cluster, kill};
 use crate::kept::{copy, export, put, stop};
 use crate::support::{Server, tailwater};
 
-const QUICK: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
-
 fn start_all(cluster: &mut Cluster) -> [Server; 3] {
-    let mut members = [0, 1, 2].map(|at| cluster.start(at, &QUICK));
+    let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
     members.iter_mut().for_each(Server::wait_ready);
     members
 }
@@ -37,10 +35,10 @@ fn a_disk_of_another_member_or_cluster_is_refused_or_reported() {
     drop((second, third));
     fs::remove_dir_all(cluster.data(2)).unwrap();
     copy(&cluster.data(1), &cluster.data(2));
-    refused(cluster.start(2, &QUICK), "belongs to member m1");
+    refused(cluster.start(2, &[]), "belongs to member m1");
 
     // Under a name of its own, the copy looks like a member that has moved, unless its twin answers.
-    let mut second = cluster.start(1, &QUICK);
+    let mut second = cluster.start(1, &[]);
     second.wait_ready();
     // Start scripts wait for this text of etcd after a restart.
     second.wait_for("established TCP streaming connection with remote peer");
@@ -71,8 +69,8 @@ fn a_copy_stays_out_until_the_member_list_names_it() {
         format!("--initial-advertise-peer-urls={url}"),
         format!("--listen-client-urls=http://127.0.0.1:{}", free_port()),
     ];
-    let moved: Vec<_> = own.iter().map(String::as_str).chain(QUICK).collect();
-    let mut second = cluster.start(1, &QUICK);
+    let moved: Vec<_> = own.iter().map(String::as_str).collect();
+    let mut second = cluster.start(1, &[]);
     second.wait_ready();
     refused(cluster.start(1, &moved), "which is running at");
     put(&second, "after the copy");
@@ -87,7 +85,7 @@ fn a_copy_stays_out_until_the_member_list_names_it() {
     copy.wait_for("it is recovering");
     copy.wait_ready();
     // The original is the copy now.
-    refused(cluster.start(1, &QUICK), "is a second copy of member");
+    refused(cluster.start(1, &[]), "is a second copy of member");
 }
 
 #[test]
@@ -129,7 +127,7 @@ fn a_replaced_member_with_a_wal_dir_says_what_to_empty() {
     stop(third);
     let [data, old, wal] = [2, 8, 9].map(|at| cluster.data(at));
     fs::rename(data, &old).unwrap();
-    cluster.start(2, &QUICK).wait_ready();
+    cluster.start(2, &[]).wait_ready();
     let (old, wal) = (old.display(), wal.display());
     let back = cluster.start(2, &[&format!("--data-dir={old}"), &format!("--wal-dir={wal}")]);
     refused(back, &format!("empty {old} and {wal}"));
@@ -139,10 +137,10 @@ fn a_replaced_member_with_a_wal_dir_says_what_to_empty() {
 fn a_survivor_logs_its_index_and_status_warns_of_members_left_behind() {
     let mut cluster = Cluster::new();
     drop(start_all(&mut cluster));
-    cluster.start(0, &QUICK).wait_for("raft-index");
+    cluster.start(0, &[]).wait_for("raft-index");
     let mut forced = cluster.start(0, &["--force-new-cluster"]);
     forced.wait_ready();
-    let left = cluster.start(1, &QUICK);
+    let left = cluster.start(1, &[]);
     wait_until("the status warns", || status(&left).contains("m1: left behind by --force-new-cluster"));
     let told = status(&left);
     assert_eq!(told.matches(" Since ").count(), 1, "{told}");
