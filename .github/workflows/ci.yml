@@ -26,6 +26,6 @@ jobs:
           path: |
             ~/.cache/tailwater
             ~/.cache/tailwater-ci/target/reference
-          key: ci-${{ hashFiles('Cargo.lock', 'scripts/rocksdb.sh', 'scripts/tool.sh', 'tests/etcd/go.mod', 'tests/upgrade/build.sh') }}
+          key: ci-${{ hashFiles('Cargo.lock', 'scripts/rocksdb.sh', 'scripts/tool.sh', 'tests/etcd/go.mod', 'tests/upgrade/build.sh', 'tests/upgrade/releases.txt') }}
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run

@@ -1,16 +1,12 @@
 #!/usr/bin/env bash
-# Builds each released program that OUTDIR lacks from this repository's history, as OUTDIR/release-COMMIT. A release whose
-# commit isn't there is not built, and its test reports that it was skipped.
+# Builds each program of releases.txt that OUTDIR lacks from this repository's history, as OUTDIR/release-COMMIT. A
+# release whose commit isn't there is not built, and its test reports that it was skipped.
 # Usage: build.sh OUTDIR
 set -euo pipefail
-releases=(
-    8ad819afc510c6436ac601020bf85ca42af26983
-    685be28bd334bcfa66522bed9052feef39d8fa0b
-    339571e8452101c088a141002a516e22bc497a40
-)
 
 out=$(realpath -m "${1:?usage: build.sh OUTDIR}")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+mapfile -t releases < <(awk '/^[^#]/ { print $2 }' tests/upgrade/releases.txt)
 # The first release has no profile of this name.
 profile=('inherits="release"' opt-level=1 debug=false 'lto="off"')
 

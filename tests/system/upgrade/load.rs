@@ -60,19 +60,26 @@ impl Load {
         Ok(())
     }
 
+    /// Checks that a node has every write that has been acknowledged so far.
+    pub(crate) async fn check_writes(&self, cluster: &Cluster, slot: usize) -> anyhow::Result<()> {
+        let answered = self.answered.lock().expect("nobody panics with the lock").clone();
+        let range = pb::RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Default::default() };
+        let kvs = KvClient::new(cluster.channel(slot)?).range(range).await?.into_inner().kvs;
+        let held: BTreeMap<String, i64> =
+            kvs.into_iter().map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision)).collect();
+        let lost: Vec<_> = answered.iter().filter(|(key, revision)| held.get(*key) != Some(revision)).collect();
+        ensure!(lost.is_empty(), "{} answered writes are missing on process {slot}: {lost:?}", lost.len());
+        Ok(())
+    }
+
     /// Stops the load. Every acknowledged write must exist on all nodes, and the watch must have delivered it exactly
     /// once.
     pub(crate) async fn finish(mut self, cluster: &Cluster, patience: Duration) -> anyhow::Result<()> {
         self.writers.shutdown().await;
-        let answered = self.answered.lock().expect("nobody panics with the lock").clone();
         for slot in 0..cluster.slots() {
-            let range = pb::RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Default::default() };
-            let kvs = KvClient::new(cluster.channel(slot)?).range(range).await?.into_inner().kvs;
-            let held: BTreeMap<String, i64> =
-                kvs.into_iter().map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision)).collect();
-            let lost: Vec<_> = answered.iter().filter(|(key, revision)| held.get(*key) != Some(revision)).collect();
-            ensure!(lost.is_empty(), "{} answered writes are missing on process {slot}: {lost:?}", lost.len());
+            self.check_writes(cluster, slot).await?;
         }
+        let answered = self.answered.lock().expect("nobody panics with the lock").clone();
         let begin = Instant::now();
         loop {
             let seen = self.seen.lock().expect("nobody panics with the lock").clone();

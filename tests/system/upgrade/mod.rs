@@ -1,14 +1,16 @@
-//! Upgrades a cluster from each release to this one, while clients write and watch.
+//! Upgrades a cluster from a release to this one, while clients write and watch.
 //!
 //! Three members, a fanout and a gateway are replaced one by one, and some are rolled back along the way. No write or
 //! event may be lost. Once all members are upgraded, the first release must refuse to start on their data.
 //!
-//! `build.sh` builds the released programs from this repository's history. `make test-all` runs that script.
+//! `tests/upgrade/releases.txt` lists the releases, and `build.sh` beside it builds their programs from this
+//! repository's history. `make test-all` runs that script.
 
 mod cells;
 mod gateways;
 mod load;
 mod quotas;
+mod tables;
 mod watches;
 
 use std::path::PathBuf;
@@ -16,13 +18,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use load::Load;
-use tailwater_testkit::{PATIENCE, left_out, tool, until};
+use tailwater_testkit::{PATIENCE, left_out, scaled, tool, until};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tailwater_transport::{LinkConfig, fetch_text};
 
 /// Number of writes that must succeed before the next process is stopped.
 const WRITES: usize = 50;
+const RELEASES: &str = include_str!("../../upgrade/releases.txt");
+/// The only release that doesn't know format level 2.
+const FIRST_RELEASE: &str = "8ad819a";
+
+/// Returns the abbreviated commit of each release, newest first.
+fn releases() -> impl Iterator<Item = &'static str> {
+    let lines = RELEASES.lines().rev().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| &line.split_whitespace().nth(1).expect("a commit follows the version")[..7])
+}
 
 /// Returns the format level that a member reports, or 0 for releases that predate format levels.
 async fn level(cluster: &Cluster, slot: usize) -> anyhow::Result<u64> {
@@ -85,7 +96,10 @@ async fn upgrade(released: &PathBuf, released_level: u64) -> anyhow::Result<Clus
         (released_level, released_level),
         "member 2 runs the release"
     );
+    // The release must read table files that this one has written.
+    tables::rewrite(&cluster, 0).await?;
     replace(&mut cluster, 0, Some(released), &load).await?;
+    load.check_writes(&cluster, 0).await?;
     // Now complete the upgrade.
     replace(&mut cluster, gateway, None, &load).await?;
     replace(&mut cluster, 0, None, &load).await?;
@@ -98,15 +112,20 @@ async fn upgrade(released: &PathBuf, released_level: u64) -> anyhow::Result<Clus
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_from_the_second_release_loses_nothing() -> anyhow::Result<()> {
-    let Some(released) = released("685be28") else { return Ok(()) };
-    upgrade(&released, 2).await?.finish();
+async fn an_upgrade_from_a_release_and_a_rollback_lose_nothing() -> anyhow::Result<()> {
+    // The short run takes only the newest release.
+    for commit in releases().take(scaled(1, usize::MAX)) {
+        let Some(released) = released(commit) else { continue };
+        eprintln!("upgrading from {commit}");
+        let released_level = if commit == FIRST_RELEASE { 1 } else { 2 };
+        upgrade(&released, released_level).await?.finish();
+    }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_under_load_can_be_rolled_back_until_the_last_member() -> anyhow::Result<()> {
-    let Some(released) = released("8ad819a") else { return Ok(()) };
+    let Some(released) = released(FIRST_RELEASE) else { return Ok(()) };
     let mut cluster = upgrade(&released, 1).await?;
 
     // Rolling back is no longer possible.

@@ -6,7 +6,7 @@ use tailwater_tests::program;
 use super::*;
 
 fn set_quota(cluster: &Cluster, slot: usize, prefix: &str) -> anyhow::Result<()> {
-    let mut command = std::process::Command::new(program(Kind::Tailwater)?);
+    let mut command = tailwater_testkit::command(program(Kind::Tailwater)?);
     command.args(["quota", "set", "--prefix", prefix, "--bytes=1000", "--keys=2", "--history-bytes=1000"]);
     let output = command.args(["--endpoints", cluster.url(slot)]).output()?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
