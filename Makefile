@@ -15,13 +15,17 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
 
 prepare:
 	@scripts/prepare.sh
+
+prepare-quick:
+	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 8 to 12 minutes on two cores ...'
+	@scripts/prepare.sh quick
 
 prepare-release:
 	@scripts/prepare.sh release
@@ -41,8 +45,7 @@ build: prepare-release ## Build the server as a release has it, in target/releas
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
-quick: prepare
-	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes 5 to 10 minutes on two cores ...'
+quick: prepare-quick
 	$(ROCKSDB) cargo build --locked -p tailwater -p tailwater-features --bins
 	@mkdir -p '$(TARGET)/quick' && ln -sf ../debug/tailwater '$(TARGET)/quick/tailwater'
 

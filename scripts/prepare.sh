@@ -2,6 +2,7 @@
 # Makes sure that what a build needs is on the machine: says what is missing, installs it where it may, and otherwise says how
 # to install it. Quiet when nothing is missing.
 #   scripts/prepare.sh           for the build
+#   scripts/prepare.sh quick     for `make run`, whose build it begins while RocksDB is compiled
 #   scripts/prepare.sh release   for the build of a release
 #   scripts/prepare.sh lint      for the build and `make lint`
 #   scripts/prepare.sh test      for the build and `make test`
@@ -104,9 +105,16 @@ if ! at_least "$(cargo_version)" "$rust"; then
   exit 1
 fi
 
+# RocksDB's few units leave cores idle, so cargo meanwhile compiles the half of the crates that doesn't need it.
+if [ "${1:-}" = quick ] && [ -z "${ROCKSDB_LIB_DIR:-}$(scripts/rocksdb.sh variables)" ]; then
+  cargo build --locked -p tailwater-bench -p tailwater-features --bins &
+  # Ctrl-C doesn't reach a job in the background.
+  trap 'jobs -pr | xargs -r kill' EXIT
+fi
 if [ -z "${ROCKSDB_LIB_DIR:-}" ] && ! scripts/rocksdb.sh "${1:-}"; then
   echo 'cargo compiles RocksDB file by file, which takes 20 to 40 minutes on two cores.' >&2
 fi
+wait
 case ${1:-} in lint | test | all) ;; *) exit 0 ;; esac
 
 # A suite whose tool is missing is left out, and the end of the tests says so.
@@ -127,6 +135,8 @@ if [ "$1" = all ]; then
   has ip || tools+=(iproute2)
   # Delays the syncs of an etcd, to which clients of members with a sick disk are compared.
   has strace || tools+=(strace)
+  # The units and the package are tried under a real one, in namespaces.
+  has systemctl || tools+=(systemd)
 fi
 if [ ${#tools[@]} -gt 0 ]; then
   if installs; then

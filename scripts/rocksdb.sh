@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Compiles RocksDB once for all builds on this machine, from the sources that Cargo.lock names. The crate compiles 342 files
-# one by one, for each profile and selection of packages, and most of that time goes into the same headers: four units that
+# one by one, for each profile and selection of packages, and most of that time goes into the same headers: a few units that
 # include all files take less than a third of it.
 #   scripts/rocksdb.sh             makes sure that it is there
 #   scripts/rocksdb.sh variables   prints what makes cargo link it; nothing when it is not there, and cargo compiles its own
-# With `release` as the last word, the library is the one for releases. The other one is optimised less, so it is compiled in
-# two thirds of the time; builds that take it are content with the release's if that is there already.
+# With `release` as the last word, the library is the one for releases. The other one is smaller and optimised less, so it is
+# compiled in half the time; builds that take it are content with the release's if that is there already.
 # MACHINE=aarch64 (or x86_64) does the same for the other machine type, with Debian's cross compiler for it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,7 +20,8 @@ quick=$release-quick
 if [ "${!#}" = release ] || { [ -f "$release/librocksdb.a" ] && [ ! -f "$quick/librocksdb.a" ]; }; then
   out=$release level=-O2 minutes=10
 else
-  out=$quick level=-O1 minutes=7
+  # xxHash demands inlining that GCC doesn't do at this level.
+  out=$quick level='-Og -DXXH_NO_INLINE_HINTS' minutes=5
 fi
 
 case "$(uname -s) $machine" in
@@ -58,19 +59,28 @@ flags=(-std=c++20 $level -w -fPIC -ffunction-sections -fdata-sections "${instruc
   -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
   -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
 sed 's/\\$//' "$source/rocksdb_lib_sources.txt" | awk 'NF && $1 != "util/build_version.cc" { print $1 }' >"$work/files"
-for unit in 1 2 3 4; do
-  split -n "l/$unit/4" "$work/files" | sed "s|.*|#include \"$source/rocksdb/&\"|" >"$work/$unit.cc"
+free_gb=$(awk '/^MemAvailable/ { print int($2 / 1000000) }' /proc/meminfo)
+units=4 unit_gb=2
+if [ "$out" = "$quick" ]; then
+  # Tailwater calls none of these, so the linker would drop them.
+  unused='^(utilities/(backup|blob_db|persistent_cache|simulator_cache|transactions)/|test_util/transaction|tools/)'
+  sed -i -E "/snapshot_checker/b; \\,$unused,d" "$work/files"
+  # Each unit compiles its own copy of the templates, so fewer take less time, but more memory.
+  if [ "$free_gb" -ge 8 ]; then units=2 unit_gb=3; fi
+fi
+for unit in $(seq "$units"); do
+  split -n "l/$unit/$units" "$work/files" | sed "s|.*|#include \"$source/rocksdb/&\"|" >"$work/$unit.cc"
 done
-cp "$source/build_version.cc" "$work/5.cc"
+units=$((units + 1))
+cp "$source/build_version.cc" "$work/$units.cc"
 
-# A unit needs up to 2 GB of memory.
-free=$(awk '/^MemAvailable/ { print int($2 / 2000000) }' /proc/meminfo)
+free=$((free_gb / unit_gb))
 jobs=$(nproc)
 if [ "$free" -lt "$jobs" ]; then jobs=$((free > 0 ? free : 1)); fi
 echo "compiling RocksDB for $machine, once on this machine: about $minutes minutes of one processor, $jobs at a time ..." >&2
 printf '"%s"\n' "${flags[@]}" >"$work/flags"
-compile='"$CXX" "@$0/flags" "-frandom-seed=$1" -c "$0/$1.cc" -o "$0/$1.o" && echo "  $1 of 5 is compiled" >&2'
-if ! printf '%s\n' 1 2 3 4 5 | xargs -P "$jobs" -n 1 sh -c "$compile" "$work"; then
+compile='"$CXX" "@$0/flags" "-frandom-seed=$2" -c "$0/$2.cc" -o "$0/$2.o" && echo "  $2 of $1 is compiled" >&2'
+if ! seq "$units" | xargs -P "$jobs" -n 1 sh -c "$compile" "$work" "$units"; then
   echo "RocksDB can't be compiled in units here." >&2
   exit 1
 fi
