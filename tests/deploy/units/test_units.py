@@ -288,6 +288,29 @@ class CopiedUnit(Machine):
         self.assert_has_the_key()
         self.sh(f"test {OLD} -ef /var/lib/tailwater")
 
+    def test_data_in_a_bind_mount_is_found_and_rolled_back_by_the_manual(self):
+        self.sh(f"install -d -m 700 /var/disk /var/lib/private {OLD}; mount --bind /var/disk {OLD}")
+        self.run_old_unit()
+        self.start_new_unit()
+        self.assert_has_the_key()
+        self.sh(manual("upgrading.md", "umount"))
+        self.copy_unit("old")
+        self.sh("systemctl start tailwater")
+        self.assert_has_the_key()
+
+    def test_missing_disk_is_not_replaced_by_an_empty_store(self):
+        self.sh(f"install -d -m 700 /var/lib/private {OLD} /var/disk; mount -t tmpfs disk /var/disk")
+        self.sh(f"mount --bind /var/disk {OLD}")
+        self.run_old_unit()
+        self.sh(f"umount {OLD}; useradd tailwater")
+        self.copy_unit("new")
+        # The disk is missing at the upgrade, and again at a later boot.
+        for _ in range(2):
+            self.assertIn("Assertion failed", self.attempt("systemctl start tailwater").stderr)
+            self.sh(f"mount --bind /var/disk {OLD}; systemctl start --no-block tailwater")
+            self.assert_has_the_key()
+            self.sh(f"systemctl stop tailwater; umount /var/lib/tailwater {OLD}")
+
     def test_empty_disk_does_not_take_the_place_of_the_data(self):
         self.run_old_unit()
         self.sh("rm /var/lib/tailwater; mkdir /var/lib/tailwater; mount -t tmpfs disk /var/lib/tailwater")
