@@ -31,3 +31,11 @@ fn a_step_over_its_budget_passes_with_a_warning() {
     let (passed, summary) = run("step one 0 sleep 1", "1");
     assert!(passed && summary.contains("WARNING: one took"), "{summary}");
 }
+
+#[test]
+fn a_suite_keeps_its_options_and_forgets_the_callers_settings() {
+    let script = "export ETCD_NAME=a ETCDCTL_ENDPOINTS=b TAILWATER_ARCHIVE=c TAILWATER_BIN=d; forget_settings; \
+                  step \"kept ${ETCD_NAME:-}${ETCDCTL_ENDPOINTS:-}${TAILWATER_ARCHIVE:-}$TAILWATER_BIN.\" 60 true";
+    let (passed, summary) = run(script, "");
+    assert!(passed && summary.contains("kept d."), "{summary}");
+}

@@ -21,7 +21,7 @@ mod wait;
 
 pub use environment::{async_command, command};
 pub use node::Node;
-pub use ports::{free_port, free_url, reserve_dev_ports};
+pub use ports::{free_port, free_url, own_peer_flags, reserve_dev_ports};
 pub use process::{Process, READY, signal};
 pub use programs::{built, lacks, left_out, tool};
 pub use settings::{acceptance, number, scaled, seed};

@@ -5,7 +5,7 @@
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use crate::wait::poll;
 
@@ -54,6 +54,14 @@ impl Reserved {
 pub fn free_port() -> u16 {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
     RESERVED.lock().expect("a block of ports is free").take()
+}
+
+/// Returns the flags that give a restored member a peer URL of this test. With the default URL, the member would find the
+/// server of `make run` there, and take itself for a copy of it.
+#[must_use]
+pub fn own_peer_flags() -> String {
+    static URL: LazyLock<String> = LazyLock::new(free_url);
+    format!("--initial-cluster=default={0} --initial-advertise-peer-urls={0}", *URL)
 }
 
 /// Returns an HTTP URL with a [`free_port`].

@@ -172,20 +172,19 @@ async fn planted_faults_are_found() -> anyhow::Result<()> {
         (Deviation::EventWithoutPrevious, WATCH),
         (Deviation::ReadStale, RANGE),
     ];
-    for (deviation, workload) in faults {
-        for (planted, arguments) in [(Deviation::Nothing, workload), (deviation, workload)] {
-            let proxy = Proxy::start(server.url(), planted).await?;
-            let output = bench(proxy.url(), &[arguments, &["--validate"]].concat()).await?;
-            if planted == Deviation::Nothing {
-                let report = report(&output)?;
-                anyhow::ensure!(output.status.success() && report["violations"] == 0, "the proxy alone: {report}");
-                continue;
-            }
-            anyhow::ensure!(!output.status.success(), "{planted:?} was not found");
-            // A missing event may instead abort the run with an error and no report.
-            if let Ok(report) = report(&output) {
-                anyhow::ensure!(report["violations"].as_u64() > Some(0), "{planted:?}: {report}");
-            }
+    for workload in [WATCH, RANGE] {
+        let proxy = Proxy::start(server.url(), Deviation::Nothing).await?;
+        let output = bench(proxy.url(), &[workload, &["--validate"]].concat()).await?;
+        let report = report(&output)?;
+        anyhow::ensure!(output.status.success() && report["violations"] == 0, "the proxy alone: {report}");
+    }
+    for (planted, workload) in faults {
+        let proxy = Proxy::start(server.url(), planted).await?;
+        let output = bench(proxy.url(), &[workload, &["--validate"]].concat()).await?;
+        anyhow::ensure!(!output.status.success(), "{planted:?} was not found");
+        // A missing event may instead abort the run with an error and no report.
+        if let Ok(report) = report(&output) {
+            anyhow::ensure!(report["violations"].as_u64() > Some(0), "{planted:?}: {report}");
         }
     }
     Ok(())

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::{Failure, RawClient};
 
-use crate::differential::run::{ANSWER, Difference};
+use crate::differential::run::Difference;
 
 const PATHS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 const BODIES: [&[u8]; 3] = [b"\x0a\xff", b"\x0a\x05ab", b"\x0b\x0c\x0f"];
@@ -21,7 +22,7 @@ async fn end(client: &RawClient, path: &str, body: &'static [u8]) -> Option<Fail
             None => Err(tonic::Status::ok("")),
         }
     };
-    let mut failure: Failure = tokio::time::timeout(ANSWER, answer).await.ok()?.err()?.into();
+    let mut failure: Failure = tokio::time::timeout(PATIENCE, answer).await.ok()?.err()?.into();
     let decoder = "grpc: failed to unmarshal the received message: ";
     if failure.message.starts_with(decoder) {
         failure.message.truncate(decoder.len());

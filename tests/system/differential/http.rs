@@ -2,15 +2,13 @@
 //! proxy that plants a deviation.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use tailwater_testkit::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Timeout for each read from a server.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// Transport and date headers, which aren't compared.
 const TRANSPORT: [&str; 4] = ["date", "content-length", "transfer-encoding", "connection"];
 

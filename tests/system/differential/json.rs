@@ -9,13 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rand::Rng;
 use serde_json::Value;
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::cells::TWO_CELLS;
 use tailwater_tests::cluster::Mirrored;
 
 use crate::differential::http::{self, Answer};
 use crate::differential::json_requests::{Generator, Request};
 use crate::differential::json_text::{Node, Writer};
-use crate::differential::run::{ANSWER, Difference, Run};
+use crate::differential::run::{Difference, Run};
 
 /// Sentinel key that is written after all other events that a watch expects.
 const LAST_KEY: &[u8] = b"zz";
@@ -257,7 +258,7 @@ impl Watch {
             {
                 return Ok(self.comparable(&seen));
             }
-            anyhow::ensure!(begin.elapsed() < ANSWER, "after {ANSWER:?} there is only {seen:#?}");
+            anyhow::ensure!(begin.elapsed() < PATIENCE, "after {PATIENCE:?} there is only {seen:#?}");
             anyhow::ensure!(stream.more().await?, "the stream ends with {seen:#?}");
         }
     }

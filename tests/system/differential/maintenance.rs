@@ -16,11 +16,11 @@ use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
-use tailwater_testkit::{PATIENCE, eventually, tool};
+use tailwater_testkit::{PATIENCE, command, eventually, tool};
 use tailwater_tests::{Failure, RawClient, cells};
 
 use crate::differential::answer::Names;
-use crate::differential::run::{ANSWER, Difference, Run};
+use crate::differential::run::{Difference, Run};
 
 /// Placeholder for the server's own member ID, in requests and responses.
 const OWN: u64 = 1;
@@ -222,7 +222,7 @@ impl Side {
             }
             let begin = Instant::now();
             while self.versions().await? != before {
-                ensure!(begin.elapsed() < ANSWER * 6, "the versions stay lowered");
+                ensure!(begin.elapsed() < PATIENCE, "the versions stay lowered");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -269,7 +269,7 @@ fn revision_of(snapshot: &[u8]) -> anyhow::Result<String> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("file");
     std::fs::write(&file, snapshot)?;
-    let output = std::process::Command::new(etcdutl).args(["snapshot", "status", "-w", "json"]).arg(&file).output()?;
+    let output = command(etcdutl).args(["snapshot", "status", "-w", "json"]).arg(&file).output()?;
     let told: serde_json::Value =
         serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
     // The file has real revisions, not ranks.

@@ -1,6 +1,7 @@
 //! Plants deviations in a proxy in front of a second etcd. Each kind of run must detect the deviations in its area.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use tailwater_testkit::acceptance;
 use tailwater_tests::Kind;
@@ -11,6 +12,8 @@ use crate::differential::{auth, endpoint, http, json, maintenance, missing, oper
 
 /// Each deviation must be detected within this many seeds.
 const SEEDS_MAX: u64 = 50;
+/// How long a run waits for a response that a deviation may have dropped. Runs without a deviation wait much longer.
+const DROPPED_AFTER: Duration = Duration::from_secs(5);
 
 /// Returns the first seed that finds `deviation`. The search starts there, and goes on if the timing hides it.
 fn stored_seed(deviation: Deviation) -> u64 {
@@ -44,6 +47,15 @@ async fn each_is_found(
     deviations: &[Deviation],
     run: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()> + Copy,
 ) {
+    each_is_found_by(deviations, run, run).await;
+}
+
+/// Like [`each_is_found`], but `search` runs the seeds that have a deviation.
+async fn each_is_found_by(
+    deviations: &[Deviation],
+    run: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()>,
+    search: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()> + Copy,
+) {
     if missing("planted deviations", &[("DIFF_REFERENCE", Kind::Etcd)]) {
         return;
     }
@@ -54,7 +66,7 @@ async fn each_is_found(
     nothing_is_found(untouched);
     for deviation in deviations {
         let proxy = Proxy::start(&upstream, *deviation).await.unwrap();
-        let found = seeds_until_found(&reference, proxy.url(), stored_seed(*deviation)..SEEDS_MAX, run).await;
+        let found = seeds_until_found(&reference, proxy.url(), stored_seed(*deviation)..SEEDS_MAX, search).await;
         tell(&format!("{deviation:?}"), found);
     }
 }
@@ -81,7 +93,10 @@ async fn planted_deviations_of_the_store_are_found() {
         Deviation::ProgressTooHigh,
         Deviation::VersionNotReset,
     ];
-    each_is_found(&deviations, run::run).await;
+    let search = async |reference: &str, subject: &str, seed: u64, operations: usize| {
+        run::run_within(DROPPED_AFTER, reference, subject, seed, operations).await
+    };
+    each_is_found_by(&deviations, run::run, search).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +106,10 @@ async fn planted_deviations_of_auth_are_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planted_deviations_of_locks_and_elections_are_found() {
-    each_is_found(&[Deviation::LockKeyInCapitals, Deviation::ProclamationUnobserved], recipes::run).await;
+    let search = async |reference: &str, subject: &str, seed: u64, steps: usize| {
+        recipes::run_within(DROPPED_AFTER, reference, subject, seed, steps).await
+    };
+    each_is_found_by(&[Deviation::LockKeyInCapitals, Deviation::ProclamationUnobserved], recipes::run, search).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

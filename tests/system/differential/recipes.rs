@@ -16,10 +16,11 @@ use tailwater_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use tailwater_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::cells::cell_of;
 use tailwater_tests::{Failure, RawClient};
 
-use crate::differential::run::{ANSWER, Difference, Run};
+use crate::differential::run::{Difference, Run};
 use crate::differential::waiting::{Observer, Waiting, rest};
 
 /// Includes a name nested under another name, and the empty name.
@@ -318,6 +319,17 @@ pub(crate) fn own_key(name: &str, lease: i64) -> Vec<u8> {
 /// # Errors
 /// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize) -> anyhow::Result<()> {
+    run_within(PATIENCE, reference, subject, seed, steps).await
+}
+
+/// Like [`run`], but an answer or an observation counts as missing after `limit`.
+pub(crate) async fn run_within(
+    limit: Duration,
+    reference: &str,
+    subject: &str,
+    seed: u64,
+    steps: usize,
+) -> anyhow::Result<()> {
     // Both servers start empty and at the same revision.
     drop(Run::start(reference, subject).await?);
     let side = |url: &str| {
@@ -342,11 +354,11 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
             let context = || format!("step {at} of recipes seed {seed}: {step:?}");
             let answer = side.perform(&step).await.with_context(context)?;
             let begin = Instant::now();
-            let (ended, now) = rest(side, ANSWER).await.with_context(context)?;
+            let (ended, now) = rest(side, limit).await.with_context(context)?;
             let text =
                 format!("{answer} {ended:?}, then {:?} at {:?}", now.kvs, now.header.map(|header| header.revision));
             told.push(side.common(&now.kvs, &text));
-            anyhow::ensure!(begin.elapsed() < ANSWER * 2, "{}: it took {:?}", context(), begin.elapsed());
+            anyhow::ensure!(begin.elapsed() < PATIENCE * 2, "{}: it took {:?}", context(), begin.elapsed());
             first.get_or_insert(now);
         }
         if told[0] != told[1] {

@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::cells::{self, TWO_CELLS};
 use tailwater_tests::{Failure, RawClient};
 
@@ -19,8 +20,6 @@ use crate::differential::operation::Operation;
 use crate::differential::stream::WatchStream;
 use crate::differential::watchers::{History, Watcher};
 
-/// Timeout for an expected response.
-pub(crate) const ANSWER: Duration = Duration::from_secs(5);
 /// How long to wait before concluding that no response is coming.
 const SILENCE: Duration = Duration::from_millis(30);
 /// Time for a replaying watcher to become live. etcd syncs such watchers every 100 ms.
@@ -131,6 +130,8 @@ pub(crate) struct Run {
     pub(crate) at: Revisions,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) history: History,
+    /// How long a watcher's events may take, before they count as missing.
+    pub(crate) missing_after: Duration,
 }
 
 /// Runs `operations` operations of `seed` on both endpoints.
@@ -138,7 +139,18 @@ pub(crate) struct Run {
 /// # Errors
 /// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, operations: usize) -> anyhow::Result<()> {
-    let mut run = Run::start(reference, subject).await?;
+    run_within(PATIENCE, reference, subject, seed, operations).await
+}
+
+/// Like [`run`], but an event counts as missing after `limit`.
+pub(crate) async fn run_within(
+    limit: Duration,
+    reference: &str,
+    subject: &str,
+    seed: u64,
+    operations: usize,
+) -> anyhow::Result<()> {
+    let mut run = Run { missing_after: limit, ..Run::start(reference, subject).await? };
     let mut generator = Generator::new(seed);
     for number in 0..operations {
         let operation = generator.next(run.at);
@@ -181,11 +193,12 @@ impl Run {
             let all =
                 pb::WatchCreateRequest { key: every.clone(), range_end: every, prev_kv: true, ..Default::default() };
             side.all.send(RequestUnion::CreateRequest(all)).await;
-            let created = side.all.wait(ANSWER, |arrived| arrived.created.pop_front()).await;
+            let created = side.all.wait(PATIENCE, |arrived| arrived.created.pop_front()).await;
             created.context("a watch of every key was not created")?;
         }
         let at = Revisions { first, current: first, compacted: first, last_delete: first };
-        Ok(Self { reference, subject, at, watchers: Vec::new(), history: History::beginning(first, "pad") })
+        let history = History::beginning(first, "pad");
+        Ok(Self { reference, subject, at, watchers: Vec::new(), history, missing_after: PATIENCE })
     }
 
     pub(crate) async fn step(&mut self, number: usize, operation: &Operation) -> anyhow::Result<()> {
@@ -220,7 +233,7 @@ impl Run {
             let is_skipped = matches!(&subject, Answer::Failed(failure) if failure.message.starts_with(TWO_CELLS));
             anyhow::Ok((if is_skipped { subject.clone() } else { self.reference.perform(operation).await? }, subject))
         };
-        let Ok(both) = tokio::time::timeout(ANSWER * 3, both).await else { bail!("no answer within {:?}", ANSWER * 3) };
+        let Ok(both) = tokio::time::timeout(PATIENCE, both).await else { bail!("no answer within {PATIENCE:?}") };
         let (reference, subject) = both?;
         self.note(operation, &reference);
         for side in [&self.reference, &self.subject] {
@@ -255,7 +268,7 @@ impl Run {
         for side in [&mut self.reference, &mut self.subject] {
             let watch_stream = side.stream(stream);
             watch_stream.send(create.clone()).await;
-            let created = watch_stream.wait(ANSWER, |arrived| arrived.created.pop_front()).await;
+            let created = watch_stream.wait(PATIENCE, |arrived| arrived.created.pop_front()).await;
             answers.push(created.map_or(Answer::Silence, Answer::Watch));
         }
         let operation = Operation::Watch { stream, request: request.clone() };
@@ -272,14 +285,14 @@ impl Run {
         // Settle first, because a cancellation may drop events that are in flight.
         self.settle().await?;
         let known = self.watchers.iter().any(|watcher| watcher.stream == stream && watcher.id == id);
-        let mut patience = if known { ANSWER } else { SILENCE };
+        let mut patience = if known { PATIENCE } else { SILENCE };
         let mut answers = Vec::new();
         for side in [&mut self.reference, &mut self.subject] {
             let watch_stream = side.stream(stream);
             watch_stream.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id })).await;
             let canceled = watch_stream.wait(patience, |arrived| arrived.canceled.get_mut(&id)?.pop()).await;
             if canceled.is_some() {
-                patience = ANSWER;
+                patience = PATIENCE;
             }
             answers.push(canceled.map_or(Answer::Silence, Answer::Watch));
         }
@@ -295,7 +308,7 @@ impl Run {
         if mine().any(|watcher| watcher.compacted || watcher.next > self.at.current + 1) {
             return Ok(());
         }
-        let mut patience = if mine().next().is_none() { SILENCE } else { ANSWER };
+        let mut patience = if mine().next().is_none() { SILENCE } else { PATIENCE };
         let polls = mine().count() == 1 && mine().all(|watcher| watcher.progress_notify);
         self.wait_until_live(|watcher| watcher.stream == stream).await;
         self.subject.stream(stream).with(|arrived| arrived.may_get_follow_ups |= polls);
@@ -306,7 +319,7 @@ impl Run {
             watch_stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
             let progress = watch_stream.wait(patience, |arrived| arrived.take_progress(current)).await;
             if progress.is_some() {
-                patience = ANSWER;
+                patience = PATIENCE;
             }
             answers.push(progress.map_or(Answer::Silence, Answer::Watch));
         }

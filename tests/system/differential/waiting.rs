@@ -9,6 +9,7 @@ use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_api::v3electionpb::{LeaderRequest, LeaderResponse};
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::{Failure, RawClient};
 use tokio::task::JoinHandle;
 
@@ -73,7 +74,7 @@ impl Waiting {
         drop((&mut self.task).await);
         let begin = Instant::now();
         while self.has_key(&side.keys().await?) {
-            if begin.elapsed() > crate::differential::run::ANSWER {
+            if begin.elapsed() > PATIENCE {
                 bail!("the key of a call that was given up stays");
             }
             tokio::time::sleep(PAUSE).await;

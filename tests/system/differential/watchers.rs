@@ -5,8 +5,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::mvccpb::Event;
+use tailwater_testkit::PATIENCE;
 
-use crate::differential::run::{ANSWER, Difference, Run, Side};
+use crate::differential::run::{Difference, Run, Side};
 
 /// The id of the watcher that sees every event, alone on its stream.
 const ALL: i64 = 0;
@@ -88,12 +89,12 @@ impl Run {
         }
         let (stream, watch_id) = (watcher.stream, watcher.id);
         let reference = self.reference.stream(stream);
-        let compacted = reference.wait(ANSWER, |arrived| arrived.canceled.get_mut(&watch_id)?.pop()).await;
+        let compacted = reference.wait(PATIENCE, |arrived| arrived.canceled.get_mut(&watch_id)?.pop()).await;
         let mut answers = Vec::new();
         for side in [&mut self.reference, &mut self.subject] {
             let stream = side.stream(stream);
             stream.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
-            let cancelled = stream.wait(ANSWER, |arrived| {
+            let cancelled = stream.wait(PATIENCE, |arrived| {
                 let all = arrived.canceled.get_mut(&watch_id)?;
                 all.retain(|answer| Some(answer) != compacted.as_ref());
                 all.pop()
@@ -116,7 +117,7 @@ impl Run {
             if watcher.compacted && !watcher.ended {
                 let mut canceled = Vec::new();
                 for stream in [a, b] {
-                    canceled.push(stream.wait(ANSWER, |arrived| arrived.canceled.get_mut(&id)?.pop()).await);
+                    canceled.push(stream.wait(PATIENCE, |arrived| arrived.canceled.get_mut(&id)?.pop()).await);
                 }
                 if canceled[0] != canceled[1] {
                     return differ(watcher, &canceled[0], &canceled[1]);
@@ -133,7 +134,7 @@ impl Run {
                     (here >= expected || arrived.ended.is_some()).then_some(())
                 };
                 // After a timeout, the comparison reports the missing events.
-                let _enough = stream.wait(ANSWER, enough).await;
+                let _enough = stream.wait(self.missing_after, enough).await;
                 delivered.push(stream.with(|arrived| arrived.events.remove(&id).unwrap_or_default()));
             }
             if delivered[0] != delivered[1] {
@@ -153,7 +154,7 @@ impl Run {
         for side in [&self.reference, &self.subject] {
             let reached = side
                 .all
-                .wait(ANSWER, |arrived| {
+                .wait(PATIENCE, |arrived| {
                     let there = current == first || arrived.last_revision(ALL) >= current;
                     there.then(|| arrived.events.remove(&ALL).unwrap_or_default())
                 })

@@ -215,9 +215,17 @@ async fn no_node_grants_rights_while_the_etcd_is_silent() {
     }
     etcd.process.signal("STOP").unwrap();
     let stopped = Instant::now();
-    until_read_says(&clients[0], "stuck").await;
-    until_read_says(&clients[1], "stuck").await;
-    assert!(stopped.elapsed() < Duration::from_secs(4 + 5));
+    for client in &clients[..2] {
+        until("a read says that the node is stuck", async || {
+            // What counts is when a read was sent, so a late refusal passes and a late grant doesn't.
+            let sent = stopped.elapsed();
+            let answer = read(client, "a").await;
+            let is_stuck = answer.contains("stuck");
+            assert!(is_stuck || sent < Duration::from_secs(4 + 5), "after {sent:?}, a read still says {answer:?}");
+            is_stuck
+        })
+        .await;
+    }
     until("the gateway refuses", async || read(&clients[2], "a").await != DONE).await;
     // A restart doesn't bring the rights back.
     nodes[0].restart();

@@ -16,6 +16,7 @@ use crate::mirror::support::*;
 fn restore(from: &str, data: &Path) -> Command {
     let mut command = async_command(program(Kind::Tailwater).unwrap());
     command.args(["snapshot", "restore", "--from", from, "--data-dir"]).arg(data).kill_on_drop(true);
+    command.args(tailwater_testkit::own_peer_flags().split(' '));
     command
 }
 

@@ -74,8 +74,13 @@ impl Archived {
 
     /// Restores a point into a data directory, and starts a server there.
     fn restore(&self, name: &str, point: &str) -> Server {
-        self.command(&format!("restore {point} --data-dir={}", self.path(name).join("data").display())).unwrap();
+        self.command(&format!("restore {point} {}", self.restore_flags(name))).unwrap();
         Server::start_in(&self.path(name), &[])
+    }
+
+    /// The flags that restore a member whose home is `name`.
+    fn restore_flags(&self, name: &str) -> String {
+        format!("--data-dir={} {}", self.path(name).join("data").display(), tailwater_testkit::own_peer_flags())
     }
 }
 
@@ -125,7 +130,7 @@ fn a_revision_comes_back_with_its_leases_and_users() {
 
     let file = archived.path("snapshot.db").display().to_string();
     archived.command(&format!("restore --revision=3 --snapshot={file}")).unwrap();
-    run(&["snapshot", "restore", &file, &format!("--data-dir={}", archived.path("file/data").display())]).unwrap();
+    crate::support::command(&format!("snapshot restore {file} {}", archived.restore_flags("file"))).unwrap();
     let from_file = Server::start_in(&archived.path("file"), &[]);
     assert_eq!(ask(&from_file, "get / --prefix") + &ask(&from_file, "user list"), "/a\none\n/b\ntwo\nreader\n");
 

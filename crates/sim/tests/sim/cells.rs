@@ -1,7 +1,7 @@
 //! Runs worlds of several cells behind one endpoint.
 
 use tailwater_sim::{CellsBug, run_cell_accidents, run_cells};
-use tailwater_testkit::seed;
+use tailwater_testkit::{scaled, seed};
 
 use crate::planted::assert_found;
 
@@ -10,7 +10,7 @@ const SEEDS_OF_A_BUG: u64 = 100;
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    for seed in 1..=3 {
+    for seed in 1..=scaled(1, 3) {
         assert_eq!(run_cells(seed, None, None).unwrap(), run_cells(seed, None, None).unwrap(), "seed {seed}");
     }
 }
@@ -77,7 +77,7 @@ fn planted_bugs_of_batches_and_shared_watches_are_found() {
 #[test]
 fn lost_cells_are_repaired_and_the_others_lose_nothing() {
     assert_eq!(run_cell_accidents(1, None, None).unwrap(), run_cell_accidents(1, None, None).unwrap());
-    for seed in (2..=8).chain([501, seed()]) {
+    for seed in (2..=scaled(4, 8)).chain([501, seed()]) {
         let report = run_cell_accidents(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=accidents SEED={seed}");
         assert!(report.writes > 50 && report.lists > 10 && report.events > 10, "{report:?}");

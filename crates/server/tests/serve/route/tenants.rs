@@ -188,7 +188,8 @@ fn quotas_and_sizes_cover_all_cells_and_survive_a_snapshot() {
     assert_eq!(sizes["children"], json!([expected]));
     run_all(&home, &format!("snapshot save {folder_name}/file"));
     assert_eq!(command(&format!("du --snapshot={folder_name}/file")), home.command("du"));
-    command(&format!("snapshot restore {folder_name}/file --data-dir={folder_name}/data")).unwrap();
+    let peer = tailwater_testkit::own_peer_flags();
+    command(&format!("snapshot restore {folder_name}/file --data-dir={folder_name}/data {peer}")).unwrap();
     let mut restored = Server::start_in(folder.path(), &[]);
     restored.wait_for(r#""format-level":9"#);
     assert_eq!((restored.command("quota list").unwrap(), home.metric("tailwater_format_level")), (quotas, 9.0));

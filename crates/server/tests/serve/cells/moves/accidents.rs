@@ -21,7 +21,7 @@ fn a_home_from_before_a_move_is_accepted_with_todays_layout() {
         home.ok(&format!("snapshot save {backup}"));
         home.kill();
         assert!(
-            std::process::Command::new("cp").args(["-a", &home.path("data"), &old_disk]).status().unwrap().success()
+            tailwater_testkit::command("cp").args(["-a", &home.path("data"), &old_disk]).status().unwrap().success()
         );
         home.start();
         home.says(MOVE, "has the keys now");
