@@ -58,4 +58,6 @@ check 'lint: Python' 60 lint_python
 check 'lint: Go' 70 lint_go
 check 'lint: dependencies' 40 lint_dependencies
 step 'lint: clippy' 300 cargo clippy -q --locked --workspace --all-targets -- -D warnings
+# The other steps have the features of the whole workspace. Users build this package alone.
+check 'lint: the features of a release' 120 cargo check -q --locked -p tailwater
 check 'lint: rustdoc' 90 env RUSTDOCFLAGS='-D warnings' cargo doc -q --workspace --no-deps --document-private-items

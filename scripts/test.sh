@@ -101,7 +101,8 @@ run_rest() {
     export FULL=1
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
-    check 'test: released items of the crates' 0 tests/upgrade/api.py 685be28b
+    check 'test: instruction counts' 0 scripts/instructions.sh
+    check 'test: released items of the crates' 0 tests/upgrade/api.py
     check 'test: differential, through a gateway' 0 env GATEWAY=1 cargo nextest run --profile acceptance --workspace differential::
     check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
     check 'test: Kubernetes, through a gateway' 0 env GATEWAY=1 FULL= tests/kubernetes/run.sh
@@ -117,8 +118,6 @@ run_rest() {
     for modules in k8s.io helm.sh sigs.k8s.io; do GOFLAGS+=" '-gcflags=$modules/...=-dwarf=false -N -l'"; done
     check 'test: upgrades' 30 nextest upgrade --workspace
   fi
-  # The instruction counts don't depend on the load, so they take whatever time the others leave.
-  beside 'test: instruction counts' 600 nice -n 19 scripts/instructions.sh
   beside 'install: S3 server' 90 install_s3
   if has_go; then
     check 'build: Go suites' 270 go_compile -C tests list -export -test -deps -f '{{""}}' ./...

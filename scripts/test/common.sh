@@ -11,8 +11,21 @@ fi
 # go_compile ARGUMENTS…: runs a go command that only compiles. The compiler is faster if it collects less garbage.
 go_compile() { GOGC=400 go "$@"; }
 
-# left_out TEXT: reports a skipped test, as `left_out` of crates/testkit does. Fails with CI=true.
+# forget_settings: unsets the caller's settings for etcd, Tailwater and clouds, as `command` of crates/testkit does for the
+# Rust tests. A suite calls it before it starts a program. Proxies stay, because the suites download packages.
+forget_settings() {
+  local name
+  for name in $(compgen -e); do
+    case $name in
+      # The options of the suites.
+      TAILWATER_BIN | TAILWATER_ENDPOINTS | ETCD_BIN | ETCD_DIR) ;;
+      ETCD_* | ETCDCTL_* | TAILWATER_* | AWS_* | AZURE_* | GOOGLE_*) unset "$name" ;;
+    esac
+  done
+}
+
+# left_out TEXT: reports a skipped test, as `left_out` of crates/testkit does. Fails with TEST_NO_SKIPS=1.
 left_out() {
   echo "LEFT OUT: $1" | tee -a "${TEST_REPORT:-/dev/null}" >&2
-  [[ ${CI:-} != true ]]
+  [[ ${TEST_NO_SKIPS:-} != 1 ]]
 }

@@ -2,7 +2,7 @@
 # Runs the steps of `make lint`, `make test` and .ci/run, and reports them at the end. Source it from the project's root.
 #
 # Steps and skipped tests each add a line to the file TEST_REPORT. The outermost script creates that file, and prints it
-# when it exits. It fails if a step failed, or if anything was skipped with CI=true.
+# when it exits. It fails if a step failed, or if anything was skipped with TEST_NO_SKIPS=1.
 source scripts/test/common.sh
 
 # step NAME BUDGET COMMAND…: runs the command, and records its seconds and its result.
@@ -61,8 +61,8 @@ finish() {
     printf '\n== summary: %d s\n' "$SECONDS"
     sed -nE '/^(passed|FAILED) /p' "$TEST_REPORT"
     sed -E '/^(passed|FAILED) /d' "$TEST_REPORT" | sort -u
-    if [[ ${CI:-} == true ]] && grep -q '^LEFT OUT: ' "$TEST_REPORT"; then
-      echo 'CI=true: nothing may be left out.' >&2
+    if [[ ${TEST_NO_SKIPS:-} == 1 ]] && grep -q '^LEFT OUT: ' "$TEST_REPORT"; then
+      echo 'TEST_NO_SKIPS=1: nothing may be left out.' >&2
       status=1
     fi
     rm "$TEST_REPORT"

@@ -12,6 +12,7 @@ set -euo pipefail
 unset KUBECONFIG "${!HELM_@}"
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 source "$root/scripts/test/packaged.sh"
 source "$root/tests/kubeadm/images.sh"
 source "$root/tests/chart/cluster.sh"

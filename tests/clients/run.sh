@@ -9,12 +9,13 @@
 #                        numbers go through tailwater-renumber, which must lie beside TAILWATER_BIN
 #   GATEWAY=1            a fanout and a gateway stand in front of each server
 #   TARGET_DIR           where the virtual environment and node_modules go (default: target)
-# A suite whose tool is missing is named by a line "LEFT OUT: …"; with CI=true that is a failure.
+# A suite whose tool is missing is named by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 build=${TARGET_DIR:-$root/target}/clients
 mkdir -p "$build"
 build=$(cd "$build" && pwd)

@@ -3,11 +3,12 @@
 # them, and what they start is started; the image's root filesystem is made and tried.
 #   TAILWATER_BIN   server binary to start
 #   TARGET_DIR      where the test is built (default: target)
-# What can't run here is named by a line "LEFT OUT: …"; with CI=true that is a failure.
+# What can't run here is named by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 binary=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 build=${TARGET_DIR:-$root/target}/deploy
 mkdir -p "$build"

@@ -4,11 +4,12 @@
 #   TAILWATER_BIN   program to try
 #   RUN=regexp      only these tests
 #   TARGET_DIR      where the other programs go (default: target)
-# What can't run here is named by a line "LEFT OUT: …"; with CI=true that is a failure.
+# What can't run here is named by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 source "$root/scripts/test/packaged.sh"
 export TAILWATER_BIN
 TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")

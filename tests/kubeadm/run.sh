@@ -16,6 +16,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
+forget_settings
 source "$root/tests/kubeadm/cluster.sh"
 guide=$root/docs/operating/moving-kubeadm.md
 TAILWATER_BIN=$(realpath -e "${TAILWATER_BIN:?}") ETCD_DIR=$(realpath -e "${ETCD_DIR:?}")

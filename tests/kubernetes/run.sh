@@ -11,12 +11,13 @@
 #   RUN=regexp     only these tests
 #   KUBERNETES_DIR directory with kube-apiserver, for TestMoves; FULL=1 installs it with micromamba
 #   TARGET_DIR     where the compiled tests go (default: target)
-# Where Go is missing it says so by a line "LEFT OUT: …"; with CI=true that is a failure.
+# Where Go is missing it says so by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 source "$root/scripts/test/packaged.sh"
 if ! command -v go >/dev/null; then
     left_out 'Kubernetes (Go is not installed)'

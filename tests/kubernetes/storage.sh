@@ -15,6 +15,7 @@ skipped='^TestCompact$'
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 if ! command -v go >/dev/null; then
   left_out "Kubernetes' storage library (Go is not installed)"
   exit

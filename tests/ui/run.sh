@@ -8,12 +8,13 @@
 #   CHROMIUM        the browser (default: chromium or google-chrome from PATH)
 #   TARGET_DIR      where the pictures go (default: target)
 #   LOAD_MAX_MS     what the page may take (default: 1000), for a machine that is busy with other work
-# Where a tool is missing, a line "LEFT OUT: …" says so; with CI=true that is a failure.
+# Where a tool is missing, a line "LEFT OUT: …" says so; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+forget_settings
 pictures=${TARGET_DIR:-$root/target}/ui
 mkdir -p "$pictures"
 
