@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use tailwater_client::Client;
-use tailwater_testkit::async_command;
+use tailwater_testkit::{async_command, own_peer_flags};
 use tailwater_tests::cluster::printed;
 use tailwater_tests::{Kind, Options, Server, program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -16,7 +16,6 @@ use crate::mirror::support::*;
 fn restore(from: &str, data: &Path) -> Command {
     let mut command = async_command(program(Kind::Tailwater).unwrap());
     command.args(["snapshot", "restore", "--from", from, "--data-dir"]).arg(data).kill_on_drop(true);
-    command.args(tailwater_testkit::own_peer_flags().split(' '));
     command
 }
 
@@ -33,7 +32,9 @@ async fn the_copy_has_the_writes_after_its_snapshot_even_if_they_are_compacted()
     let first = write_every_kind(&direct, "before").await;
     let data = home.path().join("data");
     let endpoints = format!("http://127.0.0.1:{},{}", tailwater_testkit::free_port(), etcd.url(0));
-    let mut child = restore(&endpoints, &data).arg("--until-quiet=4s").stderr(Stdio::piped()).spawn().unwrap();
+    let mut command = restore(&endpoints, &data);
+    command.args(own_peer_flags().split(' '));
+    let mut child = command.arg("--until-quiet=4s").stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
     while !log.next_line().await.unwrap().expect("it catches up").contains("stop the writers now") {}
     let last = write_every_kind(&direct, "meanwhile").await;
@@ -58,7 +59,8 @@ async fn an_etcd_with_auth_is_copied_with_its_users() {
     assert!(refusal(run(&[]).await).contains("--user=root"));
     let two = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
     assert!(refusal(run(&["--user=root:secret", two]).await).contains("a single-member cluster"));
-    run(&["--user=root:secret"]).await.unwrap();
+    let flags = format!("--user=root:secret {}", own_peer_flags());
+    run(&Vec::from_iter(flags.split(' '))).await.unwrap();
     let server = serve(&data).await;
     let as_root = |url: &str| Client::builder([url]).user("root", "secret").build().unwrap();
     assert_equal(&as_root(server.url()), &as_root(etcd.url(0))).await;
