@@ -43,11 +43,12 @@ lint_go() {
   find_files '*.go' || return 0
   command -v go >/dev/null || { left_out 'the lints of Go (Go is not installed)'; return; }
   local folder
+  leave_kubernetes_unoptimised
   # Any output is a finding. vet reads whole packages, so its findings in exempt files are dropped.
   if grep . <(
     gofmt -d "${files[@]}" 2>&1
     dirname "${files[@]}" | sort -u | while read -r folder; do
-      go -C "$folder" vet . 2>&1 | sed -E "/^(#|go: downloading) /d; s|^(\./)?|$folder/|" | grep -vFf "$exempt"
+      go_compile -C "$folder" vet . 2>&1 | sed -E "/^(#|go: downloading) /d; s|^(\./)?|$folder/|" | grep -vFf "$exempt"
     done
   ); then return 1; fi
 }

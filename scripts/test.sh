@@ -113,9 +113,7 @@ run_rest() {
     export SHORT=1 LOAD_MAX_MS=3000
     build
     build_released
-    # These are most of the Go code, and optimising them takes longer than the short forms run.
-    local modules
-    for modules in k8s.io helm.sh sigs.k8s.io; do GOFLAGS+=" '-gcflags=$modules/...=-dwarf=false -N -l'"; done
+    leave_kubernetes_unoptimised
     check 'test: upgrades' 30 nextest upgrade --workspace
   fi
   beside 'install: S3 server' 90 install_s3

@@ -8,6 +8,13 @@ if command -v go >/dev/null && [[ ${GOFLAGS:-} != *-dwarf=false* ]]; then
   export GOFLAGS CGO_ENABLED=0
 fi
 
+# leave_kubernetes_unoptimised: these modules are most of the Go code, and optimising them takes longer than the short
+# forms of the suites run. The lints call this too, so that both use one build.
+leave_kubernetes_unoptimised() {
+  local modules
+  for modules in k8s.io helm.sh sigs.k8s.io; do GOFLAGS+=" '-gcflags=$modules/...=-dwarf=false -N -l'"; done
+}
+
 # go_compile ARGUMENTS…: runs a go command that only compiles. The compiler is faster if it collects less garbage.
 go_compile() { GOGC=400 go "$@"; }
 

@@ -56,7 +56,7 @@ fn operations() -> usize {
 
 /// The processes behind an endpoint.
 enum Started {
-    Server(Server),
+    Server(Box<Server>),
     Mirror(Box<Mirrored>),
     SecuredMirror { nodes: Vec<Secured>, _site: Site },
     Cells(ThreeCells),
@@ -122,7 +122,7 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
     } else {
         server = server.or_gateway(&options).await?;
     }
-    Ok((server.url().to_owned(), Some(Started::Server(server))))
+    Ok((server.url().to_owned(), Some(Started::Server(Box::new(server)))))
 }
 
 /// Whether a required program is missing. If so, reports the test as skipped.
