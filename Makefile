@@ -24,7 +24,7 @@ prepare:
 	@scripts/prepare.sh
 
 prepare-quick:
-	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 8 to 12 minutes on two cores ...'
+	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes about 9 minutes on two cores ...'
 	@scripts/prepare.sh quick
 
 prepare-release:
@@ -34,14 +34,14 @@ prepare-lint:
 	@scripts/prepare.sh lint
 
 prepare-rust-tests:
-	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 6 minutes on two cores, and 11 to 16 the first time after make run.'))
+	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 9 minutes on two cores, and 15 the first time after make run.'))
 	@scripts/prepare.sh test
 
 prepare-tests:
 	@scripts/prepare.sh all
 
 build: prepare-release ## Build the server as a release has it, in target/release.
-	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; the first time takes about 15 minutes on two cores ...'
+	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes up to 24 minutes on two cores ...'
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
