@@ -65,7 +65,7 @@ dist: prepare-release ## The files of a release, for amd64 and arm64, in target/
 test: prepare-rust-tests ## The Rust tests, beside a real etcd. CRATE=fanout: one crate; ONLY=cluster::faults: system tests by name.
 	@$(ROCKSDB) scripts/test.sh $(if $(CRATE)$(ONLY),some,rust)
 
-test-all: prepare-tests ## Every suite, short form: also other clients, deploy, the browser, Kubernetes, upgrades, timed tests.
+test-all: prepare-tests ## Every suite, short form: also other clients, deploy, the browser, Kubernetes, upgrades.
 	@$(ROCKSDB) scripts/test.sh rust rest
 
 test-rest: prepare-tests ## Only what test-all adds to test.

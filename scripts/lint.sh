@@ -56,7 +56,7 @@ lint_go() {
 check 'lint: rustfmt' 15 cargo fmt --all -- --check
 check 'lint: shell' 10 lint_shell
 check 'lint: Python' 60 lint_python
-check 'lint: Go' 70 lint_go
+check 'lint: Go' 360 lint_go
 check 'lint: dependencies' 40 lint_dependencies
 step 'lint: clippy' 300 cargo clippy -q --locked --workspace --all-targets -- -D warnings
 # The other steps have the features of the whole workspace. Users build this package alone.

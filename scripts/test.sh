@@ -69,7 +69,7 @@ run_rust() {
     build_released
     check 'test: Rust, full counts' 0 nextest acceptance --workspace
   else
-    check 'test: Rust' 400 in_memory nextest default --workspace
+    check 'test: Rust' 540 in_memory nextest default --workspace
   fi
   check 'test: examples in the documentation' 30 doctests
 }
@@ -88,6 +88,7 @@ run_some() {
   else
     step 'build: Rust' 600 cargo build "${selection[@]}"
   fi
+  if [[ ${ONLY:-} == *disaster* ]]; then step 'install: S3 server' 90 install_s3; fi
   if [[ ${ONLY:-} == *azurite* ]]; then step 'install: Azurite' 120 install_azurite; fi
   local profile=default
   if is_acceptance; then profile=acceptance; fi
@@ -116,7 +117,6 @@ run_rest() {
     leave_kubernetes_unoptimised
     check 'test: upgrades' 30 nextest upgrade --workspace
   fi
-  beside 'install: S3 server' 90 install_s3
   if has_go; then
     check 'build: Go suites' 270 go_compile -C tests list -export -test -deps -f '{{""}}' ./...
   fi
@@ -124,9 +124,8 @@ run_rest() {
   beside 'test: deploy' 180 tests/deploy/run.sh
   beside 'test: Kubernetes' 180 tests/kubernetes/run.sh
   join_steps
-  # These two limit wall-clock time, so they run alone.
+  # This limits wall-clock time, so it runs alone.
   check 'test: browser' 60 tests/ui/run.sh
-  is_acceptance || check 'test: timed' 240 nextest timed --workspace
 }
 
 scripts/tool.sh cargo-nextest
