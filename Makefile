@@ -24,7 +24,7 @@ prepare:
 	@scripts/prepare.sh
 
 prepare-quick:
-	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes about 9 minutes on two cores ...'
+	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 6 to 9 minutes on two cores ...'
 	@scripts/prepare.sh quick
 
 prepare-release:
