@@ -5,7 +5,7 @@
 #   scripts/rocksdb.sh             makes sure that it is there
 #   scripts/rocksdb.sh variables   prints what makes cargo link it; nothing when it is not there, and cargo compiles its own
 # With `release` as the last word, the library is the one for releases. The other one is smaller and optimised less, so it is
-# compiled in half the time; builds that take it are content with the release's if that is there already.
+# compiled sooner; builds that take it are content with the release's if that is there already.
 # MACHINE=aarch64 (or x86_64) does the same for the other machine type, with Debian's cross compiler for it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
