@@ -20,7 +20,7 @@ use crate::frame::{
 };
 use crate::head::{HeadBuilder, Refused};
 use crate::hpack::{self, Decoder, Field};
-use crate::pings::{BDP_PING, Due, Keepalive, Strikes};
+use crate::pings::{BDP_PING, Due, Keepalive, ROUND_TRIP_PING, Strikes};
 use crate::stream::{GATHER_BYTES, Sending, Service, Stream, Turn};
 use crate::wake::{SlotWaker, Woken};
 
@@ -700,6 +700,8 @@ where
             if payload == LEAVING && matches!(self.state, State::Leaving) {
                 self.goaway(self.newest, Reason::NoError, "");
                 self.state = State::Left;
+            } else if payload == ROUND_TRIP_PING {
+                self.sending.bdp_pings.on_measured(Instant::now());
             }
             return Ok(());
         }
@@ -708,6 +710,9 @@ where
         }
         if payload != BDP_PING || self.sending.bdp_pings.on_ping() {
             self.sending.out.frame(kind::PING, flag::ACK, 0, payload);
+        }
+        if payload == BDP_PING && self.sending.bdp_pings.start_measuring(Instant::now()) {
+            self.sending.out.frame(kind::PING, 0, 0, &ROUND_TRIP_PING);
         }
         Ok(())
     }

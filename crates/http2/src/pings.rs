@@ -22,24 +22,53 @@ pub(crate) const BDP_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 /// only if it receives two thirds of the window's size during one measurement.
 const BDP_BYTES_MIN: usize = 32 << 10;
 
+/// The payload of the pings with which the server measures the round trip.
+pub(crate) const ROUND_TRIP_PING: [u8; 8] = *b"how far?";
+/// Acks are delayed only for a client that has answered a ping within this time.
+const NEAR_ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
+
 /// Decides when to acknowledge a [`BDP_PING`].
 ///
 /// grpc-go sends one of these pings whenever data arrives and its previous ping has been acknowledged, so each small
-/// response would cost both sides an extra wakeup. The ping has no timeout, and a measurement over a small amount of
-/// data has no effect. So we delay the ack until enough data has been sent.
+/// response would cost both sides an extra wakeup. The ping has no timeout, so we delay the ack until enough data has
+/// been sent.
+///
+/// grpc-go mistakes that delay for a slow link, and needs some more round trips to grow its window. So only nearby
+/// clients wait. The socket's round trip can't identify them, because the socket may end at a proxy.
 #[derive(Debug, Default)]
 pub(crate) struct BdpPings {
     is_unanswered: bool,
     /// Number of data bytes sent since the last ack.
     sent_bytes: usize,
+    is_near: bool,
+    /// The number of pings received so far.
+    count: u64,
+    /// When the unanswered [`ROUND_TRIP_PING`] was sent.
+    measuring_since: Option<Instant>,
 }
 
 impl BdpPings {
     /// Records a ping. Returns whether an ack must be sent now.
     pub(crate) fn on_ping(&mut self) -> bool {
+        self.count += 1;
         // grpc-go never has two of these pings in flight. If some other client sends a second one, acknowledge the
         // first now.
-        std::mem::replace(&mut self.is_unanswered, true) || self.on_data(0)
+        !self.is_near || std::mem::replace(&mut self.is_unanswered, true) || self.on_data(0)
+    }
+
+    /// Returns whether a [`ROUND_TRIP_PING`] must be sent now. A busy client can seem distant, so the measurement is
+    /// repeated at growing intervals.
+    pub(crate) fn start_measuring(&mut self, now: Instant) -> bool {
+        let is_due = !self.is_near && self.measuring_since.is_none() && self.count.is_power_of_two();
+        if is_due {
+            self.measuring_since = Some(now);
+        }
+        is_due
+    }
+
+    /// Records the ack of a [`ROUND_TRIP_PING`].
+    pub(crate) fn on_measured(&mut self, now: Instant) {
+        self.is_near |= self.measuring_since.take().is_some_and(|since| now - since <= NEAR_ROUND_TRIP_MAX);
     }
 
     /// Records that data was sent. Returns whether an ack must follow it.
@@ -47,7 +76,8 @@ impl BdpPings {
         self.sent_bytes = self.sent_bytes.saturating_add(bytes);
         let is_due = self.is_unanswered && self.sent_bytes >= BDP_BYTES_MIN;
         if is_due {
-            *self = Self::default();
+            self.is_unanswered = false;
+            self.sent_bytes = 0;
         }
         is_due
     }

@@ -288,12 +288,37 @@ async fn too_many_pings_close_the_connection_with_goaway() {
     assert!(matches!(task.await.unwrap(), Err(ConnectionError::TooManyPings)));
 }
 
-/// grpc-go sends the next such ping with the first data after the answer, which would wake the server for each response.
-#[tokio::test]
-async fn a_ping_that_measures_the_link_is_answered_once_there_is_something_to_measure() {
-    let (measuring, ordinary) = ([2, 4, 16, 16, 9, 14, 7, 7], [1; 8]);
+const BDP_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+
+/// Sends grpc-go's ping, which must be answered at once. Then answers the server's own ping after `round_trip`.
+async fn show_distance(raw: &mut Raw, round_trip: Duration) {
+    raw.send(&frame(PING, 0, 0, &BDP_PING)).await;
+    assert_eq!(raw.next_of(PING).await.1, BDP_PING);
+    let (_, question) = raw.next_of(PING).await;
+    tokio::time::advance(round_trip).await;
+    raw.send(&frame(PING, ACK, 0, &question)).await;
+}
+
+/// grpc-go would take a late answer for a slow link, and keep its window small.
+#[tokio::test(start_paused = true)]
+async fn the_pings_of_a_distant_client_are_answered_at_once() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut raw = Raw::new(io).await;
+    show_distance(&mut raw, Duration::from_millis(100)).await;
+    show_distance(&mut raw, Duration::from_millis(2)).await;
+    raw.send(&[frame(PING, 0, 0, &BDP_PING), frame(PING, 0, 0, &[1; 8])].concat()).await;
+    assert_eq!(raw.next_of(PING).await.1, BDP_PING);
+    assert_eq!(raw.next_of(PING).await.1, [1; 8], "the server doesn't measure at every ping");
+}
+
+/// grpc-go sends the next such ping with the first data after the answer, which would wake the server for each response.
+#[tokio::test(start_paused = true)]
+async fn a_ping_that_measures_the_link_is_answered_once_there_is_something_to_measure() {
+    let (measuring, ordinary) = (BDP_PING, [1; 8]);
+    let (io, _task) = serve(CONFIG, Open::default());
+    let mut raw = Raw::new(io).await;
+    show_distance(&mut raw, Duration::from_millis(50)).await;
+    show_distance(&mut raw, Duration::from_micros(200)).await;
     raw.send(&[frame(PING, 0, 0, &measuring), raw.request(1, "/bytes?100", true)].concat()).await;
     raw.next_of(DATA).await;
     raw.send(&frame(PING, 0, 0, &ordinary)).await;
