@@ -8,7 +8,7 @@ use tailwater_tls::TlsConfig;
 
 use crate::failure;
 use crate::flags::Flags;
-use crate::settings::{FLAGS, Settings, variable};
+use crate::settings::{FLAGS, Settings, is_overridden, variable};
 
 /// A cluster's endpoints and credentials.
 #[doc(hidden)]
@@ -28,13 +28,8 @@ impl Connection {
         let arguments: Vec<_> = arguments.iter().map(|argument| argument.clone().into_bytes()).collect();
         let (given, _) = Flags::read(&FLAGS.iter().collect::<Vec<_>>(), &arguments)?;
         let mut flags = given.clone();
-        for flag in FLAGS.iter().filter(|flag| takes_variables && !given.is_given(flag.name)) {
-            let applies = match flag.name {
-                "discovery-srv" => !given.is_given("endpoints"),
-                "password" => !given.text("user").contains(':'),
-                "insecure-skip-tls-verify" => !given.is_given("cacert"),
-                name => name != "write-out",
-            };
+        for flag in FLAGS.iter().filter(|flag| takes_variables && !is_overridden(flag, &given)) {
+            let applies = flag.name != "write-out";
             if let Some(value) = std::env::var_os(variable(flag)).filter(|value| applies && !value.is_empty()) {
                 flags.set(flag, value.as_bytes());
             }

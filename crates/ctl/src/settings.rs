@@ -247,15 +247,29 @@ pub(crate) fn variable(flag: &Flag) -> String {
     format!("{PREFIX}{}", flag.name.to_uppercase().replace('-', "_"))
 }
 
-/// Sets flags that aren't on the command line from their environment variables.
+/// Whether the flags that were `given` take the place of this flag's variable.
+pub(crate) fn is_overridden(flag: &Flag, given: &Flags) -> bool {
+    given.is_given(flag.name)
+        || match flag.name {
+            "discovery-srv" => given.is_given("endpoints"),
+            "password" => given.text("user").contains(':'),
+            "insecure-skip-tls-verify" => given.is_given("cacert"),
+            _ => false,
+        }
+}
+
+/// Sets flags that aren't on the command line from their environment variables. Only under the name `etcdctl` is it
+/// an error to give both.
 fn apply_environment(call: &mut Call) -> Result<(), Failure> {
     let flags: Vec<&'static Flag> = call.path.inherited_flags().collect();
+    let given = call.flags.clone();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if !name.starts_with(PREFIX) || WATCH_VARIABLES.contains(&name.as_ref()) {
             continue;
         }
         match flags.iter().find(|flag| variable(flag) == name) {
+            Some(flag) if call.path.program != "etcdctl" && is_overridden(flag, &given) => {}
             Some(flag) if call.flags.is_given(flag.name) => {
                 tracing::error!(
                     environment_variable = %name,

@@ -536,7 +536,7 @@ fn auto_compaction(flags: &Flags) -> Result<AutoCompaction, String> {
             Ok(kept) if kept > 0 => Ok(AutoCompaction::Revisions(kept)),
             _ => Err(format!("--auto-compaction-retention: {text:?} must be a number of revisions in revision mode")),
         },
-        "periodic" => {
+        "periodic" | "" => {
             let period = match text.parse::<u32>() {
                 Ok(hours) => Duration::from_secs(u64::from(hours) * 3600),
                 Err(_) => time("auto-compaction-retention", text)?,

@@ -24,6 +24,9 @@ use crate::telemetry::{self, LogConfig};
 const PREFIX: &str = "ETCD_";
 /// etcd's environment variables that don't correspond to flags.
 const OTHER_VARIABLES: &[&str] = &["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
+/// etcd 3.6 refuses these flags on its command line, but ignores them in a file or a variable. Programs that only use the
+/// v3 API still ship them there.
+const V2_FLAGS: [&str; 2] = ["enable-v2", "experimental-enable-v2v3"];
 
 /// The action requested on the command line.
 #[derive(Debug)]
@@ -239,6 +242,10 @@ fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)])
             }
             continue;
         }
+        if V2_FLAGS.contains(&name.as_str()) {
+            notes.push(Note::Ignored { variable: variable.clone(), why: table::NO_V2.into() });
+            continue;
+        }
         if let Some(row) = row {
             value::check(row.kind, text)
                 .map_err(|reason| Refused::flags(format!("invalid value {text:?} for {variable}: {reason}")))?;
@@ -273,6 +280,11 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
         value::check(row.kind, text).map_err(|reason| Refused::flags(format!("{name}: {text:?}: {reason}")))?;
     }
     let mut flags: BTreeMap<String, String> = read.flags.into_iter().collect();
+    for flag in V2_FLAGS {
+        if flags.remove(flag).is_some_and(|text| boolean(&text) != Some(false)) {
+            notes.push(Note::Meaningless { flag: flag.into(), why: table::NO_V2 });
+        }
+    }
     if flags.contains_key("listen-client-urls") {
         // Our command line requires `--advertise-client-urls` with `--listen-client-urls`, but a configuration file may
         // omit it.

@@ -45,7 +45,7 @@ const fn row(name: &'static str, kind: Kind, meaning: Meaning) -> Row {
 
 const NO_BBOLT: &str = "the storage is not bbolt";
 const NO_V2_DISCOVERY: &str = "there is no v2 API; see --discovery-endpoints and --discovery-srv";
-const NO_V2: &str = "there is no v2 API";
+pub(super) const NO_V2: &str = "there is no v2 API";
 const NO_RAFT_SNAPSHOTS: &str = "raft entries are trimmed by bytes; see --raft-log-bytes";
 const ALWAYS: &str = "this is always on";
 const IGNORED: &str = "etcd ignores it as well";

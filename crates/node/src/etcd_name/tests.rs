@@ -166,3 +166,14 @@ fn discovery_passwords_are_not_logged() {
     let notes = format!("{notes:?}");
     assert!(notes.contains("name:<redacted>") && !notes.contains("secret"), "{notes}");
 }
+
+#[test]
+fn the_v2_api_gets_a_warning_in_a_file_or_a_variable() {
+    let in_file = read(&["--config-file=etcd.yml".into()], &[], |_| Ok(b"enable-v2: true".to_vec()));
+    let in_variable = read(&[], &[("ETCD_ENABLE_V2".into(), "true".into())], |_| Ok(Vec::new()));
+    for asked in [in_file, in_variable] {
+        let Asked::Serve(line, notes) = asked else { panic!("{asked:?}") };
+        assert_eq!(line, ["--data-dir=default.etcd"]);
+        assert!(format!("{notes:?}").contains("there is no v2 API"), "{notes:?}");
+    }
+}

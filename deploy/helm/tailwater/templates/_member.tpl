@@ -47,7 +47,7 @@ spec:
     {{- end }}
     - --initial-cluster-token={{ default $name $members.clusterToken }}
     - --quota-backend-bytes={{ int64 $members.quotaBytes }}
-    - --auto-compaction-mode={{ $members.autoCompaction.mode }}
+    - --auto-compaction-mode={{ $members.autoCompaction.mode | default "periodic" }}
     - --auto-compaction-retention={{ $members.autoCompaction.retention }}
     {{- include "tailwater.archiveArgs" $of | nindent 4 }}
     {{- range $members.extraArgs }}
