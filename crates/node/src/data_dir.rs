@@ -7,7 +7,8 @@
 //! "members":[{"id":"<hex>","name":"…","peer_urls":["…"],"is_learner":<bool>}]},"check":"<hex>"}`; `check` is the first
 //! eight bytes of the SHA-1 of the JSON of `group`, in hex. `members` is the initial membership; later changes to the
 //! flags don't affect it. `LOCK` stays locked while the process runs, and has its own format. `raft/` and `state/`
-//! belong to the consensus and eventlog crates. `raft` may be a symlink (see `log_place`).
+//! belong to the consensus and eventlog crates. `raft` may be a symlink (see `log_place`). For `ETCD_FOLDER`, see
+//! `etcd_folder`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -23,6 +24,7 @@ use tailwater_model::{Member, MemberId};
 use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
+pub(crate) mod etcd_folder;
 pub(crate) mod kept;
 pub mod lock_file;
 pub(crate) mod log_label;

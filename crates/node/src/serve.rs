@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::config::roles::Roles;
-use crate::data_dir::{self, DataDir, Locked, log_label};
+use crate::data_dir::{self, DataDir, Locked, etcd_folder, log_label};
 use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
 use crate::node::host::Ending;
@@ -35,6 +35,7 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
 fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
     let locked = DataDir::lock(&config.data_dir)?;
     if let Locked::Begun(data_dir) = &locked {
+        etcd_folder::check(&config.data_dir)?;
         log_label::check(&config.data_dir, data_dir.identity)?;
     }
     if let Some(place) = &config.wal_dir {

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use rustix::fs::Mode;
 
+use super::etcd_folder::RECORD_FILE;
 use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, is_written_here};
 
 /// Permission bits for group and others.
@@ -46,7 +47,7 @@ pub(super) fn close(data_dir: &Path) {
 
 /// Whether `name` is one of the entries that a member creates in its data directory.
 pub(super) fn is_ours(name: &str) -> bool {
-    is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
+    is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES, RECORD_FILE].contains(&name)
 }
 
 /// Removes group and world access from one path. Has no effect if another user owns the file, as on some volumes. This

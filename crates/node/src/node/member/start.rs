@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
 use crate::config::Config;
-use crate::data_dir::{DataDir, Identity, Locked, kept, log_label};
+use crate::data_dir::{DataDir, Identity, Locked, etcd_folder, kept, log_label};
 use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
 use crate::node::memory;
@@ -50,6 +50,7 @@ impl MemberNode {
         // 2. If the directory is empty, found a new cluster or join an existing one.
         let (data_dir, waiting_port) = first_start::begin(data_dir, config, &peer_listeners, host.control.handle())?;
         let identity = data_dir.identity;
+        etcd_folder::record(&config.data_dir);
         let metrics = telemetry::start_metrics()?;
         log_start(config, &data_dir);
         host.control.block_on(copied_disk::check_note(config, identity))?;

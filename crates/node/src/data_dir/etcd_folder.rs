@@ -1,0 +1,148 @@
+//! Notices a restore that was done in etcd's way, by replacing the folder `member` in the data directory.
+//!
+//! A member keeps its data beside that folder, so it would go on with its old data. But the folder may also be a
+//! harmless leftover of a move from etcd. So each start records a fingerprint of the folder in the file `ETCD_FOLDER`,
+//! and the next start compares it. The file has one line: `none`, `unreadable`, or a SHA-1 in hex.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::ensure;
+use sha1::{Digest as _, Sha1};
+
+use super::log_place::LOG;
+use super::{ETCD_DATABASE, IDENTITY_FILE};
+
+pub(super) const RECORD_FILE: &str = "ETCD_FOLDER";
+const FOLDER: &str = "member";
+const NONE: &str = "none";
+const UNREADABLE: &str = "unreadable";
+/// This much of a database is hashed. Its first pages change with every commit.
+const HASHED_BYTES_MAX: u64 = 1 << 20;
+
+/// Checks a directory that has a member's data.
+///
+/// # Errors
+/// Fails if etcd's folder has appeared or changed since the last start. The message names both ways out.
+pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
+    let found = fingerprint(data_dir);
+    let is_known = || match recorded(data_dir) {
+        Some(known) => known == found,
+        None => !came_after_last_run(data_dir),
+    };
+    ensure!(found == NONE || is_known(), refusal(data_dir));
+    Ok(())
+}
+
+/// Records the folder as it is now. A full disk must not prevent a start, so a failure is only logged.
+pub(crate) fn record(data_dir: &Path) {
+    let found = fingerprint(data_dir);
+    let write = || {
+        let mut file = File::create(data_dir.join(RECORD_FILE))?;
+        writeln!(file, "{found}")?;
+        file.sync_all()?;
+        File::open(data_dir)?.sync_all()
+    };
+    if recorded(data_dir).as_ref() != Some(&found)
+        && let Err(error) = write()
+    {
+        tracing::warn!(path = %data_dir.display(), %error, "can't record whether the data directory has etcd's data");
+    }
+}
+
+/// Returns `None` if the file is missing or incomplete.
+fn recorded(data_dir: &Path) -> Option<String> {
+    Some(fs::read_to_string(data_dir.join(RECORD_FILE)).ok()?.strip_suffix('\n')?.to_owned())
+}
+
+/// Depends only on the content, so that a copy of the data directory still starts.
+fn fingerprint(data_dir: &Path) -> String {
+    let hash = || -> io::Result<String> {
+        let database = File::open(data_dir.join(ETCD_DATABASE))?;
+        let mut bytes = database.metadata()?.len().to_be_bytes().to_vec();
+        database.take(HASHED_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(Sha1::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect())
+    };
+    hash().unwrap_or_else(|error| match error.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory => NONE.to_owned(),
+        // A restore by root leaves a folder that only root can read.
+        _ => UNREADABLE.to_owned(),
+    })
+}
+
+/// Judges by the files' times, since releases up to 0.3.0 left no record. The folder is new if it was made after this
+/// member, and moved here after the last change to the raft log.
+fn came_after_last_run(data_dir: &Path) -> bool {
+    let made = |name| fs::metadata(data_dir.join(name)).and_then(|it| it.modified()).ok();
+    let changed = |path: &Path| fs::symlink_metadata(path).map(|it| (it.ctime(), it.ctime_nsec())).ok();
+    let log = fs::read_dir(data_dir.join(LOG)).into_iter().flatten().flatten();
+    let last_run = log.filter_map(|file| changed(&file.path())).max();
+    made(FOLDER) > made(IDENTITY_FILE) && changed(&data_dir.join(FOLDER)) > last_run
+}
+
+fn refusal(data_dir: &Path) -> String {
+    let [path, folder, unused] =
+        [data_dir, &data_dir.join(FOLDER), &data_dir.join("member.unused")].map(quoted_for_shell);
+    format!(
+        "{folder} holds etcd data that wasn't there at the last start, and Tailwater doesn't read that folder. To \
+         restore it, stop all members, run `tailwater snapshot restore {path} --data-dir=NEW` on each with its --name, \
+         --initial-cluster and --initial-advertise-peer-urls, and start them with --data-dir=NEW. To keep the \
+         current data, run `mv {folder} {unused}`. See \"A restore with etcdutl\" in docs/operating/backup.md"
+    )
+}
+
+fn quoted_for_shell(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+    use std::time::UNIX_EPOCH;
+
+    use super::*;
+
+    fn put_folder(data_dir: &Path, database: &str) {
+        fs::create_dir_all(data_dir.join("member/snap")).unwrap();
+        fs::write(data_dir.join(ETCD_DATABASE), database).unwrap();
+    }
+
+    /// Returns a directory without a record, in which the entry `older` was made before the other.
+    fn with_both(older: &str) -> tempfile::TempDir {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join(IDENTITY_FILE), "").unwrap();
+        put_folder(home.path(), "old");
+        File::open(home.path().join(older)).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        home
+    }
+
+    #[test]
+    fn a_leftover_of_a_move_is_accepted_until_it_is_replaced() {
+        let home = with_both(FOLDER);
+        check(home.path()).unwrap();
+        record(home.path());
+        put_folder(home.path(), "old");
+        check(home.path()).unwrap();
+        put_folder(home.path(), "new");
+        assert!(check(home.path()).is_err());
+    }
+
+    #[test]
+    fn without_a_record_a_newer_folder_is_accepted_only_if_the_member_has_run_beside_it() {
+        let home = with_both(IDENTITY_FILE);
+        assert!(check(home.path()).is_err());
+        fs::create_dir(home.path().join(LOG)).unwrap();
+        fs::write(home.path().join(LOG).join("segment"), "").unwrap();
+        check(home.path()).unwrap();
+    }
+
+    #[test]
+    fn the_commands_can_be_pasted_whatever_the_path() {
+        assert!(refusal(Path::new("/it's $x")).contains(r"restore '/it'\''s $x' --data-dir"));
+    }
+}
