@@ -110,6 +110,8 @@ pub struct Config {
     progress_interval: Duration,
     progress_pace: Duration,
     resumes_quiet_watches: bool,
+    /// Whether a new store must expect watchers of an earlier store at the same address.
+    pub(crate) expects_earlier_watchers: bool,
     raft_log_bytes: u64,
     cache_bytes: usize,
     pub(crate) soft_memory_bytes: Option<u64>,
@@ -253,7 +255,8 @@ impl Config {
             auto_compaction: auto_compaction(flags)?,
             progress_interval: progress_interval(flags)?,
             progress_pace: progress_pace(flags)?,
-            resumes_quiet_watches: flags.resume_quiet_watches,
+            resumes_quiet_watches: flags.resume_quiet_watches != Some(false),
+            expects_earlier_watchers: flags.resume_quiet_watches != Some(true),
             raft_log_bytes: flags.raft_log_bytes.max(RAFT_LOG_BYTES_MIN),
             cache_bytes: at_least("cache-bytes", flags.cache_bytes, CACHE_BYTES_MIN)?,
             soft_memory_bytes: flags.soft_memory_bytes,

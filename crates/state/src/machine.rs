@@ -50,6 +50,8 @@ use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 pub use attached_keys::AttachedKeys;
 #[doc(hidden)]
+pub use cells::FLOOR_STEP_MAX;
+#[doc(hidden)]
 pub use cells::RangeCopy;
 pub use cells::Verdict;
 use encode::PREFIXES;

@@ -27,6 +27,12 @@ impl Directory {
         }
         Founder::new(path, Revision(0)).map(Self)
     }
+
+    /// See [`Founder::note_unused_revisions`].
+    #[doc(hidden)]
+    pub fn note_unused_revisions(&mut self) {
+        self.0.note_unused_revisions();
+    }
 }
 
 impl Sink for Directory {
@@ -59,7 +65,6 @@ impl Replayed<Directory> {
         rows.extend(
             self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),
         );
-        self.sink.0.note_raised_revision(u64::try_from(revision.0 - self.mark.revision).unwrap_or(0));
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }
 }

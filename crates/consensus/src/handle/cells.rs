@@ -1,6 +1,7 @@
 //! A leader's duties in a multi-cell cluster: the home cell serves the home state, and every other cell polls for it.
 
 mod contact;
+mod distant_revision;
 mod inspection;
 mod move_calls;
 mod move_plan;

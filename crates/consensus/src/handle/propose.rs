@@ -53,6 +53,7 @@ impl Consensus {
     pub(crate) async fn submit(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         if let Command::Cells(step) = &*proposal.command {
             Box::pin(self.admit_step(step)).await?;
+            Box::pin(self.approach_revision(step)).await?;
         }
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;

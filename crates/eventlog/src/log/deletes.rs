@@ -30,8 +30,8 @@ impl Deletes {
         let stored = stored.and_then(|value| wire::StoredDeletes::decode(value).ok());
         let is_reused = match &stored {
             Some(stored) => HistoryId(stored.history_id) != state.history,
-            // A store that has data but no summary was either restored without a revision bump, or used by an older
-            // release, which may have done the same. Assume that revisions are being reused.
+            // A store that has data but no summary was either restored to a revision that may be in use, or used by an
+            // older release, which may have done the same. Assume that revisions are being reused.
             None => state.revision > Revision(1),
         };
         let (known, summary) = stored.map_or((Revision(0), None), |it| (Revision(it.revision), it.summary));

@@ -27,8 +27,6 @@ const MEMTABLE_BYTES: usize = 64 << 20;
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// The applied position of a restored store. Also used as its term.
 const POSITION: u64 = 1;
-/// If the revision bump is smaller than this, revisions are assumed to be reused.
-const SAFE_BUMP_MIN: u64 = 1_000_000;
 
 /// A put from a backup.
 #[derive(Clone, Copy, Debug)]
@@ -97,11 +95,10 @@ impl Founder {
         Ok(Self { engine, config, fold_point, last, index, batch, newest, deletes: None })
     }
 
-    /// Records the revision bump: how far the store's revision will be above the backup's. If the bump is large, the
-    /// store is assumed to start above every revision that clients have seen, so none is reused.
+    /// Records that the store starts above every revision that clients have seen, so none is reused.
     #[doc(hidden)]
-    pub fn note_raised_revision(&mut self, by: u64) {
-        self.deletes = (by >= SAFE_BUMP_MIN).then(DeleteSummary::default);
+    pub fn note_unused_revisions(&mut self) {
+        self.deletes = Some(DeleteSummary::default());
     }
 
     /// Adds a put.

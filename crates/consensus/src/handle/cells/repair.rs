@@ -6,7 +6,8 @@ use tailwater_api::cells::{leader_request::Request, repair_request::Action, step
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, OpenMove, Slot};
 
-use super::inspection::{is_cell, table_of, unreachable};
+use super::distant_revision::check_within_reach;
+use super::inspection::{is_cell, revision_of, table_of, unreachable};
 use super::refused;
 use super::replace::{JUMP, SPREAD, misplaced_archive, one_way};
 use crate::{ApplyError, Consensus, ProposeError};
@@ -75,6 +76,7 @@ impl Consensus {
         } else if !found.has_called_back {
             return Err(one_way(cell, home));
         }
+        check_within_reach(self.events.state().revision.0, revision_of(&found))?;
         misplaced_archive(&self.archive_url(), cell, &found).map_or(Ok(Default::default()), |text| Err(refused(text)))
     }
 

@@ -11,6 +11,7 @@ use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, 
 use tailwater_api::cells::{repair_request::Action, step::Change};
 use tailwater_model::{CellTable, Slot};
 
+use super::distant_revision::check_within_reach;
 use super::inspection::{Inspection, revision_of, table_of};
 use super::move_plan::interrupt_move;
 use super::refused;
@@ -92,6 +93,9 @@ impl Consensus {
             JUMP * if is_home { 2 } else { 1 }
         };
         next.version = new.values().map(revision_of).fold(inspection.revision(), i64::max) + jump;
+        if !staying.is_empty() {
+            check_within_reach(inspection.revision(), next.version)?;
+        }
         for slot in &slots {
             next.cells[slot.0].since = next.version;
         }

@@ -81,17 +81,19 @@ fn the_floor_follows_compactions_if_an_older_release_has_begun_a_new_history() {
 }
 
 #[test]
-fn the_floor_follows_compactions_after_a_restore_unless_the_revision_was_raised_far() {
-    for (bump, is_far) in [(0, false), (1000, false), (1_000_000, true)] {
+fn the_floor_follows_compactions_after_a_restore_unless_its_revisions_are_unused() {
+    for are_unused in [false, true] {
         let home = tempfile::tempdir().unwrap();
         let restored = Revision(50);
         let mut founder = Founder::new(&home.path().join("state"), restored).unwrap();
-        founder.note_raised_revision(bump);
+        if are_unused {
+            founder.note_unused_revisions();
+        }
         founder.finish(restored, restored, &[]).unwrap();
         let log = open(home.path());
         delete(&log, "first");
         let log = restart(log, home.path());
         let compacted = compact(&log);
-        assert_eq!(log.deletes().floor(), if is_far { restored } else { compacted });
+        assert_eq!(log.deletes().floor(), if are_unused { restored } else { compacted });
     }
 }

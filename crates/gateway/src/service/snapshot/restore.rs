@@ -118,7 +118,6 @@ impl Restoration {
         let (compacted, fold_point) =
             if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
         let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
-        founder.note_raised_revision(restoring.bump_revision);
         let mut digest = Sha256::new();
         digest.update(restoring.bump_revision.to_be_bytes());
         let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest)?;
@@ -139,6 +138,12 @@ impl Restoration {
             rows,
             is_cut,
         })
+    }
+
+    /// See [`Founder::note_unused_revisions`].
+    #[doc(hidden)]
+    pub fn note_unused_revisions(&mut self) {
+        self.founder.note_unused_revisions();
     }
 
     /// Like [`Restoration::begin_part`], but for the cell in `slot`. The store is detached: it serves no keys until it

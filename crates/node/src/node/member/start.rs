@@ -7,10 +7,11 @@ use anyhow::Context as _;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
-use tailwater_eventlog::LocalSource;
+use tailwater_eventlog::{EventLog, LocalSource};
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AuthDelegate, Cells, Gateway};
 use tailwater_mirror::Mirror;
+use tailwater_model::Position;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -220,7 +221,13 @@ fn start_replica(
     peer: &PeerSide,
 ) -> anyhow::Result<Option<(Consensus, SourceReady)>> {
     let _inside = host.control.enter();
-    unless_removed(Consensus::start(config.consensus(data_dir), peer.transport()))
+    // The note is stored with the first batch. If a crash loses that batch, the store is empty again at the next start.
+    let suspend_quiet_watches = |store: &EventLog| {
+        if config.expects_earlier_watchers && store.state().applied == Position(0) {
+            store.note_reused_revisions();
+        }
+    };
+    unless_removed(Consensus::start_prepared(config.consensus(data_dir), peer.transport(), suspend_quiet_watches))
 }
 
 fn unless_removed<T>(started: Result<T, StartError>) -> anyhow::Result<Option<T>> {

@@ -13,7 +13,7 @@ use tailwater_node::peers::snapshots;
 use super::cells::describe;
 use super::{Chosen, escaped, prefix, remark, say};
 use crate::commands::archive::flags::PointFlags;
-use crate::commands::bump::{automatic, prepare_for_others};
+use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
 use crate::commands::cells::AWAITS_PLACE;
 use crate::commands::snapshot::flags::Bump;
 
@@ -37,11 +37,15 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         let scratch = tempfile::Builder::new().prefix(".restoring-").tempdir_in(parent);
         let scratch = scratch.with_context(|| parent.display().to_string())?;
         let state = scratch.path().join("state");
-        let replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
+        let mut replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
-        let asked = match flags.bump_revision {
-            Bump::By(amount) => amount,
-            Bump::Auto => automatic(Revision(replayed.mark.revision), archive.highest_revision().await?)?,
+        let Raise { amount: asked, is_from_clock } = match flags.bump_revision {
+            Bump::By(amount) => Raise::fixed(amount),
+            Bump::Auto => {
+                let revision = Revision(replayed.mark.revision);
+                let archived = archive.highest_revision().await?.max(revision);
+                automatic(&Backup { revision, archived, ..Backup::default() })?
+            }
         };
         let bump = match replayed.part()?.filter(|_| flags.snapshot.is_none()) {
             // The cell's revision is raised again when it is added to the table of cells. Still raise it above the
@@ -52,6 +56,9 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
             }
             None => bump(archive, Revision(replayed.mark.revision), asked).await?,
         };
+        if is_from_clock && bump == asked {
+            replayed.sink.note_unused_revisions();
+        }
         let table = table_without(replayed.table()?, &flags.without);
         let revision = replayed.finish(bump)?;
         let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };

@@ -4,6 +4,7 @@ mod online;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_gateway::{Restoration, Restored, Restoring};
@@ -13,7 +14,7 @@ use tailwater_snapshot::{Limits, Shape, SnapshotReader};
 
 use self::online::Download;
 use crate::commands::archive;
-use crate::commands::bump::{automatic, prepare_for_others};
+use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
 use crate::commands::print::say;
 use crate::commands::snapshot::flags::{Bump, RestoreFlags};
@@ -37,16 +38,23 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
         (Some(file), _) => {
             let (reader, name) = open(file, flags.skip_hash_check)?;
-            restoring.bump_revision = bump(flags, &reader)?;
+            let raise = bump(flags, &reader, file)?;
+            restoring.bump_revision = raise.amount;
             warn_of_unknown_ttls(&reader)?;
             tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
             let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
             ensure!(!ranges.iter().any(KeyRange::is_empty), "the start key of --range must sort before its end key");
             let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
             let cell = chosen_cell(flags, &reader)?;
-            let restore = || match &cell {
-                Some((table, slot)) => Restoration::begin_cell(&reader, &restoring, table, *slot)?.finish(),
-                None => Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?.finish(),
+            let restore = || {
+                let mut restoration = match &cell {
+                    Some((table, slot)) => Restoration::begin_cell(&reader, &restoring, table, *slot)?,
+                    None => Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?,
+                };
+                if raise.is_from_clock {
+                    restoration.note_unused_revisions();
+                }
+                restoration.finish()
             };
             DataDir::found(&config.data_dir, founding, || {
                 let restored = restore().context(name)?;
@@ -109,17 +117,23 @@ fn warn_of_unknown_ttls(reader: &SnapshotReader<File>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the amount by which to raise the revision.
-fn bump(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::Result<u64> {
+/// Decides how far to raise the revision of the snapshot at `path`.
+fn bump(flags: &RestoreFlags, reader: &SnapshotReader<File>, path: &Path) -> anyhow::Result<Raise> {
     if let Bump::By(amount) = flags.bump_revision {
-        return Ok(amount);
+        return Ok(Raise::fixed(amount));
     }
-    let mut highest = Revision(0);
+    let mut archived = Revision(0);
     if !flags.store.archive.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        highest = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
+        archived = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
     }
-    automatic(Revision(Shape::of(reader, &reader.facts()?)?.revision), highest)
+    let written = database(path).0.metadata()?.modified()?.duration_since(UNIX_EPOCH);
+    automatic(&Backup {
+        revision: Revision(Shape::of(reader, &reader.facts()?)?.revision),
+        archived,
+        written_ms: written.ok().and_then(|time| u64::try_from(time.as_millis()).ok()),
+        has_cells: flags.cell.is_some() || reader.cells()?.is_some(),
+    })
 }
 
 /// Returns the table of cells and the slot for `--cell`, and warns about data that the restored store will lack.
