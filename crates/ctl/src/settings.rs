@@ -126,6 +126,10 @@ impl Settings {
         })
     }
 
+    pub(crate) fn without_user(&self) -> Self {
+        Self { user: None, ..self.clone() }
+    }
+
     /// Creates a client for all endpoints.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use axum::body::Body;
 use http::request::Parts;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use tailwater_fanout::TextMemory;
 
 use crate::route::Forwarder;
@@ -17,7 +17,8 @@ use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
 use crate::wire::position::POSITION_MIN;
 use crate::wire::routing_header::ROUTING_HEADER;
 use crate::wire::status::{Code, Fault};
-use crate::wire::{headers, inflate, json};
+use crate::wire::verdict::UNREADY;
+use crate::wire::{headers, inflate, json, node_header};
 use crate::{AccessControl, Gateway};
 
 impl Gateway {
@@ -44,6 +45,11 @@ impl Gateway {
         let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
         let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
         let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
+        if method == Method::HealthCheck && headers::has(&head.headers, &node_header::NODE) {
+            let mut response = Box::pin(self.call_here(origin, method, &head, Input::Unread(body))).await;
+            node_header::tell(response.headers_mut(), self.config().member_id);
+            return response;
+        }
         if headers::has(&head.headers, &SIGNATURE)
             && let Err(fault) = self.accept_signed_name(method, &mut head)
         {
@@ -92,6 +98,7 @@ impl Forwarder {
         }
         let (head, body) = request.into_parts();
         match method_of(&head) {
+            Ok(_) if headers::has(&head.headers, &POSITION_MIN) => refuse_forwarded(),
             Ok(method) => self.highest_term().apply(method, self.serve(peer, method, head, body).await),
             Err(refused) => *refused,
         }
@@ -114,6 +121,15 @@ impl Forwarder {
         let serve = |request| json::serve(request, self.message_bytes_max(), TextMemory::uncounted, call);
         Ok(access.guard(request, serve).await)
     }
+}
+
+/// Answers a call that another node meant for a replica. Passing it on could return it to that node, or to this one.
+fn refuse_forwarded() -> Response<Body> {
+    let text = "tailwater: a gateway answers at a replica's address; check the replica's --advertise-client-urls";
+    let mut response = refusal(&Fault::Other(Code::Unavailable, text.to_owned()));
+    // This lets the sender try another replica, even for a write.
+    response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+    response
 }
 
 /// Returns a call's method, or the error response if the call is invalid. The checks run in the same order as in

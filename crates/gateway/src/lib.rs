@@ -28,6 +28,7 @@
 //! * The gateway never serves a state older than the highest position that its clients have seen. This holds for reads,
 //!   for the header of a watch's create response, and for watches that have no start revision.
 //! * A write is only resent to a replica if the earlier attempt is known to have had no effect.
+//! * A call is forwarded at most once, and only on a connection that is known to end at a replica of its cell.
 //! * The term in an endpoint's response headers never decreases.
 //! * No request is read from a stream until there is room for its response.
 
@@ -47,6 +48,8 @@ pub use deprecated::run_auto_compaction;
 #[expect(deprecated, reason = "these names were released")]
 pub use deprecated::{VouchForwarder, Voucher};
 pub use metrics::tell_whether_ready;
+#[doc(hidden)]
+pub use route::ExpectedCell;
 pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
 pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use service::auth::{

@@ -52,8 +52,10 @@ mod body;
 mod cells;
 mod channel;
 mod connections;
+mod expected;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
+mod identify;
 mod probe;
 mod replica;
 mod requests;
@@ -69,6 +71,7 @@ pub use cells::Cells;
 pub(crate) use cells::WeakCells;
 use channel::Memory;
 use connections::Purpose;
+pub use expected::ExpectedCell;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica};
 use unanswered::Unanswered;
@@ -101,6 +104,7 @@ struct Shared {
     tls: Option<ClientTls>,
     memory: Memory,
     replicas: RwLock<Vec<Arc<Replica>>>,
+    expected: probe::Expected,
     /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
     /// Handles all calls once the cluster has several cells.
@@ -144,6 +148,7 @@ impl Forwarder {
             tls,
             memory,
             replicas: RwLock::default(),
+            expected: Arc::default(),
             here: OnceLock::new(),
             answered: Answered::default(),
             highest_term: HighestTerm::default(),
@@ -166,6 +171,18 @@ impl Forwarder {
     pub(crate) fn prefer(&self, gateway: Gateway) {
         self.grow_windows_within(&gateway.share_for_socket());
         assert!(self.shared.here.set(Arc::new(Replica::here(gateway))).is_ok(), "the local fanout is already set");
+    }
+
+    /// From now on, a new connection carries calls only if it ends at the right replica of `cell`. Call this before each
+    /// update of the replicas.
+    #[doc(hidden)]
+    pub fn expect(&self, cell: ExpectedCell) {
+        let own_id = self.shared.here.get().map(|here| here.id());
+        self.shared.expected.store(Some(Arc::new(ExpectedCell { own_id, ..cell })));
+    }
+
+    fn wrong_addresses(&self) -> Vec<String> {
+        self.shared.replicas.read().iter().filter_map(|replica| replica.probe()?.wrong_address()).collect()
     }
 
     /// Replaces the list of replicas. Replicas that remain keep their connections, and calls in progress on removed
@@ -223,8 +240,8 @@ impl Forwarder {
         let mut known: HashMap<_, _> = self.shared.replicas.read().iter().map(|old| (old.key(), old.clone())).collect();
         let replica_for = |info: &ReplicaInfo| {
             let old = known.remove(&(info.id, info.url.clone(), info.ranges.clone()));
-            let replica =
-                old.or_else(|| Replica::new(info, self.shared.tls.as_ref(), &self.shared.memory).map(Arc::new));
+            let Shared { tls, memory, expected, .. } = &*self.shared;
+            let replica = old.or_else(|| Replica::new(info, tls.as_ref(), memory, expected).map(Arc::new));
             if replica.is_none() {
                 tracing::warn!(url = info.url, "a replica advertises an unusable URL");
             }

@@ -15,6 +15,7 @@ pub(crate) mod inflate;
 pub(crate) mod json;
 pub(crate) mod marks;
 pub(crate) mod methods;
+pub(crate) mod node_header;
 pub(crate) mod origin;
 pub(crate) mod polling;
 pub(crate) mod position;

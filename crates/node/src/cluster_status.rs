@@ -54,6 +54,9 @@ pub struct ClusterStatus {
     /// Problems that only become apparent when the nodes' responses are compared.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The advertised client URLs at which another node has answered, each with the ID of the node that was meant.
+    #[serde(skip)]
+    pub(crate) wrong_urls: BTreeSet<(String, String)>,
 }
 
 /// A node and its position in the tree.
@@ -122,6 +125,11 @@ impl ListedNode {
 }
 
 impl ClusterStatus {
+    /// Returns the node's client URL, unless another node answers there.
+    pub fn client_url_of<'a>(&self, node: &'a Node) -> Option<&'a String> {
+        node.client_urls.first().filter(|url| !self.wrong_urls.contains(&((*url).clone(), node.id.clone())))
+    }
+
     /// Returns the first reason for `--wait` to keep waiting, if any.
     pub fn unready(&self) -> Option<String> {
         let node = self.nodes.iter().find(|it| !it.answered || !it.node.ready || it.stands_aside);
@@ -249,21 +257,26 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
     let endpoints =
         doors.iter().flatten().filter_map(|door| if let Door::Client(url) = door { Some(url.clone()) } else { None });
     let helpers: Vec<String> = endpoints.take(HELPERS_MAX).collect();
-    let mut waiting = VecDeque::from(doors);
+    let mut waiting: VecDeque<_> = doors.into_iter().map(|doors| (None, doors)).collect();
     if let Some(own) = own {
         answers.add(&own);
-        waiting.extend(named(&own, asking).filter(|(id, _)| *id != own.node.id).map(|(_, doors)| doors));
+        waiting.extend(named(&own, asking).filter(|(id, _)| *id != own.node.id).map(|(id, doors)| (Some(id), doors)));
     }
-    waiting.extend(lately.iter().map(|node| doors_of(&node.client_urls, &node.peer_urls, asking)));
+    waiting.extend(
+        lately.iter().map(|node| (Some(node.id.clone()), doors_of(&node.client_urls, &node.peer_urls, asking))),
+    );
     let mut under_way = JoinSet::new();
     loop {
-        for doors in waiting.drain(..).filter(|doors| !doors.is_empty()) {
+        for (meant, doors) in waiting.drain(..).filter(|(_, doors)| !doors.is_empty()) {
             if asked.len() < asking.nodes_max && asked.insert(doors.clone()) {
-                under_way.spawn(ask(doors, asking.clone()));
+                under_way.spawn(ask(meant, doors, asking.clone()));
             }
         }
         match timeout_at(until, under_way.join_next()).await {
-            Ok(Some(Ok(Ok(status)))) => {
+            Ok(Some(Ok(Ok(Answered { status, instead })))) => {
+                if let Some((url, other)) = instead {
+                    answers.note_wrong_url(url, &status.node, &other.node);
+                }
                 // Find the listed nodes that haven't answered yet. This includes the responding node itself, because a
                 // different process may be listening at the URLs listed for its ID.
                 let new: Vec<_> = named(&status, asking).filter(|(id, _)| !answers.by_id.contains_key(id)).collect();
@@ -273,7 +286,7 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
                         if status.members.iter().any(|member| member.id == id && member.client_urls.is_empty()) {
                             doors.extend(helpers.iter().map(|url| Door::Through(url.clone(), id.clone())));
                         }
-                        waiting.push_back(doors);
+                        waiting.push_back((Some(id), doors));
                     }
                 }
             }
@@ -285,6 +298,7 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
     }
     errors.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
     let mut cluster_status = compose(&answers.by_id, lately, errors);
+    cluster_status.wrong_urls = answers.wrong_urls;
     let found = [cluster_status.unaudited(), cluster_status.outdated_fanouts(), cluster_status.orphaned_gateways()];
     cluster_status.warnings.extend(answers.warnings.into_iter().chain(found.into_iter().flatten()));
     cluster_status
@@ -303,12 +317,22 @@ fn doors_of(client: &[String], peer: &[String], asking: &Asking) -> Doors {
     if asking.prefers_peers { peer.chain(client).collect() } else { client.chain(peer).collect() }
 }
 
-async fn ask(doors: Doors, asking: Asking) -> Result<Status, Unanswered> {
+/// A node's answer.
+struct Answered {
+    status: Status,
+    /// One of its client URLs, and the answer that another node gave there.
+    instead: Option<(String, Status)>,
+}
+
+/// Tries the URLs until the node with the ID `meant` answers. If it doesn't, returns the answer of whoever has taken its
+/// place.
+async fn ask(meant: Option<String>, doors: Doors, asking: Asking) -> Result<Answered, Unanswered> {
     let fetch = async |url: &str, path: &str| {
         let text = fetch_text(url, path, asking.patience, &asking.clients).await.map_err(|error| error.to_string())?;
         serde_json::from_str(&text).map_err(|error| error.to_string())
     };
     let mut last = Unanswered::default();
+    let mut instead = None;
     for door in doors {
         let answer = match &door {
             Door::Client(url) => fetch(url, "/status").await,
@@ -316,13 +340,19 @@ async fn ask(doors: Doors, asking: Asking) -> Result<Status, Unanswered> {
             Door::Through(url, id) => fetch(url, &format!("{MEMBER_STATUS}{id}")).await,
         };
         match (answer, door) {
-            (Ok(status), _) => return Ok(status),
+            (Ok(status), Door::Client(url)) if meant.as_ref().is_some_and(|id| *id != status.node.id) => {
+                instead = Some((url, status));
+            }
+            (Ok(status), _) => {
+                let instead = instead.filter(|(_, other)| other.node.id != status.node.id);
+                return Ok(Answered { status, instead });
+            }
             (Err(reason), Door::Client(endpoint) | Door::Peer(endpoint)) => last = Unanswered { endpoint, reason },
             // The error from the node's own URL is more informative.
             (Err(_), Door::Through(..)) => {}
         }
     }
-    Err(last)
+    instead.map(|(_, status)| Answered { status, instead: None }).ok_or(last)
 }
 
 /// Queries a member through its peer URLs on behalf of a client.
@@ -416,6 +446,7 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
         errors,
         warnings: apart::left_behind(answers).into_iter().collect(),
         turned_away: rejected,
+        wrong_urls: BTreeSet::new(),
     }
 }
 

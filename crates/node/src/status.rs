@@ -274,7 +274,7 @@ impl Status {
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
-            for problem in &mut node.problems {
+            for problem in node.problems.iter_mut().filter(|problem| problem.kind != crate::problems::WRONG_ADDRESS) {
                 problem.detail.clear();
             }
             for stream in &mut node.load.slowest {

@@ -1,10 +1,13 @@
 //! The endpoints that `endpoint` and `defrag` query one by one, and the `--cluster` flag.
 //!
 //! A member with `--roles=consensus` doesn't serve client requests. With `--cluster`, it is queried through the
-//! configured endpoints.
+//! configured endpoints. So is a member whose client URL leads to another cluster.
+
+use std::time::Duration;
 
 use tailwater_api::errors::NO_CLIENTS;
 use tailwater_client::{Client, Error, api as pb};
+use tokio::time::timeout;
 
 use crate::command::Call;
 use crate::failure::{self, Failure};
@@ -12,6 +15,8 @@ use crate::flags::Flag;
 use crate::settings::Settings;
 
 pub(super) const CLUSTER: Flag = Flag::switch("cluster", "use all endpoints from the cluster member list");
+/// A server that takes longer to name its cluster is treated as etcdctl treats all: it gets the call.
+const IDENTIFY_MAX: Duration = Duration::from_secs(1);
 
 /// An endpoint to query, or a member that has no client URL.
 pub(super) struct Target {
@@ -49,15 +54,30 @@ pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Targ
     let listed = listed.map_err(|failure| {
         failure.map(|reason| format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
     })?;
+    let cluster_id = listed.header.unwrap_or_default().cluster_id;
     let mut targets = Vec::new();
     for pb::Member { id, name, peer_ur_ls, client_ur_ls, .. } in listed.members {
         if client_ur_ls.is_empty() && !name.is_empty() {
             let endpoint = peer_ur_ls.into_iter().next().unwrap_or(name);
             targets.push(Target { endpoint, has_client_url: false, member: Some(id) });
         }
-        targets.extend(client_ur_ls.into_iter().map(|url| at(url, Some(id))));
+        for url in client_ur_ls {
+            let is_wrong = cluster_at(settings, &url).await.is_some_and(|found| found != cluster_id);
+            if is_wrong {
+                crate::complain(&format!("warning: another cluster answers at {url}, the client URL of member {id:x}"));
+            }
+            targets.push(Target { has_client_url: !is_wrong, ..at(url, Some(id)) });
+        }
     }
     Ok(targets)
+}
+
+/// Asks for the ID of the cluster at `url`, without logging in.
+async fn cluster_at(settings: &Settings, url: &String) -> Option<u64> {
+    let builder = settings.without_user().builder(std::slice::from_ref(url));
+    let client = builder.unseen_retry(Duration::ZERO).build().ok()?;
+    let answer = timeout(IDENTIFY_MAX, client.auth_status(pb::AuthStatusRequest {})).await.ok()?;
+    Some(answer.ok()?.header?.cluster_id)
 }
 
 impl Target {

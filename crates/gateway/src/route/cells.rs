@@ -265,6 +265,15 @@ impl Cells {
         replicas.into_iter().take(count_max).map(|(_, url)| url).collect()
     }
 
+    /// Describes each replica, in any cell, at whose URL someone else answers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wrong_addresses(&self) -> Vec<String> {
+        let others = self.shared.others.borrow();
+        let forwarders = others.iter().map(|(_, forwarder)| forwarder).chain([&self.shared.own.1]);
+        forwarders.flat_map(Forwarder::wrong_addresses).collect()
+    }
+
     /// Returns the table of cells that this node uses for routing.
     #[must_use]
     pub fn table(&self) -> Option<Arc<CellTable>> {

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::incoming::Incoming;
 use super::batcher::Batcher;
+use super::identify;
 use super::probe::Probe;
 use super::socket::{Wire, batched, keep_alive};
 use super::unanswered::Unanswered;
@@ -112,11 +113,14 @@ impl Connection {
     pub(super) async fn dial(origin: Uri, probe: Arc<Probe>, memory: Memory) -> io::Result<Self> {
         let stream = probe.dial().await?;
         keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
-        let open = Self::open(stream, origin, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
+        let suspected = Arc::clone(&probe);
+        let open =
+            Self::open(stream, origin, memory, move || suspected.mark_suspect()).await.map_err(io::Error::other)?;
         // A replica that is stopping closes new connections. So wait for its reply to the first ping before sending any
         // calls: a write that hasn't been sent yet can still go to another replica.
-        timeout(GREETING_MAX, open.shared.greeted.notified()).await.ok();
-        if open.is_open() { Ok(open) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
+        let greeted = timeout(GREETING_MAX, open.shared.greeted.notified());
+        let (_, is_verified) = tokio::join!(greeted, probe.verify(identify::ask(&open)));
+        if is_verified && open.is_open() { Ok(open) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
     }
 
     async fn open(

@@ -3,21 +3,30 @@
 //! since it may terminate at a proxy.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 
+use super::ReplicaInfo;
+use super::expected::{ExpectedCell, Responder};
+
 /// The timeout for each step: the TCP connect, the TLS handshake, and the wait for the replica's first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a health check.
 const CHECK_MAX: Duration = Duration::from_secs(5);
+/// Timeout for finding out who answers on a new connection.
+const IDENTIFY_MAX: Duration = Duration::from_secs(4);
 /// After a connection times out, other replicas are preferred for this many replica list updates (one per second). A
 /// probe is too small to detect a link that only drops large packets.
 const SUSPECT_UPDATES: u32 = 60;
 /// A replica gets a health check if it hasn't answered any call for this many replica list updates.
 const QUIET_UPDATES: u32 = 10;
+
+/// Who must answer at the URLs of a forwarder's replicas. Until it is set, anyone may.
+pub(super) type Expected = Arc<ArcSwapOption<ExpectedCell>>;
 
 /// What is known about whether a replica is reachable.
 ///
@@ -25,6 +34,8 @@ const QUIET_UPDATES: u32 = 10;
 /// failure. The second is a health check, which is also needed after a refused call and after a period without
 /// responses.
 pub(super) struct Probe {
+    id: u64,
+    expected: Expected,
     url: String,
     target: Target,
     tls: Option<ClientTls>,
@@ -46,12 +57,16 @@ pub(super) struct Probe {
     /// The number of replica list updates since the replica last responded.
     quiet_updates: AtomicU32,
     problem: ArcSwapOption<String>,
+    /// Whether `problem` is that someone else answers at the URL.
+    is_misdirected: AtomicBool,
 }
 
 impl Probe {
-    pub(super) fn new(url: String, target: Target, tls: Option<ClientTls>) -> Self {
+    pub(super) fn new(info: &ReplicaInfo, target: Target, tls: Option<ClientTls>, expected: Expected) -> Self {
         Self {
-            url,
+            id: info.id,
+            expected,
+            url: info.url.clone(),
             target,
             tls,
             must_connect: AtomicBool::new(true),
@@ -64,6 +79,7 @@ impl Probe {
             suspect_updates: AtomicU32::new(0),
             quiet_updates: AtomicU32::new(0),
             problem: ArcSwapOption::empty(),
+            is_misdirected: AtomicBool::new(false),
         }
     }
 
@@ -91,6 +107,11 @@ impl Probe {
         self.problem.load().as_deref().cloned()
     }
 
+    /// Returns the problem, if it is that someone else answers at the replica's URL.
+    pub(super) fn wrong_address(&self) -> Option<String> {
+        self.problem().filter(|_| self.is_misdirected.load(Ordering::Relaxed))
+    }
+
     /// Schedules a full probe. The replica stays in use meanwhile.
     pub(super) fn make_due(&self) {
         self.must_connect.store(true, Ordering::Relaxed);
@@ -104,6 +125,7 @@ impl Probe {
 
     pub(super) fn mark_reachable(&self) {
         self.problem.store(None);
+        self.is_misdirected.store(false, Ordering::Relaxed);
         self.is_closed.store(false, Ordering::Relaxed);
         self.has_lost_a_call.store(false, Ordering::Relaxed);
         self.is_reachable.store(true, Ordering::Relaxed);
@@ -158,6 +180,22 @@ impl Probe {
         dialed.inspect_err(|error| self.fail_to_connect(&error.to_string()))
     }
 
+    /// Returns whether a new connection may carry calls. If not, it counts as a failed attempt to connect. `identify`
+    /// asks who answers on it.
+    pub(super) async fn verify(&self, identify: impl Future<Output = Result<Responder, String>>) -> bool {
+        if self.expected.load().is_none() {
+            return true;
+        }
+        let check = |responder| self.expected.load().as_ref().map_or(Ok(()), |cell| cell.check(self.id, responder));
+        match within(IDENTIFY_MAX, identify).await.map(check) {
+            Ok(Ok(())) => return true,
+            Ok(Err(who)) => self.fail_for_wrong_address(who),
+            Err(error) => self.fail_check(&error),
+        }
+        self.is_closed.store(true, Ordering::Relaxed);
+        false
+    }
+
     /// Runs the probe, unless it is already running. `check` is the health check, and returns whether the replica is
     /// serving. Not cancel safe.
     pub(super) async fn run(&self, check: impl Future<Output = Result<bool, String>>) {
@@ -185,8 +223,7 @@ impl Probe {
     }
 
     async fn check(&self, check: impl Future<Output = Result<bool, String>>) {
-        let late = |_| Err(format!("a health check timed out after {} s", CHECK_MAX.as_secs()));
-        match tokio::time::timeout(CHECK_MAX, check).await.unwrap_or_else(late) {
+        match within(CHECK_MAX, check).await {
             Ok(serves) => {
                 self.has_refused.fetch_and(!serves, Ordering::Relaxed);
                 self.audit_fails.fetch_and(!serves, Ordering::Relaxed);
@@ -194,12 +231,23 @@ impl Probe {
             }
             // The failed connection attempt has already recorded the cause.
             Err(_) if self.is_closed.load(Ordering::Relaxed) => {}
-            Err(error) => {
-                if self.fail(format!("replica {} failed its health check: {error}", self.url)) {
-                    tracing::warn!(url = self.url, error, "a replica failed its health check");
-                }
-            }
+            Err(error) => self.fail_check(&error),
         }
+    }
+
+    fn fail_check(&self, error: &str) {
+        if self.fail(format!("replica {} failed its health check: {error}", self.url)) {
+            tracing::warn!(url = self.url, error, "a replica failed its health check");
+        }
+    }
+
+    fn fail_for_wrong_address(&self, who: &str) {
+        let problem = format!("{who} answers at {}, the --advertise-client-urls of node {:x}", self.url, self.id);
+        if self.wrong_address().is_none() {
+            tracing::warn!(url = self.url, problem, "not using a replica, because its address leads elsewhere");
+        }
+        self.fail(problem);
+        self.is_misdirected.store(true, Ordering::Relaxed);
     }
 
     fn fail_to_connect(&self, error: &str) {
@@ -213,6 +261,12 @@ impl Probe {
     /// Records a problem. Returns true if no problem was already recorded.
     fn fail(&self, problem: String) -> bool {
         self.mark_unreachable();
+        self.is_misdirected.store(false, Ordering::Relaxed);
         self.problem.swap(Some(problem.into())).is_none()
     }
+}
+
+async fn within<T>(limit: Duration, check: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let late = |_| Err(format!("a health check timed out after {} s", limit.as_secs()));
+    tokio::time::timeout(limit, check).await.unwrap_or_else(late)
 }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
-use tailwater_api::errors::OWN_PREFIX;
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
@@ -21,7 +20,8 @@ use tokio::sync::futures::OwnedNotified;
 use super::batcher::{Batcher, Outcome};
 use super::channel::{Memory, Pace, health_check};
 use super::connections::{Connections, Purpose};
-use super::probe::Probe;
+use super::identify::reason;
+use super::probe::{Expected, Probe};
 use super::unanswered::Unanswered;
 use super::watch::Groups;
 use crate::Gateway;
@@ -116,10 +116,15 @@ impl Drop for ActiveCall {
 
 impl Replica {
     /// Creates a replica that connects on first use. Returns `None` if the URL is unusable.
-    pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>, memory: &Memory) -> Option<Self> {
+    pub(super) fn new(
+        info: &ReplicaInfo,
+        tls: Option<&ClientTls>,
+        memory: &Memory,
+        expected: &Expected,
+    ) -> Option<Self> {
         let target = Target::of(&info.url)?;
         let origin: Uri = target.origin().parse().ok()?;
-        let probe = Arc::new(Probe::new(info.url.clone(), target, tls.cloned()));
+        let probe = Arc::new(Probe::new(info, target, tls.cloned(), expected.clone()));
         Some(Self {
             id: info.id,
             url: info.url.clone(),
@@ -269,7 +274,7 @@ impl Replica {
     async fn check_health(&self) -> Result<bool, String> {
         let response = match self.send(Method::HealthCheck, Purpose::Batches, health_check()).await {
             Ok(response) => response,
-            Err(why) => return Err(why.fault().status().1.trim_start_matches(OWN_PREFIX).to_owned()),
+            Err(why) => return Err(reason(&why.fault())),
         };
         if !response.status().is_success() {
             return Err(format!("a proxy answered with HTTP {}", response.status()));

@@ -28,6 +28,7 @@ use crate::cluster_status::{Asking, Door, Doors, Lately, MEMBER_STATUS, ask_all,
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
+use crate::problems::wrong_address;
 use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
 use crate::telemetry::audit::AuditLog;
@@ -177,7 +178,11 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> ClusterReport + Send + Sync + 'static) {
         let cells = self.cells.clone();
-        let describe = move || Status::with_cells(describe(), cells.get());
+        let describe = move || {
+            let mut report = describe();
+            report.node.problems.extend(cells.get().into_iter().flat_map(Cells::wrong_addresses).map(wrong_address));
+            Status::with_cells(report, cells.get())
+        };
         assert!(self.description.set(Box::new(describe)).is_ok(), "the status callback is set only once");
     }
 

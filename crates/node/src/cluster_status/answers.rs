@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::problems::WRONG_ADDRESS_REMEDY;
 use crate::status::{Node, Status};
 
 const MANUAL: &str = "See \"The wrong disk\" in docs/operating/runbook.md";
@@ -12,11 +13,24 @@ pub(super) struct Answers {
     pub(super) by_id: BTreeMap<String, Status>,
     /// One warning for each ignored response.
     pub(super) warnings: BTreeSet<String>,
+    /// See `ClusterStatus::wrong_urls`.
+    pub(super) wrong_urls: BTreeSet<(String, String)>,
     /// The cluster ID from the first node that reported one. The endpoints are asked first.
     cluster_id: Option<String>,
 }
 
 impl Answers {
+    /// Records that `other` answers at a client URL of `meant`. Replicas may share a URL, as behind a Service.
+    pub(super) fn note_wrong_url(&mut self, url: String, meant: &Node, other: &Node) {
+        let is_same_cluster = other.cluster_id == meant.cluster_id;
+        if !is_same_cluster || other.is_only_gateway() || !other.client_urls.contains(&url) {
+            let who = if is_same_cluster { &other.name } else { "another cluster" };
+            let name = &meant.name;
+            self.warnings.insert(format!("{name}: {who} answers at its client URL {url}: {WRONG_ADDRESS_REMEDY}"));
+        }
+        self.wrong_urls.insert((url, meant.id.clone()));
+    }
+
     /// Adds an answer, and returns whether it was accepted.
     pub(super) fn add(&mut self, status: &Status) -> bool {
         let node = &status.node;

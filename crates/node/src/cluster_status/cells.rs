@@ -25,11 +25,21 @@ pub(super) fn merge(answers: &BTreeMap<String, Status>) -> Vec<CellStatus> {
 
 /// Returns the URLs to query first for the status of `cell`. Peer URLs are the last resort, because they may trust
 /// another CA.
-pub fn doors(cell: &CellStatus) -> Vec<Doors> {
+pub(crate) fn doors(cell: &CellStatus) -> Vec<Doors> {
     match [&cell.client_urls, &cell.replica_urls].into_iter().find(|urls| !urls.is_empty()) {
         Some(urls) => urls.iter().map(|url| vec![Door::Client(url.clone())]).collect(),
-        None => cell.peer_urls.iter().map(|url| vec![Door::Peer(url.clone())]).collect(),
+        None => peer_doors(cell),
     }
+}
+
+fn peer_doors(cell: &CellStatus) -> Vec<Doors> {
+    cell.peer_urls.iter().map(|url| vec![Door::Peer(url.clone())]).collect()
+}
+
+/// Returns the status of `cell`, which `ask` collects. If its client URLs lead to another cluster, tries its peer URLs.
+pub async fn status_of(cell: &CellStatus, ask: impl AsyncFn(Vec<Doors>) -> ClusterStatus) -> ClusterStatus {
+    let found = ask(doors(cell)).await;
+    if found.cluster_id.is_empty() || found.cluster_id == cell.cluster_id { found } else { ask(peer_doors(cell)).await }
 }
 
 impl ClusterStatus {

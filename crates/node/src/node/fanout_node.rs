@@ -137,6 +137,7 @@ impl FanoutNode {
         self.host.listen(&self.front)?;
         let upstream = Upstream::new(&self.config);
         let found = upstream.find().await?;
+        found.local_urls.report(&self.problems);
         let (started, routes) = self.start(&found, donors::choose(&self.config, &found).await)?;
         self.front.open(started.gateway.clone());
         let _archiving =
@@ -227,6 +228,7 @@ impl FanoutNode {
             upstream: self.config.upstream.clone(),
             link: self.config.link(),
             members: found.members.clone(),
+            local_urls: found.local_urls.clone(),
         };
         let forwarder = (!self.config.ranges.is_empty())
             .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));

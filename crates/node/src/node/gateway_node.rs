@@ -105,6 +105,7 @@ impl GatewayNode {
         // Answer probes even before any replica is known.
         self.host.listen(&self.front)?;
         let found = self.upstream.find().await?;
+        found.local_urls.report(&self.problems);
         let tell = |is_ready| {
             if is_ready {
                 self.host.tell_ready(None)

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tailwater_gateway::{Forwarder, ReplicaInfo};
+use tailwater_gateway::{ExpectedCell, Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
 use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
 use tokio::runtime::Handle;
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::node::freshness::is_led;
-use crate::peers::upstream::Upstream;
+use crate::peers::upstream::{LocalUrls, Upstream};
 use crate::rejected::is_quarantined;
 
 /// Calls are no longer sent to a replica that has appeared stale for this many consecutive rounds. This leaves enough
@@ -39,7 +39,15 @@ pub(crate) async fn keep(
     // With default settings, this timeout keeps an unresponsive node from delaying the next round.
     let timeout = upstream.link.connect_timeout * 9 / 10;
     let (upstream, client) = (upstream.urls.clone(), DescribeClient::new(&upstream.link));
-    let mut discovery = Discovery { upstream, client, timeout, cluster_id, members: BTreeSet::new(), warned: None };
+    let mut discovery = Discovery {
+        upstream,
+        client,
+        timeout,
+        cluster_id,
+        members: BTreeSet::new(),
+        local_urls: LocalUrls::default(),
+        warned: None,
+    };
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut was_ready = false;
@@ -48,8 +56,12 @@ pub(crate) async fn keep(
         rounds.tick().await;
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
+            let mut expected = seen.expected(cluster_id);
             on_answer(seen.newest.take().map(|(_, described)| described));
-            forwarder.probe_and_update(seen.replicas(&mut stale_rounds), clients).await;
+            let replicas = seen.replicas(&mut stale_rounds);
+            expected.replicas = replicas.iter().map(|(info, _)| info.clone()).collect();
+            forwarder.expect(expected);
+            forwarder.probe_and_update(replicas, clients).await;
             forwarder.set_leader(leader.map(|leader| leader.0));
         } else {
             on_answer(None);
@@ -74,6 +86,7 @@ struct Discovery {
     timeout: Duration,
     /// The members' peer URLs, so that the cluster can still be found if all upstreams are gone.
     members: BTreeSet<String>,
+    local_urls: LocalUrls,
     /// The expected cluster ID. Nodes of other clusters reject the queries.
     cluster_id: u64,
     /// The time of the last warning that no node is responding. Cleared by any response.
@@ -121,7 +134,13 @@ impl Discovery {
             }
             while let Some(answered) = answers.join_next().await {
                 match answered {
-                    Ok((_, Ok(described))) => next.extend(seen.add(described)),
+                    Ok((url, Ok(mut described))) => {
+                        if self.upstream.contains(&url) {
+                            self.local_urls.note(&url, &described);
+                        }
+                        self.local_urls.replace_in(&mut described.members);
+                        next.extend(seen.add(described));
+                    }
                     Ok((url, Err(error))) => {
                         tracing::debug!(url, %error, "can't fetch a node's description");
                         reasons.insert(url, error.to_string());
@@ -173,6 +192,15 @@ impl Seen {
         // A quarantined member rejects every call.
         self.described.insert(node.id.0, NodeReport { ready: node.ready && !is_excluded, ..node });
         urls
+    }
+
+    /// Returns what identifies the cell, without its replicas.
+    fn expected(&self, cluster_id: u64) -> ExpectedCell {
+        let mut expected = ExpectedCell::default();
+        expected.cluster_id = cluster_id;
+        expected.histories = self.described.values().map(|node| node.reached.history).collect();
+        expected.has_table = self.newest.as_ref().is_some_and(|(_, described)| described.cells.is_some());
+        expected
     }
 
     /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its

@@ -9,9 +9,11 @@ use tokio::task::JoinSet;
 use crate::config::Config;
 
 mod choice;
+mod local_urls;
 
 pub(crate) use choice::Found;
 use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};
+pub(crate) use local_urls::LocalUrls;
 
 /// Timeout for a query to an upstream.
 const TIMEOUT: Duration = Duration::from_secs(2);

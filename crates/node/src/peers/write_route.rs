@@ -10,6 +10,7 @@ use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, fetch_report};
 
+use crate::peers::upstream::LocalUrls;
 use crate::rounds::next_round;
 
 /// Interval for checking whether the source has changed. It can be long because a new source nearly always reports the
@@ -72,6 +73,7 @@ pub(crate) struct RouteKeeper {
     pub(crate) link: LinkConfig,
     /// The members at the time the cluster was discovered.
     pub(crate) members: Vec<Member>,
+    pub(crate) local_urls: LocalUrls,
 }
 
 impl RouteKeeper {
@@ -83,6 +85,7 @@ impl RouteKeeper {
         loop {
             let snapshot = self.fanout.snapshot();
             let mut members = if snapshot.members.is_empty() { self.members.clone() } else { snapshot.members.clone() };
+            self.local_urls.replace_in(&mut members);
             let source = self.source();
             let is_member = source.is_none_or(|source| members.iter().any(|member| member.id == source));
             let mut leader = snapshot.leader.unwrap_or(MemberId(0));

@@ -125,12 +125,17 @@ async fn cluster_status(connection: &Connection, asking: &Asking) -> anyhow::Res
 /// Like [`ask_all`], but a node counts as ready only if its `/readyz` also says so.
 async fn ask(doors: Vec<Vec<Door>>, asking: &Asking) -> ClusterStatus {
     let mut cluster_status = ask_all(doors, None, Vec::new(), asking).await;
-    let confirm = async |ListedNode { node, .. }: &mut ListedNode| {
-        let Some(url) = node.client_urls.first() else { return };
+    let is_ready = async |ListedNode { node, answered, .. }: &ListedNode| match cluster_status.client_url_of(node) {
         // The node may have responded at another URL, so only an explicit refusal counts as not ready.
-        node.ready = !is_refusal(&fetch_text(url, READYZ, asking.patience, &asking.clients).await);
+        Some(url) if *answered && node.ready => {
+            !is_refusal(&fetch_text(url, READYZ, asking.patience, &asking.clients).await)
+        }
+        _ => node.ready,
     };
-    join_all(cluster_status.nodes.iter_mut().filter(|it| it.answered && it.node.ready).map(confirm)).await;
+    let confirmed = join_all(cluster_status.nodes.iter().map(is_ready)).await;
+    for (listed_node, is_ready) in cluster_status.nodes.iter_mut().zip(confirmed) {
+        listed_node.node.ready = is_ready;
+    }
     if is_full(&cluster_status, asking).await {
         cluster_status.warnings.push(NOSPACE.into());
     }
@@ -141,7 +146,7 @@ async fn ask(doors: Vec<Vec<Door>>, asking: &Asking) -> ClusterStatus {
 async fn is_full(cluster_status: &ClusterStatus, asking: &Asking) -> bool {
     let mut serving =
         cluster_status.nodes.iter().filter(|it| it.answered && it.node.ready && !it.node.is_only_gateway());
-    let Some(url) = serving.find_map(|it| it.node.client_urls.first()) else { return false };
+    let Some(url) = serving.find_map(|it| cluster_status.client_url_of(&it.node)) else { return false };
     let probe = async |path| fetch_text(url, path, asking.patience, &asking.clients).await;
     is_refusal(&probe("/health?serializable=true").await)
         && probe("/health?serializable=true&exclude=NOSPACE").await.is_ok()
@@ -153,13 +158,15 @@ fn is_refusal(answer: &Result<String, FetchError>) -> bool {
 
 /// Returns the name and status of each cell that `cluster_status` doesn't cover.
 async fn other_cells(cluster_status: &ClusterStatus, asking: &Asking) -> Vec<(String, ClusterStatus)> {
-    let ask_cell = async |cell: &CellStatus| (cell.name.clone(), ask(cells::doors(cell), asking).await);
+    let ask_cell = async |cell: &CellStatus| {
+        (cell.name.clone(), cells::status_of(cell, async |doors| ask(doors, asking).await).await)
+    };
     join_all(cluster_status.other_cells().map(ask_cell)).await
 }
 
 /// Returns the names of the unresponsive members in `cell`, provided that at least one of its nodes responds.
 pub(crate) async fn silent_members(connection: &Connection, cell: &CellStatus) -> Vec<String> {
-    let nodes = ask_briefly(cells::doors(cell), connection).await.nodes;
+    let nodes = ask_cell_briefly(cell, connection).await.nodes;
     let silent = nodes.into_iter().filter(|it| it.is_member && !it.answered).map(|it| it.node);
     // A member that has never started has no name yet.
     silent.map(|node| if node.name.is_empty() { node.peer_urls.join(",") } else { node.name }).collect()
@@ -173,13 +180,17 @@ pub(crate) async fn outdated_fanouts(connection: &Connection) -> Vec<String> {
 /// Returns the status of the endpoints' cell, and then of each other cell, as far as their nodes respond quickly.
 pub(crate) async fn all_cells(connection: &Connection) -> Vec<ClusterStatus> {
     let own = ask_briefly(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), connection).await;
-    let others = join_all(own.other_cells().map(|cell| ask_briefly(cells::doors(cell), connection))).await;
+    let others = join_all(own.other_cells().map(|cell| ask_cell_briefly(cell, connection))).await;
     [own].into_iter().chain(others).collect()
 }
 
 /// Returns a warning if some of `cell`'s fanouts don't hold all of `ranges`.
 pub(crate) async fn fanouts_without(connection: &Connection, cell: &CellStatus, ranges: &[KeyRange]) -> Option<String> {
-    ask_briefly(cells::doors(cell), connection).await.fanouts_without(ranges)
+    ask_cell_briefly(cell, connection).await.fanouts_without(ranges)
+}
+
+async fn ask_cell_briefly(cell: &CellStatus, connection: &Connection) -> ClusterStatus {
+    cells::status_of(cell, async |doors| ask_briefly(doors, connection).await).await
 }
 
 async fn ask_briefly(doors: Vec<Vec<Door>>, connection: &Connection) -> ClusterStatus {

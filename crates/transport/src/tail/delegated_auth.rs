@@ -28,10 +28,17 @@ pub async fn fetch_authenticated(
         Shown::Password { name, password } => Wire::Login(wire::Login { name, password }),
         Shown::Token(token) => Wire::Token(token),
     };
-    let request =
-        wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown: Some(shown) };
+    let request = |shown| wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown };
     let mut client = uplink::client(connect(url, &link.within(timeout)).await?);
-    let answer = tokio::time::timeout(timeout, client.vouch(request)).await.map_err(|_| HashFailed::Silent)?;
+    let asking = async {
+        // The credentials must not reach another cluster. A node checks the cluster ID first, so it belongs to ours if it
+        // complains that they are missing.
+        match client.vouch(request(None)).await {
+            Err(status) if status.code() != tonic::Code::InvalidArgument => Err(status),
+            _ => client.vouch(request(Some(shown))).await,
+        }
+    };
+    let answer = tokio::time::timeout(timeout, asking).await.map_err(|_| HashFailed::Silent)?;
     let answer = answer.map_err(HashFailed::Failed)?;
     authenticated_in(answer.into_inner())
         .map_err(|error| HashFailed::Failed(tonic::Status::internal(error.to_string())))

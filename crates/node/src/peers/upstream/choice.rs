@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use tailwater_model::Member;
 use tailwater_transport::{ClusterReport, NodeReport};
 
+use super::LocalUrls;
 use crate::config::authority;
 
 /// A node's description, or the reason it couldn't be fetched.
@@ -45,6 +46,7 @@ pub(crate) struct Found {
     /// All upstreams, with the preferred source first.
     pub(crate) urls: Vec<String>,
     pub(crate) members: Vec<Member>,
+    pub(crate) local_urls: LocalUrls,
     /// Peer URLs of the initial members, as recorded by the cluster's nodes.
     pub(crate) first_peer_urls: Vec<String>,
     /// Upstreams that are not known to belong to the cluster.
@@ -87,10 +89,18 @@ pub(crate) fn judge(urls: &[String], answers: &[Answer], places: &Places) -> Res
     let is_clear = 2 * count > urls.len() || (2 * count == urls.len() && belongs.last() == Some(&true));
 
     let first_peer_urls: BTreeSet<_> = own().flatten().flat_map(|own| own.first_peer_urls.clone()).collect();
+    let mut local_urls = LocalUrls::default();
+    for (url, answer) in described().filter(|(_, answer)| answer.node.cluster_id == cluster_id) {
+        local_urls.note(url, answer);
+    }
+    let mut members =
+        own().flatten().map(|own| own.members.clone()).find(|members| !members.is_empty()).unwrap_or_default();
+    local_urls.replace_in(&mut members);
     let found = Found {
         cluster_id,
         urls: by_preference(urls, answers),
-        members: own().flatten().map(|own| own.members.clone()).find(|members| !members.is_empty()).unwrap_or_default(),
+        members,
+        local_urls,
         first_peer_urls: first_peer_urls.into_iter().collect(),
         unknown: urls.iter().zip(&belongs).filter(|(_, belongs)| !**belongs).map(|(url, _)| url.clone()).collect(),
         is_complete: answers.iter().all(is_own),

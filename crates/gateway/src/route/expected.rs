@@ -1,0 +1,109 @@
+//! Decides whether the node that answers at a replica's URL may get that replica's calls. This is synchronous code
+//! without IO.
+
+use tailwater_model::{HistoryId, Scope};
+
+use super::ReplicaInfo;
+
+/// What discovery knows about a cell. Two clusters that were founded with the same flags have the same cluster and member
+/// IDs, so only their histories tell them apart.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ExpectedCell {
+    /// The cell's own cluster ID.
+    pub cluster_id: u64,
+    /// The histories that the cell's nodes report. There are two for a moment after a restore.
+    pub histories: Vec<HistoryId>,
+    /// Whether the cell has a table of cells.
+    pub has_table: bool,
+    /// The cell's replicas.
+    pub replicas: Vec<ReplicaInfo>,
+    /// The ID of the fanout in this process.
+    pub(super) own_id: Option<u64>,
+}
+
+/// Who answers on a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Responder {
+    /// Releases up to 0.3.0 don't tell their ID.
+    Replica {
+        history: HistoryId,
+        id: Option<u64>,
+    },
+    /// A replica of those releases that has a table of cells, and was identified by its status page.
+    OlderReplica {
+        cluster_id: u64,
+        id: u64,
+    },
+    /// The same, on a port that serves only gRPC. It refuses all calls that lack the secret of its own table.
+    SomeCell,
+    Gateway,
+    Other,
+}
+
+impl ExpectedCell {
+    /// Checks the node that has answered at the URL of the replica `meant`.
+    ///
+    /// # Errors
+    /// Says who has answered instead.
+    pub(super) fn check(&self, meant: u64, responder: Responder) -> Result<(), &'static str> {
+        let id = match responder {
+            Responder::Replica { history, id } if self.histories.contains(&history) => id,
+            Responder::OlderReplica { cluster_id, id } if cluster_id == self.cluster_id => Some(id),
+            Responder::SomeCell if self.has_table => None,
+            Responder::Replica { .. } | Responder::OlderReplica { .. } | Responder::SomeCell => {
+                return Err("another cluster");
+            }
+            Responder::Gateway => return Err("a gateway"),
+            Responder::Other => return Err("another kind of server"),
+        };
+        match id.filter(|id| *id != meant) {
+            Some(id) if Some(id) == self.own_id => Err("this node itself"),
+            Some(id) if !self.may_stand_in(id, meant) => Err("another node"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether two replicas share a URL, as behind a Service, and the first has all keys of the second. A node that has
+    /// just started there isn't known yet.
+    fn may_stand_in(&self, id: u64, meant: u64) -> bool {
+        let [found, meant] = [id, meant].map(|id| self.replicas.iter().find(|replica| replica.id == id));
+        found
+            .zip(meant)
+            .is_none_or(|(found, meant)| found.url == meant.url && Scope::new(&found.ranges).covers_all(&meant.ranges))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_model::KeyRange;
+
+    use super::*;
+
+    fn cell() -> ExpectedCell {
+        let at = |id, url: &str| ReplicaInfo { id, url: url.into(), ..ReplicaInfo::default() };
+        let partial = ReplicaInfo { ranges: vec![KeyRange::prefixed("a".into())], ..at(4, "service") };
+        let replicas = vec![at(1, "service"), at(2, "service"), at(3, "own"), partial, at(5, "service")];
+        ExpectedCell { cluster_id: 70, histories: vec![HistoryId(7)], has_table: false, replicas, own_id: Some(5) }
+    }
+
+    #[test]
+    fn only_a_replica_with_the_same_url_and_keys_stands_in_for_another() {
+        let check = |meant, id| cell().check(meant, Responder::Replica { history: HistoryId(7), id });
+        assert_eq!([Some(1), Some(2), Some(9), None].map(|id| check(1, id)), [Ok(()); 4]);
+        assert_eq!([Some(3), Some(4)].map(|id| check(1, id)), [Err("another node"); 2]);
+        assert_eq!([1, 5].map(|meant| check(meant, Some(5))), [Err("this node itself"), Ok(())]);
+    }
+
+    #[test]
+    fn another_cluster_is_refused_even_if_its_ids_are_the_same() {
+        let twin = Responder::Replica { history: HistoryId(8), id: Some(1) };
+        for stranger in [twin, Responder::OlderReplica { cluster_id: 71, id: 1 }, Responder::SomeCell] {
+            assert_eq!(cell().check(1, stranger), Err("another cluster"));
+        }
+        for own in [Responder::OlderReplica { cluster_id: 70, id: 1 }, Responder::SomeCell] {
+            assert_eq!(ExpectedCell { has_table: true, ..cell() }.check(1, own), Ok(()));
+        }
+    }
+}

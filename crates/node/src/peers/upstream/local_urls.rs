@@ -1,0 +1,47 @@
+//! Replaces a member's peer URL that only works on the member's own machine, such as the default `localhost:2380`.
+//!
+//! On another machine, that URL leads nowhere, or to another store. If that store has the defaults too, it even has the
+//! same cluster and member ID. So a node uses the URL in `--upstream` at which the member has answered.
+
+use std::collections::BTreeMap;
+
+use tailwater_model::Member;
+use tailwater_transport::ClusterReport;
+
+use crate::config::authority;
+use crate::problems::{Problems, WRONG_ADDRESS, WRONG_ADDRESS_REMEDY};
+
+const LOCAL_HOSTS: [&str; 5] = ["localhost", "127.0.0.1", "[::1]", "0.0.0.0", "[::]"];
+
+/// The upstream URL to use in place of each advertised URL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalUrls(BTreeMap<String, String>);
+
+impl LocalUrls {
+    /// Records the answer from the upstream at `url`.
+    pub(crate) fn note(&mut self, url: &str, answer: &ClusterReport) {
+        let member = answer.members.iter().find(|member| member.id == answer.node.id && !is_local(url));
+        let local = member.into_iter().flat_map(|member| &member.peer_urls).filter(|advertised| is_local(advertised));
+        self.0.extend(local.map(|advertised| (advertised.clone(), url.to_owned())));
+    }
+
+    pub(crate) fn replace_in(&self, members: &mut [Member]) {
+        for url in members.iter_mut().flat_map(|member| &mut member.peer_urls) {
+            if let Some(upstream) = self.0.get(url) {
+                url.clone_from(upstream);
+            }
+        }
+    }
+
+    pub(crate) fn report(&self, problems: &Problems) {
+        let Some((advertised, upstream)) = self.0.first_key_value() else { return };
+        let summary = format!("a member advertises the peer URL {advertised}, so this node uses --upstream instead");
+        tracing::warn!(advertised, upstream, "a member's peer URL only works on its own machine; using --upstream");
+        problems.set(WRONG_ADDRESS, &summary, Some(WRONG_ADDRESS_REMEDY.to_owned()));
+    }
+}
+
+fn is_local(url: &str) -> bool {
+    let host = authority(url).and_then(|(_, authority)| authority.rsplit_once(':'));
+    host.is_some_and(|(host, _)| LOCAL_HOSTS.iter().any(|local| local.eq_ignore_ascii_case(host)))
+}
