@@ -23,6 +23,9 @@ pub const PREFIX_BYTES: usize = 5;
 /// Metadata that selects the member for Status, HashKV and Defragment. Its value is the member ID in hex.
 #[doc(hidden)]
 pub const MEMBER: &str = "tailwater-member";
+/// Metadata that makes MemberList return the members' own client URLs, even if none has any. Its value doesn't matter.
+#[doc(hidden)]
+pub const OWN_URLS: &str = "tailwater-own-urls";
 /// Metadata that makes Snapshot return something other than the cluster's current state: `stale`, `memory` or
 /// `detached`.
 #[doc(hidden)]

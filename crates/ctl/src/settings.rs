@@ -138,6 +138,12 @@ impl Settings {
         self.client_of(&self.endpoints).await
     }
 
+    /// Like [`Settings::client`], but its member lists don't show a fanout's URL for members that serve no clients.
+    pub(crate) async fn client_for_members(&self) -> Result<Client, Failure> {
+        let wanted = "true".parse().expect("it is printable");
+        self.connect(self.builder(&self.endpoints).metadata(tailwater_api::grpc::OWN_URLS, wanted)).await
+    }
+
     /// Creates a client for the given endpoints, and logs in if a user is set.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response};
 use tailwater_fanout::TextMemory;
 
-use crate::route::Forwarder;
+use crate::route::{Forwarder, member_list};
 use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
 use crate::wire::forwarded::SIGNATURE;
@@ -42,6 +42,12 @@ impl Gateway {
             Ok(method) => method,
             Err(refused) => return *refused,
         };
+        if let Some(urls) = self.client_urls()
+            && member_list::claim(method, &mut head.headers)
+        {
+            let response = Box::pin(self.serve_from(peer, Request::from_parts(head, body))).await;
+            return Box::pin(member_list::complete(response, urls)).await;
+        }
         let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
         let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
         let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
@@ -96,12 +102,19 @@ impl Forwarder {
             let serve = |request| self.call_from(peer, request);
             return Box::pin(inflating(request, self.message_bytes_max(), serve)).await;
         }
-        let (head, body) = request.into_parts();
-        match method_of(&head) {
-            Ok(_) if headers::has(&head.headers, &POSITION_MIN) => refuse_forwarded(),
-            Ok(method) => self.highest_term().apply(method, self.serve(peer, method, head, body).await),
-            Err(refused) => *refused,
+        let (mut head, body) = request.into_parts();
+        let method = match method_of(&head) {
+            Ok(_) if headers::has(&head.headers, &POSITION_MIN) => return refuse_forwarded(),
+            Ok(method) => method,
+            Err(refused) => return *refused,
+        };
+        if let Some(urls) = self.client_urls()
+            && member_list::claim(method, &mut head.headers)
+        {
+            let response = Box::pin(self.call_from(peer, Request::from_parts(head, body))).await;
+            return Box::pin(member_list::complete(response, urls)).await;
         }
+        self.highest_term().apply(method, self.serve(peer, method, head, body).await)
     }
 
     /// Serves a request to the JSON API.

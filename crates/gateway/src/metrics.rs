@@ -281,7 +281,7 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     gauge!("etcd_server_is_learner").set(flag(status.is_learner));
     gauge!("etcd_server_proposals_committed_total").set(status.committed as f64);
     gauge!("etcd_server_proposals_applied_total").set(status.applied.0 as f64);
-    gauge!("etcd_server_quota_backend_bytes").set(config.quota_bytes as f64);
+    gauge!("etcd_server_quota_backend_bytes").set(gateway.quota_bytes() as f64);
     gauge!("etcd_mvcc_db_total_size_in_bytes").set(status.disk_bytes as f64);
     gauge!("etcd_mvcc_db_total_size_in_use_in_bytes").set(status.disk_bytes_in_use as f64);
     gauge!("etcd_debugging_mvcc_current_revision").set(snapshot.cursor.revision.0 as f64);

@@ -56,6 +56,7 @@ mod expected;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
 mod identify;
+pub(crate) mod member_list;
 mod probe;
 mod replica;
 mod requests;
@@ -105,6 +106,7 @@ struct Shared {
     memory: Memory,
     replicas: RwLock<Vec<Arc<Replica>>>,
     expected: probe::Expected,
+    client_urls: OnceLock<Vec<String>>,
     /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
     /// Handles all calls once the cluster has several cells.
@@ -149,6 +151,7 @@ impl Forwarder {
             memory,
             replicas: RwLock::default(),
             expected: Arc::default(),
+            client_urls: OnceLock::new(),
             here: OnceLock::new(),
             answered: Answered::default(),
             highest_term: HighestTerm::default(),
@@ -165,6 +168,16 @@ impl Forwarder {
     /// limit.
     pub fn grow_windows_within(&self, share: &SocketShare) {
         self.shared.memory.get_or_init(|| share.sibling());
+    }
+
+    /// Sets the URLs that this node lists for members that serve no clients. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn advertise(&self, client_urls: Vec<String>) {
+        self.shared.client_urls.get_or_init(|| client_urls);
+    }
+
+    pub(crate) fn client_urls(&self) -> Option<&[String]> {
+        self.shared.client_urls.get().map(Vec::as_slice)
     }
 
     /// Prefers `gateway`'s in-process fanout for the keys that it holds.

@@ -384,6 +384,13 @@ impl Config {
         self.json_gateway.then(|| self.access.clone())
     }
 
+    /// Returns this member's client URLs for the member list, from which clients take their endpoints. A port that refuses
+    /// all calls is left out. A member without such a port may name the fanouts' address.
+    pub(crate) fn published_client_urls(&self) -> Vec<String> {
+        let refuses_calls = !self.roles.serves_clients() && !self.client_listens.is_empty();
+        if refuses_calls { Vec::new() } else { self.client_urls.clone() }
+    }
+
     /// Whether this node is a fanout that other nodes can follow.
     pub(crate) fn is_relay(&self) -> bool {
         !self.roles.is_member() && !self.peer_listens.is_empty()

@@ -142,7 +142,7 @@ async fn update(mut call: Call) -> Result<(), Failure> {
 async fn list(mut call: Call) -> Result<(), Failure> {
     let linearizable = !get::is_serializable(&call.flags.text("consistency"))?;
     let settings = Settings::read(&mut call)?;
-    let client = settings.client().await?;
+    let client = settings.client_for_members().await?;
     let answer = settings.timed(client.member_list(pb::MemberListRequest { linearizable })).await?;
     settings.print(&Answer::Members(answer))
 }

@@ -49,7 +49,7 @@ pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Targ
     if !call.flags.bool(CLUSTER.name) {
         return Ok(settings.endpoints.iter().map(|endpoint| at(endpoint.clone(), None)).collect());
     }
-    let client = settings.client().await.map_err(|failure| failure.with_code(failure::ERROR))?;
+    let client = settings.client_for_members().await.map_err(|failure| failure.with_code(failure::ERROR))?;
     let listed = settings.timed(client.member_list(pb::MemberListRequest { linearizable: true })).await;
     let listed = listed.map_err(|failure| {
         failure.map(|reason| format!("failed to fetch endpoints from etcd cluster member list: {reason}"))

@@ -39,6 +39,7 @@ mod txn;
 
 pub(super) use calls::is_misrouted;
 pub(super) use client::Client;
+pub(super) use reply::reply;
 
 /// How often a node asks each cell for its revision.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);

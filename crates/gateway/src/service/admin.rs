@@ -26,7 +26,10 @@ impl Gateway {
         self.settle(true).await?;
         let status = match member {
             Some(member) => self.ask_member(member, None).await?.status.unwrap_or_default(),
-            None => status_response(self.current_header(), &self.write_plane().status(), self.config()),
+            None => pb::StatusResponse {
+                db_size_quota: i64::try_from(self.quota_bytes()).unwrap_or(i64::MAX),
+                ..status_response(self.current_header(), &self.write_plane().status(), self.config())
+            },
         };
         let snapshot = self.fanout().snapshot();
         let mut errors = Vec::new();

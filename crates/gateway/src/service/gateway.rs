@@ -53,6 +53,12 @@ pub type HashForwarder =
 pub type SnapshotForwarder =
     Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotPieces, Fault>> + Send>> + Send + Sync>;
 
+/// What a node that isn't a member needs to answer as a member would.
+struct ForMembers {
+    client_urls: Vec<String>,
+    quota_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+}
+
 struct Shared {
     write_plane: Arc<dyn Plane>,
     fanout: Fanout,
@@ -64,6 +70,7 @@ struct Shared {
     stale_snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<LoginForwarder>,
     name_key: OnceLock<NameKey>,
+    for_members: OnceLock<ForMembers>,
     /// Forwards requests for keys that the local fanout doesn't hold.
     forwarder: OnceLock<Forwarder>,
     /// Routes calls once the cluster has several cells.
@@ -119,6 +126,7 @@ impl Gateway {
                 stale_snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
                 name_key: OnceLock::new(),
+                for_members: OnceLock::new(),
                 forwarder: OnceLock::new(),
                 cells: OnceLock::new(),
                 seen: Arc::default(),
@@ -173,6 +181,26 @@ impl Gateway {
     #[doc(hidden)]
     pub fn forward_stale_snapshots(&self, forwarder: SnapshotForwarder) {
         assert!(self.shared.stale_snapshots_elsewhere.set(forwarder).is_ok(), "the snapshot forwarder is already set");
+    }
+
+    /// For a process that has no store: sets the URLs to list for members that serve no clients, and the function that
+    /// returns the members' quota if it is known. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn answer_for_members(
+        &self,
+        client_urls: Vec<String>,
+        quota_bytes: impl Fn() -> Option<u64> + Send + Sync + 'static,
+    ) {
+        self.shared.for_members.get_or_init(|| ForMembers { client_urls, quota_bytes: Box::new(quota_bytes) });
+    }
+
+    pub(crate) fn client_urls(&self) -> Option<&[String]> {
+        self.shared.for_members.get().map(|own| own.client_urls.as_slice())
+    }
+
+    /// Returns the quota of the member whose size the write plane reports.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        self.shared.for_members.get().and_then(|own| (own.quota_bytes)()).unwrap_or(self.config().quota_bytes)
     }
 
     pub(crate) fn snapshots(&self) -> Option<&Snapshots> {

@@ -195,6 +195,8 @@ impl FanoutNode {
         let render = Box::new(self.front.render_metrics());
         let gateway = Gateway::with_plane(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
         gateway.accept_forwarded_names(&self.config.forwarding_secret);
+        let source = remote.clone();
+        gateway.answer_for_members(self.config.client_urls.clone(), move || source.quota_bytes());
         gateway.set_unready(Some(TRANSFERRING));
         let members = directory.clone();
         let link = self.config.link();

@@ -63,6 +63,7 @@ impl GatewayNode {
         // The recorder must exist before the forwarder registers its metrics.
         let metrics = telemetry::start_metrics()?;
         let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
+        forwarder.advertise(config.client_urls.clone());
         let refusal = Refusal::default();
         let readiness = Arc::new(Readiness(forwarder.clone(), refusal.clone()));
         let front = Front::new(readiness, metrics, config, shared, host.control.handle());

@@ -273,7 +273,7 @@ impl MemberNode {
             id: self.identity.member_id,
             name: self.config.name.clone(),
             peer_urls: self.config.peer_urls.clone(),
-            client_urls: self.config.client_urls.clone(),
+            client_urls: self.config.published_client_urls(),
             is_learner: false,
         };
         let publish = tailwater_api::write::PublishMember { member: Some(member) };

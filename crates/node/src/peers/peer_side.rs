@@ -59,6 +59,7 @@ pub(crate) struct PeerSide {
     askers: Arc<Askers>,
     stuck_timeout: Duration,
     age: OnceLock<MemberAge>,
+    quota_bytes: u64,
     closed_links: ClosedLinks,
     problems: Problems,
 }
@@ -99,6 +100,7 @@ impl PeerSide {
             rejected: Known::default(),
             askers: Arc::default(),
             stuck_timeout: config.stuck_timeout,
+            quota_bytes: config.quota_bytes,
             age: OnceLock::new(),
             closed_links: ClosedLinks::default(),
             problems,
@@ -185,6 +187,8 @@ impl PeerSide {
         service.report_with(move || describer.describe());
         let age = self.age(consensus);
         service.report_freshness_with(move || age.for_readers());
+        let quota_bytes = self.quota_bytes;
+        service.report_quota_with(move || Some(quota_bytes));
         let member = consensus.clone();
         service.note_older_nodes_with(move |address| member.note_older_node(address));
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));

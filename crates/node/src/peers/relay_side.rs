@@ -94,6 +94,8 @@ pub(crate) fn serve(
     let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
     let remote = describer.remote.clone();
     tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
+    let remote = describer.remote.clone();
+    tail.report_quota_with(move || remote.quota_bytes());
     tail.report_with(move || describer.describe());
     let members = directory.clone();
     let write_plane = Arc::new(router.clone());

@@ -105,6 +105,7 @@ impl RouteKeeper {
             let now = (members, leader, snapshot.term);
             if known.as_ref() != Some(&now) {
                 self.directory.set_members(&now.0);
+                self.remote.set_fallbacks(now.0.iter().flat_map(|member| member.peer_urls.clone()).collect());
                 self.router.set_leader(leader);
                 self.clients_router.set_leader(leader);
                 known = Some(now);

@@ -114,7 +114,7 @@ fn begin_empty(
     let own = Own {
         name: listed.map_or(&config.name, |member| &member.name).clone(),
         peer_urls: config.peer_urls.clone(),
-        client_urls: config.client_urls.clone(),
+        client_urls: config.published_client_urls(),
         data_dir: config.data_dir.display().to_string(),
     };
     let joins = founding.joins;
@@ -232,11 +232,11 @@ impl Starting<'_> {
             };
             return Ok(reason.into());
         };
-        let Config { name, peer_urls, client_urls, healing, .. } = self.config;
+        let Config { name, peer_urls, healing, .. } = self.config;
         let claim = ClaimRequest {
             name: name.clone(),
             peer_urls: peer_urls.clone(),
-            client_urls: client_urls.clone(),
+            client_urls: self.config.published_client_urls(),
             disk: self.empty.told.disk,
             token: healing.token.clone(),
             format_level: FORMAT_LEVEL,

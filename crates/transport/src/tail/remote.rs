@@ -134,6 +134,7 @@ struct Shared {
 struct Contact {
     /// The cell status from the latest heartbeat.
     word: Option<CoreWord>,
+    quota_bytes: Option<u64>,
     /// When bytes last arrived. `None` while the reader is applying frames rather than waiting for data.
     heard: Option<Instant>,
 }
@@ -223,6 +224,19 @@ impl RemoteSource {
             path.push(self.shared.config.reader_id.0);
             CoreWord { path, age: word.age + contact.silence(), ..*word }
         })
+    }
+
+    /// Returns the quota of the member that [`CoreWord::store_bytes`] is from, if the source reports it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.shared.contact.lock().quota_bytes
+    }
+
+    /// Sets the sources to use while none of the configured ones answers.
+    #[doc(hidden)]
+    pub fn set_fallbacks(&self, urls: Vec<String>) {
+        self.shared.uplink.set_fallbacks(urls);
     }
 
     /// Returns the cluster's format level as reported by the source at connection time, or 0 if unknown.

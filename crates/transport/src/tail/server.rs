@@ -141,6 +141,7 @@ struct Inner {
     log: Option<EventLog>,
     word: CoreWordTeller,
     freshness: OnceLock<Box<dyn Fn() -> FreshnessReport + Send + Sync>>,
+    quota_bytes: OnceLock<Box<dyn Fn() -> Option<u64> + Send + Sync>>,
     /// The clock values in heartbeats are measured from this instant.
     started: Instant,
     description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
@@ -185,6 +186,7 @@ impl TailService {
             log,
             word,
             freshness: OnceLock::new(),
+            quota_bytes: OnceLock::new(),
             started: Instant::now(),
             description: OnceLock::new(),
             hashes: OnceLock::new(),
@@ -226,6 +228,15 @@ impl TailService {
     /// If called twice.
     pub fn report_freshness_with(&self, report: impl Fn() -> FreshnessReport + Send + Sync + 'static) {
         assert!(self.inner.freshness.set(Box::new(report)).is_ok(), "the freshness reporter is already set");
+    }
+
+    /// Sets the function that reports the quota of the member that [`CoreWord::store_bytes`] is from.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn report_quota_with(&self, report: impl Fn() -> Option<u64> + Send + Sync + 'static) {
+        assert!(self.inner.quota_bytes.set(Box::new(report)).is_ok(), "the quota reporter is already set");
     }
 
     /// Sets the handler that forwards Hash requests if this node has no log.

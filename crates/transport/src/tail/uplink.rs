@@ -40,6 +40,12 @@ const SILENCE_REMEMBERED: Duration = Duration::from_secs(30);
 /// after which a reader looks for another source, or readers would keep switching between equally stale sources.
 const FRESH_AGE_MAX: Duration = Duration::from_millis(1500);
 
+/// How often a reader that uses a fallback checks whether a configured source is back.
+const RETURN_PAUSE: Duration = Duration::from_secs(2);
+
+/// The rating of a source that accepts connections, but may be a proxy or belong to another cluster.
+const UNDESCRIBED: Worth = Worth::Last("it did not report its status");
+
 /// When each URL was last dropped for being silent.
 type Silences = Arc<Mutex<BTreeMap<String, Instant>>>;
 
@@ -72,7 +78,8 @@ pub(super) struct Uplink {
     /// Sequence number of the connection that should be replaced by a better one; 0 if none.
     unloved: watch::Sender<u64>,
     silences: Silences,
-    sources: usize,
+    configured: Vec<String>,
+    fallbacks: Arc<Mutex<Vec<String>>>,
     task: AbortHandle,
 }
 
@@ -80,10 +87,12 @@ impl Uplink {
     pub(super) fn start(runtime: &Handle, urls: Vec<String>, config: LinkConfig, wishes: Wishes) -> Self {
         let connected = watch::Sender::new(None);
         let unloved = watch::Sender::new(0);
-        let sources = urls.len();
+        let fallbacks = Arc::<Mutex<_>>::default();
         let silences = Silences::default();
         let keeper = Keeper {
-            urls,
+            urls: urls.clone(),
+            configured: urls.len(),
+            fallbacks: fallbacks.clone(),
             config,
             wishes,
             connected: connected.clone(),
@@ -94,12 +103,19 @@ impl Uplink {
             number: 0,
         };
         let task = runtime.spawn(keeper.run()).abort_handle();
-        Self { connected, unloved, silences, sources, task }
+        Self { connected, unloved, silences, configured: urls, fallbacks, task }
     }
 
-    /// Whether more than one source is configured.
+    /// Whether there is a source to switch to: several are configured, or a fallback is in use.
     pub(super) fn has_others(&self) -> bool {
-        self.sources > 1
+        self.configured.len() > 1
+            || self.connected.borrow().as_ref().is_some_and(|it| !self.configured.contains(&it.url))
+    }
+
+    /// Sets the sources to use while none of the configured ones answers.
+    pub(super) fn set_fallbacks(&self, mut urls: Vec<String>) {
+        urls.retain(|url| !self.configured.contains(url));
+        *self.fallbacks.lock() = urls;
     }
 
     /// Waits for a connection. Cancel safe.
@@ -210,7 +226,7 @@ impl Wishes {
             // status code alone isn't enough, because a proxy returns the same code for a dead source.
             Some(Err(status)) if status.message() == NO_DESCRIPTION => (Worth::Good, 0),
             // The source may still be able to serve the tail, but it must not replace a source that is working.
-            _ => (Worth::Last("it did not report its status"), 0),
+            _ => (UNDESCRIBED, 0),
         }
     }
 
@@ -234,7 +250,11 @@ impl Wishes {
 
 /// Connects to the sources in turn. Skips last-resort sources until all others have been tried.
 struct Keeper {
+    /// The configured sources, followed by the fallbacks while one of those is in use.
     urls: Vec<String>,
+    /// The number of configured sources.
+    configured: usize,
+    fallbacks: Arc<Mutex<Vec<String>>>,
     config: LinkConfig,
     wishes: Wishes,
     connected: watch::Sender<Option<Connected>>,
@@ -252,10 +272,12 @@ impl Keeper {
     async fn run(mut self) {
         let mut backoff = Backoff::new(self.config.backoff.0, self.config.backoff.1);
         loop {
+            let usable = self.search_all().await;
             let count = self.urls.len();
             // Rotate among the last-resort sources, in case one of them returns a description but can't serve the tail.
-            let usable = self.search((0..count).map(|step| (self.at + step) % count)).await;
-            if let Some((at, _, found)) = usable.into_iter().min_by_key(|(at, ..)| (at + count - self.at) % count) {
+            if let Some((at, _, found)) =
+                usable.into_iter().min_by_key(|(at, ..)| (at + count - self.at % count) % count)
+            {
                 self.at = (at + 1) % count;
                 let since = Instant::now();
                 self.hold(self.urls[at].clone(), found).await;
@@ -264,6 +286,39 @@ impl Keeper {
                 }
             }
             tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Searches the configured sources and, if none of them answers, the fallbacks.
+    async fn search_all(&mut self) -> Vec<(usize, Worth, Found)> {
+        let count = self.configured;
+        self.urls.truncate(count);
+        let usable = self.search((0..count).map(|step| (self.at + step) % count)).await;
+        if usable.iter().any(|(_, worth, _)| *worth != UNDESCRIBED) {
+            return usable;
+        }
+        self.urls.extend(self.fallbacks.lock().iter().cloned());
+        let mut members = self.search(count..self.urls.len()).await;
+        members.retain(|(_, worth, _)| !matches!(worth, Worth::Last(_)));
+        if members.is_empty() {
+            self.urls.truncate(count);
+            return usable;
+        }
+        tracing::warn!(
+            upstream = self.urls[..count].join(","),
+            "no upstream answers, so this node follows another member. Update --upstream before its next start, unless \
+             those nodes will come back"
+        );
+        members
+    }
+
+    /// Waits until a configured source is up to date again.
+    async fn await_configured(&self) -> (usize, Found) {
+        loop {
+            tokio::time::sleep(RETURN_PAUSE).await;
+            if let Some(back) = self.best_of(0..self.configured).await {
+                return back;
+            }
         }
     }
 
@@ -339,16 +394,20 @@ impl Keeper {
                 }
                 better
             };
-            tokio::select! {
+            let better = tokio::select! {
                 () = &mut is_left => return,
-                better = better => if let Some((at, found)) = better {
-                    url.clone_from(&self.urls[at]);
-                    self.at = (at + 1) % self.urls.len();
-                    ::metrics::counter!(metrics::SOURCES_LEFT).increment(1);
-                    tracing::info!(source = url, "switching to a better source of the tail");
-                    self.give_out(&url, found);
-                },
+                better = better => better,
+                back = self.await_configured(), if self.urls.len() > self.configured => Some(back),
+            };
+            let Some((at, found)) = better else { continue };
+            if at < self.configured {
+                self.urls.truncate(self.configured);
             }
+            url.clone_from(&self.urls[at]);
+            self.at = (at + 1) % self.urls.len();
+            ::metrics::counter!(metrics::SOURCES_LEFT).increment(1);
+            tracing::info!(source = url, "switching to a better source of the tail");
+            self.give_out(&url, found);
         }
     }
 
@@ -371,11 +430,15 @@ impl Keeper {
         }));
     }
 
-    /// Returns an up-to-date source other than `url`: the first good one or, failing that, the one that went silent
-    /// least recently.
+    /// Returns an up-to-date source other than `url`.
     async fn better_than(&self, url: &str) -> Option<(usize, Found)> {
         let others: Vec<usize> = (0..self.urls.len()).filter(|at| self.urls[*at] != url).collect();
-        let usable = self.search(others.into_iter()).await.into_iter();
+        self.best_of(others.into_iter()).await
+    }
+
+    /// Returns an up-to-date source: the first good one or, failing that, the one that went silent least recently.
+    async fn best_of(&self, order: impl Iterator<Item = usize>) -> Option<(usize, Found)> {
+        let usable = self.search(order).await.into_iter();
         let fresh = usable.filter(|(_, worth, _)| !matches!(worth, Worth::Last(_))).map(|(at, _, found)| (at, found));
         fresh.min_by_key(|(at, _)| self.silent_at(&self.urls[*at]))
     }

@@ -66,7 +66,7 @@ impl Drop for Held {
 }
 
 /// Builds a response that consists of one small message.
-pub(super) fn reply(message: &impl Message) -> Response<Body> {
+pub(in crate::route) fn reply(message: &impl Message) -> Response<Body> {
     streaming(stream::iter([Ok(framed(message))]))
 }
 

@@ -311,7 +311,7 @@ impl Open {
     /// Processes a heartbeat. Returns a reason if the reader should disconnect from this source.
     fn judge(&mut self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
         let report = self.reports.read(&heartbeat, self.heard);
-        let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, .. } = heartbeat;
+        let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, quota_bytes, .. } = heartbeat;
         let age = Duration::from_millis(core_age_ms);
         let word = CoreWord { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
         if word.path.contains(&shared.config.reader_id.0) {
@@ -320,7 +320,7 @@ impl Open {
         self.is_accepted = true;
         let age_max = shared.config.core_age_max;
         let is_old = word.age > age_max;
-        *shared.contact.lock() = Contact { word: Some(word), heard: Some(self.heard) };
+        *shared.contact.lock() = Contact { word: Some(word), quota_bytes, heard: Some(self.heard) };
         shared.freshness.lock().on_report(report, self.heard);
         if shared.uplink.has_others() {
             let is_leaderless = self.leaderless.is_some_and(|since| since.elapsed() > age_max);

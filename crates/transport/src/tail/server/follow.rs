@@ -231,6 +231,7 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
         core_age_ms: milliseconds(word.age),
         store_bytes: word.store_bytes.0,
         store_bytes_in_use: word.store_bytes.1,
+        quota_bytes: inner.quota_bytes.get().and_then(|report| report()),
         freshness,
     }
 }
