@@ -348,6 +348,13 @@ impl Fanout {
         self.hub.wakeups.end_streams_of(peer, &StreamEnd::Status(UNAVAILABLE, text::STOPPED.into()));
     }
 
+    /// Whether a watch from `start` is known to go on, rather than be cancelled as compacted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_resume(&self, range: &KeyRange, start: Revision) -> bool {
+        crate::watch::delivery::quiet::can_resume(&self.hub, range, start)
+    }
+
     /// Returns the current load, including up to `slowest_max` of the slowest streams. This visits every stream, so
     /// call it once a second, not for every request. [`NodeLoad::prefixes`] comes from an earlier sample, and is
     /// empty on the first call.

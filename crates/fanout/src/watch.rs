@@ -23,7 +23,7 @@ use tailwater_model::{Event, EventKind, KeyRange, Revision};
 use crate::hub::{Hub, StreamMemory};
 use crate::load::held::{Held, Sender};
 use crate::metrics::Ended;
-use crate::watch::delivery::{Delivery, Next, UNAVAILABLE, text};
+use crate::watch::delivery::{Delivery, Next, UNAVAILABLE, quiet, text};
 use crate::watch::inbox::Inbox;
 
 /// The kinds of events that a watcher filters out.
@@ -190,6 +190,23 @@ impl WatchControl {
     #[doc(hidden)]
     pub fn last_progress(&self, last_id: i64) {
         self.shared.delivery.lock().request_last_progress(last_id);
+    }
+
+    /// Sends a progress notification to each watcher that has `progress_notify`.
+    #[doc(hidden)]
+    pub fn notify_progress(&self) {
+        self.shared.delivery.lock().notify_progress();
+    }
+
+    /// Returns a function that tells whether all watchers could resume if the stream ended now. Its argument says whether
+    /// [`WatchControl::notify_progress`] would be called first.
+    #[doc(hidden)]
+    pub fn resume_check(&self) -> impl Fn(bool) -> bool + Send + Sync + use<> {
+        let shared = self.shared.clone();
+        move |gets_last_progress| {
+            let points = shared.delivery.lock().resume_points(gets_last_progress);
+            points.iter().all(|(range, start)| quiet::can_resume(&shared.hub, range, *start))
+        }
     }
 
     /// Sends stream-wide progress after each compaction, so that the reader always has a revision to resume from.

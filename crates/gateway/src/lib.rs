@@ -67,5 +67,6 @@ pub use service::tenants::{AuditLevel, Auditor, CallRecord, Effect, Operation, T
 pub use wire::batch::{PATH as BATCH_PATH, serve_batch};
 pub use wire::cors::{AccessControl, OverTls};
 pub use wire::identity::PeerIdentity;
-pub use wire::marks::{LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
+pub use wire::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
+pub use wire::open_watches::OpenWatches;
 pub use wire::status::{Code, Fault};

@@ -373,6 +373,7 @@ impl Forwarder {
         name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {
             Some(routes) => Box::pin(routes.route(method, &head, body)).await,
+            None if method == Method::Watch => self.watch(&head, body),
             None if method.kind() == Kind::BidiStream => Box::pin(self.forward(method, &head.headers, body)).await,
             None => self.forward_or_route(method, &head, body).await,
         };
@@ -395,11 +396,13 @@ impl Forwarder {
         answer
     }
 
+    fn watch(&self, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+        headers::check_size(&head.headers)?;
+        Ok(watch::open(self, None, call_headers(&head.headers), head.extensions.get(), body))
+    }
+
     async fn forward(&self, method: Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
         headers::check_size(headers)?;
-        if method == Method::Watch {
-            return Ok(watch::open(self, None, call_headers(headers), body));
-        }
         if method.kind() == Kind::BidiStream {
             let replica = self.pick(&[], &[]).ok_or_else(no_replica)?;
             let call = replica.call(method, Purpose::Streams, self.request(method, headers, body));

@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod marks;
 pub(crate) mod methods;
 pub(crate) mod node_header;
+pub(crate) mod open_watches;
 pub(crate) mod origin;
 pub(crate) mod polling;
 pub(crate) mod position;

@@ -24,7 +24,7 @@ use tailwater_transport::{LinkConfig, NodeReport};
 
 use self::archiving::Archiving;
 pub use self::archiving::open_archive;
-use self::connections::{ConnectionLimits, Keepalive};
+use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use self::follow::Follow;
 pub(crate) use self::healing::Healing;
 use self::roles::Roles;
@@ -80,8 +80,7 @@ pub struct Config {
     pub(crate) archiving: Option<Archiving>,
     /// The tier within which connections are rebalanced. Empty if this node doesn't rebalance.
     pub(crate) rebalance_tier: String,
-    /// Whether watchers get a progress notification before their connection closes.
-    pub(crate) sends_progress_on_close: bool,
+    pub(crate) progress_on_close: Option<ProgressOnClose>,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub founding: Option<Founding>,
     pub log: LogConfig,
@@ -222,7 +221,7 @@ impl Config {
             healing: Healing::from_flags(roles, flags)?,
             archiving: Archiving::from_flags(roles, flags)?,
             rebalance_tier: rebalance_tier(roles, flags)?,
-            sends_progress_on_close: flags.progress_on_close || !flags.rebalance_tier.is_empty(),
+            progress_on_close: progress_on_close(roles, flags),
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
@@ -489,6 +488,16 @@ fn rebalance_tier(roles: Roles, flags: &Flags) -> Result<String, String> {
         Err("--rebalance-tier is for fanouts only; on other nodes, use --max-connection-age".into())
     } else {
         Ok(flags.rebalance_tier.clone())
+    }
+}
+
+fn progress_on_close(roles: Roles, flags: &Flags) -> Option<ProgressOnClose> {
+    let has_tier = !flags.rebalance_tier.is_empty();
+    match flags.progress_on_close {
+        Some(true) => Some(ProgressOnClose::All),
+        // A gateway can't have a tier, and is balanced by the age of its connections.
+        Some(false) => (has_tier || roles == Roles::Gateway).then_some(ProgressOnClose::Asked),
+        None => has_tier.then_some(ProgressOnClose::All),
     }
 }
 

@@ -22,12 +22,12 @@ impl Shared {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             problems: Problems::default(),
-            watching: config.sends_progress_on_close.then(Watching::default),
+            watching: config.progress_on_close.map(Watching::new),
             audit: config.audit.clone().map(AuditLog::new).map(Arc::new),
         }
     }
 
-    /// Sends a progress notification to all watchers before their connections close.
+    /// Sends a progress notification to the watchers before their connections close.
     pub(crate) fn send_progress(&self) {
         if let Some(watching) = &self.watching {
             watching.send_progress();

@@ -98,9 +98,12 @@ fanout:
   kind: Deployment
   # Applies when it changes. Otherwise an upgrade keeps the number that `kubectl scale` has set.
   replicas: 2
-  # A replica with far more than its share of connections closes some, so that new ones get load. Watchers get a progress
-  # notification before their connection closes.
+  # A replica with far more than its share of connections closes some, so that new ones get load.
   rebalance: true
+  # true: every watcher gets a response without events before its connection closes, so every connection can move. Some
+  # clients crash on that. false: only watchers that asked for progress get it, and a connection stays while one of the
+  # others couldn't resume.
+  progressOnClose: false
   # Connections are sent elsewhere after about so long, so that new replicas get some. "0s": never.
   maxConnectionAge: 30m
   windowBytes: 268435456

@@ -81,6 +81,7 @@ spec:
         - --watch-progress-notify-interval=5s
         - --max-connection-age=30m
         - --rebalance-tier=tailwater-fanout
+        - --progress-on-close=false
         - --drain-grace=5s
         # TAILWATER_UPSTREAM.
         envFrom:

@@ -75,6 +75,8 @@ struct Watcher {
     group: SharedGroup,
     /// The next revision to send.
     next: Revision,
+    /// The revision from which its client would resume, judging by the events and the periodic progress that it got.
+    resumes_at: Revision,
     state: WatcherState,
     /// Set if the watcher's start revision was not yet published when it was created, and it has not advanced since.
     unreached: bool,
@@ -197,6 +199,8 @@ impl Delivery {
         head.watch_id = if create.watch_id == 0 { self.assign_id() } else { create.watch_id };
         let watch_id = head.watch_id;
         self.answer(head);
+        // Go's client resumes at the revision of the create response, not after it.
+        let resumes_at = if create.start.0 == 0 { published.revision() } else { create.start };
         let moved_at = published.snapshot.moved_at(&create.range);
         let compacted = published.snapshot.compacted.max(moved_at);
         if create.start.0 > 0 && create.start < compacted {
@@ -211,7 +215,7 @@ impl Delivery {
             create.start = Revision(0);
         }
         self.progress.added(watch_id);
-        self.add(watch_id, create, &published);
+        self.add(watch_id, create, resumes_at, &published);
     }
 
     /// Whether a watch may continue even though its start revision has been compacted.
@@ -224,6 +228,13 @@ impl Delivery {
         since == Since::Quiet
     }
 
+    /// Returns the range of each watcher, and the revision from which its client would resume. With `gets_last_progress`,
+    /// leaves out those that have asked for progress.
+    pub(crate) fn resume_points(&self, gets_last_progress: bool) -> Vec<(KeyRange, Revision)> {
+        let untold = self.watchers.values().filter(|watcher| !(gets_last_progress && watcher.progress_notify));
+        untold.map(|watcher| (watcher.group.key().range(), watcher.resumes_at)).collect()
+    }
+
     pub(crate) fn watcher_count(&self) -> usize {
         self.watchers.len()
     }
@@ -234,7 +245,7 @@ impl Delivery {
         self.watchers.get(watch_id).is_some_and(|watcher| watcher.group.key().range() == asked.view().range())
     }
 
-    fn add(&mut self, watch_id: i64, create: CreateWatch, published: &Published) {
+    fn add(&mut self, watch_id: i64, create: CreateWatch, resumes_at: Revision, published: &Published) {
         let key = GroupKey::new(&create.range, create.filter, create.prev_kv);
         let ((group, is_member), matched) = {
             let mut registry = self.hub.registry.lock();
@@ -254,6 +265,7 @@ impl Delivery {
         let watcher = Watcher {
             group,
             next,
+            resumes_at,
             state: if is_future { WatcherState::Future } else { WatcherState::CatchingUp },
             unreached: create.start > reached,
             progress_notify: create.progress_notify,
@@ -581,6 +593,7 @@ impl Delivery {
             }
             Take::Taken(taken) => {
                 watcher.next = taken.last.next();
+                watcher.resumes_at = watcher.next;
                 watcher.sent = true;
                 self.progress.tell(taken.covered);
                 self.set_state(watch_id, WatcherState::Live);

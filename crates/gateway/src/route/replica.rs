@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
+use tailwater_fanout::Fanout;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_tls::{ClientTls, Target};
 use tokio::sync::Notify;
@@ -178,6 +179,13 @@ impl Replica {
     pub(super) fn place_here(&self) -> Option<Place> {
         match &self.link {
             Link::Here(gateway) => Some(gateway.place()),
+            Link::Remote(_) | Link::Served { .. } => None,
+        }
+    }
+
+    pub(super) fn fanout_here(&self) -> Option<Fanout> {
+        match &self.link {
+            Link::Here(gateway) => Some(gateway.fanout().clone()),
             Link::Remote(_) | Link::Served { .. } => None,
         }
     }

@@ -38,6 +38,7 @@ use super::Forwarder;
 use super::cells::Client;
 use super::response::{Parsed, ResponseHead, with_id};
 use crate::wire::marks::WatchMarks;
+use crate::wire::open_watches::OpenWatches;
 use crate::wire::status::{Code, Fault};
 
 mod closing;
@@ -48,6 +49,7 @@ mod link;
 mod merge;
 mod progress;
 mod ready;
+mod resume_points;
 mod ring;
 mod shared_link;
 mod sharing;
@@ -58,6 +60,7 @@ use link::{Link, Request};
 use merge::Merge;
 use progress::{Answer, Progress};
 use ready::Ready;
+use resume_points::{ResumePoint, ResumePoints};
 use shared_link::SharedLink;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
@@ -65,7 +68,14 @@ const REQUESTS_PER_TURN: usize = 64;
 
 /// Opens the client's stream. No replica is contacted until the first request arrives. `cells` is set in a multi-cell
 /// cluster.
-pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: HeaderMap, body: Body) -> Response<Body> {
+pub(super) fn open(
+    forwarder: &Forwarder,
+    cells: Option<Client>,
+    headers: HeaderMap,
+    open_watches: Option<&OpenWatches>,
+    body: Body,
+) -> Response<Body> {
+    let fanout = || forwarder.shared.here.get()?.fanout_here();
     let ready = Ready::default();
     let waker = ready.source(0);
     let control = (ready, waker);
@@ -90,6 +100,7 @@ pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: Header
         turn: 0,
         unfinished: None,
         progress: Progress::default(),
+        resume_points: open_watches.map(|open| ResumePoints::enter(open, fanout())),
         out: VecDeque::new(),
         serving: WatchStream::new(forwarder.shared.serving.subscribe()),
         closing: None,
@@ -129,6 +140,7 @@ struct Pending {
     /// The ID that we chose, or `None` if the request is only forwarded so that the replica can reject it.
     used: Option<i64>,
     progress_notify: bool,
+    resume_point: Option<Box<ResumePoint>>,
 }
 
 /// An asynchronous step that must finish before the next request is handled.
@@ -181,6 +193,7 @@ struct WatchBody {
     /// Index of the upstream that is in the middle of a fragmented response.
     unfinished: Option<usize>,
     progress: Progress,
+    resume_points: Option<ResumePoints>,
     out: VecDeque<Bytes>,
     serving: WatchStream<bool>,
     closing: Option<Closing>,
@@ -243,7 +256,9 @@ impl WatchBody {
                 Poll::Ready(Err(FrameError::Transport(_))) => return Err(Fault::WatchCanceled),
                 Poll::Ready(Err(error)) => return Err(error.into()),
             };
-            self.progress.is_last |= WatchMarks::of(&message).is_last;
+            let marks = WatchMarks::of(&message);
+            self.progress.is_last |= marks.is_last;
+            self.progress.is_only_for_notified |= marks.is_last && marks.is_only_for_notified;
             let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
             if let Some(request) = request.request_union {
                 if matches!(request, RequestUnion::ProgressRequest(_)) {
@@ -341,11 +356,11 @@ impl WatchBody {
         }
         let Upstream { ids, ended, .. } = &self.upstreams[at];
         let Some(&watch_id) = ids.get(&head.watch_id).or_else(|| ended.get(&head.watch_id)) else { return Ok(()) };
-        self.unfinished = head.is_fragment.then_some(at);
         if let Some(answer) = &mut self.upstreams[at].progress {
             answer.passed.insert(watch_id);
         }
         self.emit(message, &head, watch_id);
+        self.unfinished = head.is_fragment.then_some(at);
         if head.is_canceled {
             let Upstream { ids, ended, .. } = &mut self.upstreams[at];
             ids.remove(&head.watch_id);
@@ -361,6 +376,13 @@ impl WatchBody {
     }
 
     fn emit(&mut self, message: &Bytes, head: &ResponseHead, watch_id: i64) {
+        // The last fragment of a response may have no events either.
+        if self.unfinished.is_none() && self.progress.is_unwanted(message, head, watch_id) {
+            return;
+        }
+        if let Some(points) = &self.resume_points {
+            points.on_response(message, head, watch_id);
+        }
         self.progress.told = self.progress.told.max(head.revision);
         if let Some(client) = &self.cells {
             client.seen().raise(head.revision);

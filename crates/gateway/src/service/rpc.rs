@@ -135,7 +135,7 @@ impl Gateway {
                 observation.opens_watch()?;
                 let peer = head.extensions.get::<SocketAddr>().copied();
                 let call = WatchCall::open(self.clone(), observation.credentials.clone(), body, requires_leader, peer);
-                return Ok(Answer::Stream(Box::new(call.sent_with(headers))));
+                return Ok(Answer::Stream(Box::new(call.sent_with(head))));
             }
             Input::Unread(body) if method == Method::LeaseKeepAlive => {
                 return Ok(Answer::Stream(Box::new(KeepAliveCall::open(self.clone(), credentials.clone(), body))));

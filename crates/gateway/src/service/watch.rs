@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::request::Parts;
 use prost::Message;
 use tailwater_api::cells::WatchFloor;
 use tailwater_api::etcdserverpb as pb;
@@ -31,6 +31,7 @@ use crate::service::tenants::WatchCount;
 use crate::wire::headers;
 use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
 use crate::wire::methods::Method;
+use crate::wire::open_watches::{Entered, OpenWatches};
 use crate::wire::origin::Via;
 use crate::wire::polling::Polling;
 use crate::wire::position::POSITION_MIN;
@@ -82,6 +83,7 @@ pub(crate) struct WatchCall {
     leader: Option<LeaderWatch>,
     /// The error that the server is ending the stream with.
     fault: Option<Fault>,
+    _entered: Option<Entered>,
 }
 
 struct Waiting {
@@ -140,15 +142,22 @@ impl WatchCall {
             wants_follow_ups: false,
             leader: requires_leader.then(LeaderWatch::default),
             fault: None,
+            _entered: None,
         }
     }
 
     /// Records what the call's headers say about the sender.
-    pub(crate) fn sent_with(self, sent: &HeaderMap) -> Self {
+    pub(crate) fn sent_with(self, head: &Parts) -> Self {
+        let sent = &head.headers;
         let is_forwarded = headers::has(sent, &POSITION_MIN);
         let last_told_id = if is_forwarded { FIRST_SWAPPED - 1 } else { i64::MAX };
         let polling = self.polling.filter(|_| !is_forwarded);
-        Self { has_floors: headers::has(sent, &ROUTING_HEADER), last_told_id, polling, ..self }
+        let entered = head.extensions.get::<OpenWatches>().map(|open| {
+            let can_resume = self.control.resume_check();
+            // Only the forwarding node knows which revisions its clients have seen.
+            open.enter(move |gets_last_progress| !is_forwarded && can_resume(gets_last_progress))
+        });
+        Self { has_floors: headers::has(sent, &ROUTING_HEADER), last_told_id, polling, _entered: entered, ..self }
     }
 
     /// Reads and handles the available requests.
@@ -184,6 +193,10 @@ impl WatchCall {
         self.gateway.calls().received(Method::Watch, message.len());
         let floor = if self.has_floors { WatchFloor::decode(&message[..]).map_or(0, |told| told.floor) } else { 0 };
         let marks = WatchMarks::of(&message);
+        if marks.is_last && marks.is_only_for_notified {
+            self.control.notify_progress();
+            return Ok(());
+        }
         self.is_ending |= marks.is_last;
         if marks.replaces.is_some() {
             self.last_told_id = i64::MAX;

@@ -18,6 +18,7 @@ use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, call_of, with_prefix};
 use crate::wire::identity::PeerIdentity;
 use crate::wire::methods::{Kind, Method};
+use crate::wire::open_watches::OpenWatches;
 use crate::wire::origin::JsonCertificate;
 use crate::wire::status::{Code, Fault};
 
@@ -93,6 +94,9 @@ async fn answer_to(
     }
     if let Some(name) = head.extensions.get::<PeerIdentity>().and_then(|peer| peer.common_name.clone()) {
         grpc_call.extensions_mut().insert(JsonCertificate(name));
+    }
+    if let Some(open) = head.extensions.get::<OpenWatches>() {
+        grpc_call.extensions_mut().insert(open.for_json());
     }
     let answers = Answers::of(call(grpc_call).await);
     match method.kind() {

@@ -20,6 +20,10 @@ pub const PROGRESS_ON_CLOSE: HeaderName = HeaderName::from_static("tailwater-pro
 #[doc(hidden)]
 pub const LAST_PROGRESS_REQUEST: &[u8] = &[0, 0, 0, 0, 5, 0x1a, 0, 0xb0, 0x06, 1];
 
+/// Like [`LAST_PROGRESS_REQUEST`], but only for the watchers that have `progress_notify`.
+#[doc(hidden)]
+pub const LAST_NOTIFY_REQUEST: &[u8] = &[0, 0, 0, 0, 8, 0x1a, 0, 0xb0, 0x06, 1, 0xc8, 0x06, 1];
+
 /// Fields that a node appends to a `WatchRequest`. Field 100 is the revision floor in a multi-cell cluster.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct WatchMarks {
@@ -38,6 +42,9 @@ pub(crate) struct WatchMarks {
     /// first. Only the first leg counts as a watcher.
     #[prost(bool, tag = "104")]
     pub(crate) is_further_leg: bool,
+    /// With `is_last`: only watchers that have `progress_notify` are eligible. This mark never leaves its node.
+    #[prost(bool, tag = "105")]
+    pub(crate) is_only_for_notified: bool,
 }
 
 impl WatchMarks {
@@ -63,5 +70,7 @@ mod tests {
         let message = [pb::WatchRequest { request_union }.encode_to_vec(), marks.encode_to_vec()].concat();
         assert_eq!(with_prefix(&message), LAST_PROGRESS_REQUEST);
         assert_eq!(WatchMarks::of(&message), marks);
+        let limit = WatchMarks { is_only_for_notified: true, ..WatchMarks::default() };
+        assert_eq!(with_prefix(&[message, limit.encode_to_vec()].concat()), LAST_NOTIFY_REQUEST);
     }
 }

@@ -18,7 +18,7 @@ use http::{HeaderValue, Request};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
-use tailwater_gateway::{HEADERS_BYTES_MAX, OverTls, PeerIdentity};
+use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use self::buffers::{Buffers, Tuned};
 use self::unread::Unread;
 use crate::clients::front::Front;
-use crate::clients::watching::Watches;
+use crate::clients::watching::{Watches, Watching};
 use crate::config::connections::ConnectionLimits;
 use crate::metrics::tenants;
 
@@ -97,9 +97,14 @@ pub(crate) async fn serve(
     if matches!(protocol, Protocol::Http2) && (front.is_shut() || matches!(surface, Surface::Full)) {
         return tracing::debug!("rejected a connection: this node isn't serving yet, or is at its connection limit");
     }
-    let watches = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2)).map(|all| all.connection());
-    let end = End { limits, draining, chance, watches: watches.clone(), end_streams: || front.end_streams_of(peer) };
-    let answering = Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity, watches };
+    let open_watches = front.watching.as_ref().and_then(Watching::open_watches);
+    let watching = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2));
+    let watches = watching.map(|all| all.connection(open_watches.clone()));
+    let end_streams = || front.end_streams_of(peer);
+    let end =
+        End { limits, draining, chance, watches: watches.clone(), open_watches: open_watches.clone(), end_streams };
+    let answering =
+        Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity, watches, open_watches };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
         Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
@@ -136,6 +141,7 @@ struct Answering {
     is_secure: bool,
     identity: PeerIdentity,
     watches: Option<Arc<Watches>>,
+    open_watches: Option<OpenWatches>,
 }
 
 impl Answering {
@@ -145,6 +151,9 @@ impl Answering {
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
         if !is_kv {
             request.extensions_mut().insert(self.peer);
+            if let Some(open) = &self.open_watches {
+                request.extensions_mut().insert(open.clone());
+            }
         }
         if self.is_secure {
             request.extensions_mut().insert(OverTls);
@@ -254,6 +263,7 @@ struct End<F> {
     /// Ends the connection's watches.
     end_streams: F,
     watches: Option<Arc<Watches>>,
+    open_watches: Option<OpenWatches>,
 }
 
 impl<F: FnOnce()> End<F> {
@@ -273,7 +283,7 @@ impl<F: FnOnce()> End<F> {
                 // Remaining clients are disconnected when the server's own grace period ends.
                 Duration::MAX
             }
-            () = grown_old(self.limits.age_max, self.chance) => self.limits.age_grace,
+            () = grown_old(self.limits.age_max, self.chance, self.open_watches.as_ref()) => self.limits.age_grace,
         };
         // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
         // that, or the client would resume them on this connection.
@@ -309,12 +319,17 @@ async fn drained(draining: &mut watch::Receiver<Draining>) -> Duration {
     }
 }
 
-async fn grown_old(age_max: Duration, chance: u64) {
+/// Waits until the connection has reached its maximum age, and its watchers could resume elsewhere.
+async fn grown_old(age_max: Duration, chance: u64, open_watches: Option<&OpenWatches>) {
     if age_max.is_zero() {
         std::future::pending::<()>().await;
     }
     // Wait for 90% to 110% of the maximum age, so that connections opened together don't close together.
     tokio::time::sleep(age_max * 9 / 10 + part_of(age_max / 5, chance)).await;
+    while open_watches.is_some_and(|open| !open.can_resume()) {
+        tracing::debug!("keeping an old connection, because one of its watchers couldn't resume");
+        tokio::time::sleep(age_max / 4).await;
+    }
 }
 
 /// Returns a fraction of `whole`, chosen by the connection's random number.

@@ -2,6 +2,9 @@
 //!
 //! A client resumes after the last revision that it has seen. For a quiet watch, that revision may have been compacted
 //! long ago. So this node first requests a progress notification on the client's behalf.
+//!
+//! Some clients crash on a response that they didn't ask for. So that notification can be limited to the watchers that
+//! expect it. A connection is then kept for as long as one of its other watchers couldn't resume.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -15,26 +18,40 @@ use http::{HeaderValue, Request};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use tailwater_api::grpc;
-use tailwater_gateway::{Fault, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE, is_forwarded};
+use tailwater_gateway::{
+    Fault, LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, OpenWatches, PROGRESS_ON_CLOSE, is_forwarded,
+};
 use tailwater_http2::Call;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use crate::config::connections::ProgressOnClose;
+
+/// How many connections are checked to find one that may be closed.
+const CANDIDATES_MAX: usize = 16;
 /// The time allowed for a progress notification to reach the socket.
 const PROGRESS_TIME: Duration = Duration::from_millis(500);
 
 /// The connections that have watches. Clones share their state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Watching {
-    /// The stream count and [`Watches::rebalanced`] token of each connection, stored under a random key. Connections
-    /// from other nodes are left out.
-    clients: Arc<Mutex<BTreeMap<u64, (usize, CancellationToken)>>>,
+    /// Each connection is stored under a random key. Connections from other nodes are left out.
+    clients: Arc<Mutex<BTreeMap<u64, Client>>>,
     closing: CancellationToken,
+    progress: ProgressOnClose,
+}
+
+#[derive(Clone, Debug)]
+struct Client {
+    streams: usize,
+    rebalanced: CancellationToken,
+    open: Option<OpenWatches>,
 }
 
 /// The watches on one connection.
 pub(super) struct Watches {
     all: Watching,
     key: u64,
+    open: Option<OpenWatches>,
     /// Signals the connection to make its client reconnect to another node.
     pub(super) rebalanced: CancellationToken,
     closing: CancellationToken,
@@ -47,6 +64,7 @@ type Signal = Option<Pin<Box<WaitForCancellationFutureOwned>>>;
 struct Requests {
     body: Option<Body>,
     closing: Signal,
+    last_request: &'static [u8],
     /// The part of the gRPC message prefix received so far, and the number of bytes still missing from the current
     /// message.
     prefix: Vec<u8>,
@@ -61,22 +79,37 @@ struct Responses {
 }
 
 impl Watching {
-    pub(super) fn connection(&self) -> Arc<Watches> {
+    pub(crate) fn new(progress: ProgressOnClose) -> Self {
+        Self { clients: Arc::default(), closing: CancellationToken::new(), progress }
+    }
+
+    /// Returns an empty list for the streams of a new connection, if they must be asked before it is closed.
+    pub(super) fn open_watches(&self) -> Option<OpenWatches> {
+        (self.progress == ProgressOnClose::Asked).then(OpenWatches::default)
+    }
+
+    pub(super) fn connection(&self, open: Option<OpenWatches>) -> Arc<Watches> {
         let all = self.clone();
         let closing = self.closing.child_token();
         let (rebalanced, ended) = Default::default();
-        Arc::new(Watches { all, key: rand::random(), rebalanced, closing, ended })
+        Arc::new(Watches { all, key: rand::random(), open, rebalanced, closing, ended })
     }
 
     pub(super) fn count(&self) -> u64 {
         self.clients.lock().len() as u64
     }
 
-    /// Makes a randomly chosen client reconnect to another node. Returns `false` if there are no clients.
+    /// Makes a randomly chosen client reconnect to another node. Returns `false` if it finds none that may move.
     pub(super) fn rebalance_one(&self) -> bool {
-        let mut clients = self.clients.lock();
-        let key = clients.range(rand::random::<u64>()..).chain(&*clients).map(|(key, _)| *key).next();
-        key.and_then(|key| clients.remove(&key)).map(|(_, rebalanced)| rebalanced.cancel()).is_some()
+        let candidates: Vec<_> = {
+            let clients = self.clients.lock();
+            let first = rand::random::<u64>();
+            let rotated = clients.range(first..).chain(clients.range(..first));
+            rotated.take(CANDIDATES_MAX).map(|(key, client)| (*key, client.open.clone())).collect()
+        };
+        let movable = candidates.iter().find(|(_, open)| open.as_ref().is_none_or(OpenWatches::can_resume));
+        let client = movable.and_then(|(key, _)| self.clients.lock().remove(key));
+        client.map(|client| client.rebalanced.cancel()).is_some()
     }
 
     /// Requests progress on all connections at once, because a gateway may need notifications from several connections
@@ -95,19 +128,24 @@ impl Watches {
         answer: impl FnOnce(Request<Body>) -> Call<Body>,
     ) -> Call<Body> {
         let [closing, ended] = [&self.closing, &self.ended].map(|it| Some(Box::pin(it.clone().cancelled_owned())));
+        let tells_all = self.all.progress == ProgressOnClose::All;
+        let last_request = if tells_all { LAST_PROGRESS_REQUEST } else { LAST_NOTIFY_REQUEST };
         let counted = (!is_forwarded(request.headers())).then_some(self);
-        request.headers_mut().insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
-        let answer = answer(
-            request.map(|body| Body::new(Requests { body: Some(body), closing, prefix: Vec::new(), missing: 0 })),
-        );
+        if tells_all {
+            request.headers_mut().insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
+        }
+        let answer = answer(request.map(|body| {
+            Body::new(Requests { body: Some(body), closing, last_request, prefix: Vec::new(), missing: 0 })
+        }));
         Box::pin(async move {
             let mut response = answer.await;
             if response.headers().contains_key(grpc::STATUS) {
                 return response;
             }
-            if let Some(Self { all, key, rebalanced, .. }) = counted.as_deref() {
-                all.clients.lock().entry(*key).or_insert_with(|| (0, rebalanced.clone())).0 += 1;
-            } else {
+            if let Some(Self { all, key, rebalanced, open, .. }) = counted.as_deref() {
+                let new = || Client { streams: 0, rebalanced: rebalanced.clone(), open: open.clone() };
+                all.clients.lock().entry(*key).or_insert_with(new).streams += 1;
+            } else if tells_all {
                 response.headers_mut().insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
             }
             response.map(|body| Body::new(Responses { body, ended, counted }))
@@ -150,7 +188,7 @@ impl HttpBody for Requests {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if self.is_between_messages() && has_come(&mut self.closing, cx) {
-            return Poll::Ready(Some(Ok(Frame::data(LAST_PROGRESS_REQUEST.into()))));
+            return Poll::Ready(Some(Ok(Frame::data(self.last_request.into()))));
         }
         let Some(body) = &mut self.body else { return Poll::Pending };
         let frame = std::task::ready!(Pin::new(body).poll_frame(cx));
@@ -187,7 +225,7 @@ impl Drop for Responses {
         let Some(Watches { all, key, .. }) = self.counted.as_deref() else { return };
         let mut clients = all.clients.lock();
         match clients.get_mut(key) {
-            Some((streams, _)) if *streams > 1 => *streams -= 1,
+            Some(Client { streams, .. }) if *streams > 1 => *streams -= 1,
             _ => drop(clients.remove(key)),
         }
     }
@@ -206,7 +244,8 @@ mod tests {
     fn the_request_for_progress_never_splits_a_message() {
         let sent = [LAST_PROGRESS_REQUEST, &[0; 5], LAST_PROGRESS_REQUEST].concat();
         for (len, piece) in (0..=sent.len()).flat_map(|len| (1..9).map(move |piece| (len, piece))) {
-            let mut requests = Requests { body: None, closing: None, prefix: Vec::new(), missing: 0 };
+            let mut requests =
+                Requests { body: None, closing: None, last_request: &[], prefix: Vec::new(), missing: 0 };
             sent[..len].chunks(piece).for_each(|piece| requests.pass(piece));
             assert_eq!(requests.is_between_messages(), [0, 10, 15, 25].contains(&len));
         }

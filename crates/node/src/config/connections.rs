@@ -26,3 +26,11 @@ pub(crate) struct Keepalive {
     /// How long the client has to answer a ping.
     pub(crate) timeout: Duration,
 }
+
+/// Which watchers get a progress notification before their connection closes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProgressOnClose {
+    All,
+    /// Those with `progress_notify`. Age and rebalancing spare a connection whose other watchers couldn't resume.
+    Asked,
+}

@@ -174,9 +174,9 @@ pub struct Flags {
     /// A name for the fanouts behind one load balancer; one with far more watching connections than the others closes some, slowly
     #[arg(long, default_value = "")]
     pub(crate) rebalance_tier: String,
-    /// Send watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction; --rebalance-tier implies it
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
-    pub(crate) progress_on_close: bool,
+    /// Send watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction; --rebalance-tier implies it. With that flag or on a gateway, false limits it to watchers that asked for progress, and keeps connections whose watchers couldn't resume
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) progress_on_close: Option<bool>,
     /// How long a node may be behind the leader without progress, until it turns unready and ends its watches [default: 15s, or five election timeouts if that is longer]
     #[arg(long)]
     pub(crate) stuck_timeout: Option<String>,

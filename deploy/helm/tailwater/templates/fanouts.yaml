@@ -190,11 +190,13 @@ spec:
         # Not written out, so that another number of members restarts nothing.
         - name: MEMBER_URLS
           valueFrom: {configMapKeyRef: {name: {{ $release }}-members, key: MEMBER_URLS}}
-        {{- if dig "rebalance" true $tier }}
-        - {name: TAILWATER_PROGRESS_ON_CLOSE, value: "true"}
-        {{- if $holds }}
-        - {name: TAILWATER_REBALANCE_TIER, value: {{ $name }}}
+        {{- $rebalances := dig "rebalance" true $tier }}
+        {{- $tellsAll := dig "progressOnClose" false $tier }}
+        {{- if or $rebalances $tellsAll }}
+        - {name: TAILWATER_PROGRESS_ON_CLOSE, value: {{ $tellsAll | quote }}}
         {{- end }}
+        {{- if and $rebalances $holds }}
+        - {name: TAILWATER_REBALANCE_TIER, value: {{ $name }}}
         {{- end }}
         {{- include "tailwater.archiveEnv" $of | nindent 8 }}
         {{- with $tier.extraEnv }}

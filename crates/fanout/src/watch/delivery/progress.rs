@@ -160,8 +160,18 @@ impl Delivery {
         if self.may_tell_progress(published) && !self.watchers.values().any(|watcher| watcher.state.is_behind()) {
             return;
         }
-        for (watch_id, watcher) in self.watchers.range_from(i64::MIN).take_while(|(id, _)| *id <= last_id) {
-            if watcher.has_started(published) {
+        self.owe_progress(|watch_id, _| watch_id <= last_id);
+    }
+
+    /// Sends a progress notification to each watcher that has asked for them, as soon as it is up to date.
+    pub(crate) fn notify_progress(&mut self) {
+        self.owe_progress(|_, watcher| watcher.progress_notify);
+    }
+
+    fn owe_progress(&mut self, is_chosen: impl Fn(i64, &Watcher) -> bool) {
+        let published = self.hub.published.load().revision();
+        for (watch_id, watcher) in self.watchers.range_from(i64::MIN) {
+            if is_chosen(watch_id, watcher) && watcher.has_started(published) {
                 watcher.is_owed_progress = true;
                 self.inbox.ready(watch_id, published);
             }
@@ -218,6 +228,7 @@ impl Delivery {
             let silent = !std::mem::take(&mut watcher.sent);
             let wanted = watcher.progress_notify && silent && watcher.has_started(revision);
             if wanted && watcher.pass(revision) {
+                watcher.resumes_at = revision.next();
                 self.progress.tell(revision);
                 self.answers.push_back(answer(published, watch_id));
             }

@@ -3,8 +3,11 @@
 //! This requires proof that the watched range has had no events since the start revision. Puts can be detected from the
 //! live keys, and deletes from the delete summary. Without proof, the watch is cancelled as in etcd.
 
+use std::sync::atomic::Ordering;
+
 use tailwater_model::{CellTable, KeyRange, Revision};
 
+use crate::hub::Hub;
 use crate::store::Published;
 
 /// Maximum number of keys to visit. Visiting them is far cheaper than having the client list the range again, but it
@@ -60,6 +63,24 @@ impl Since {
             Self::TooManyKeys => "too_many_keys",
         }
     }
+}
+
+/// Whether a watch from `start` would go on, rather than be cancelled as compacted. For keys that this fanout doesn't
+/// hold, it has no proof.
+pub(crate) fn can_resume(hub: &Hub, range: &KeyRange, start: Revision) -> bool {
+    let published = hub.published.load_full();
+    let snapshot = &published.snapshot;
+    let is_own = |table: &CellTable| {
+        let (key, range_end) = range.to_etcd();
+        table.owners(&key, &range_end).is_within(table.slot_of(hub.config.cluster_id))
+    };
+    let is_quiet = || {
+        hub.resumes_quiet_watches.load(Ordering::Relaxed)
+            && hub.scope.covers(range)
+            && snapshot.cells.as_deref().is_none_or(is_own)
+            && Since::of(&published, range, start) == Since::Quiet
+    };
+    start >= snapshot.moved_at(range) && (start >= snapshot.compacted || is_quiet())
 }
 
 /// Returns the last revision at which a cell was added, replaced or removed. Such a change adds and removes keys

@@ -122,6 +122,7 @@ impl Delivery {
             return Ok(Step::Scanned);
         }
         watcher.sent = true;
+        watcher.resumes_at = piece.events[fitting - 1].event.revision().next();
         self.progress.tell(before(next));
         self.hub.flow.caught_up(fitting, bytes);
         answer_at(published, watch_id, before(next)).put(out, self.ids, bytes);
@@ -246,7 +247,10 @@ impl Delivery {
         }
         let watcher = self.watchers.get_mut(message.watch_id).expect("a watcher that goes leaves its message orphaned");
         watcher.next = message.revision.next();
-        watcher.sent |= message.has_begun();
+        if message.has_begun() {
+            watcher.sent = true;
+            watcher.resumes_at = watcher.next;
+        }
     }
 
     /// Queues events as pieces of at most `chunk` bytes. Large events are referenced instead of copied.

@@ -95,7 +95,7 @@ impl Routes {
         let client = self.client(head)?;
         if method == Method::Watch {
             let headers = call_headers(&client.headers());
-            return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, body));
+            return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, head.extensions.get(), body));
         }
         if let Some(gateway) = self.here(Slot::HOME) {
             return Ok(gateway.call_here(Origin::named(&head.headers), method, head, Input::Unread(body)).await);

@@ -8,7 +8,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
 
-use super::{Done, Lane, Link, Merge, Pending, SharedLink, Turn, Upstream, WatchBody, range_of};
+use super::{Done, Lane, Link, Merge, Pending, ResumePoint, SharedLink, Turn, Upstream, WatchBody, range_of};
 use crate::route::response::ResponseHead;
 use crate::service::body::framed;
 use crate::service::watch::decode_create;
@@ -45,7 +45,13 @@ impl WatchBody {
         self.id_to_use += i64::from(taken.is_none());
         let wanted = create.watch_id;
         let progress_notify = create.progress_notify;
-        self.pending.push_back(Pending { wanted, used: taken.is_none().then_some(used), progress_notify });
+        let resume_point = self.resume_points.is_some().then(|| Box::new(ResumePoint::of(&create)));
+        self.pending.push_back(Pending {
+            wanted,
+            used: taken.is_none().then_some(used),
+            progress_notify,
+            resume_point,
+        });
         self.pending_at = at;
         self.is_admitted = false;
         let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
@@ -155,7 +161,7 @@ impl WatchBody {
     pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), Fault> {
         let unexpected = |what: &str| Fault::Other(Code::Internal, format!("tailwater: the replica {what}"));
         let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
-        let Pending { wanted, used, progress_notify } =
+        let Pending { wanted, used, progress_notify, resume_point } =
             pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
         if self.cells.is_some() {
             self.header = pb::WatchResponse::decode(message.clone()).ok().and_then(|created| created.header);
@@ -170,6 +176,9 @@ impl WatchBody {
         self.watches.insert(watch_id, (at, used));
         self.upstreams[at].ids.insert(used, watch_id);
         self.progress.notified.extend(progress_notify.then_some(watch_id));
+        if let Some((points, point)) = self.resume_points.as_ref().zip(resume_point) {
+            points.add(watch_id, *point);
+        }
         // The replica's earlier progress response doesn't cover this watcher.
         self.upstreams[at].progress = None;
         self.emit(message, head, watch_id);

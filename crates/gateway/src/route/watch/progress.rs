@@ -31,6 +31,8 @@ pub(super) struct Progress {
     is_one_by_one: bool,
     /// Whether the stream is about to end. If so, each replica's response is sent without waiting for the others.
     pub(super) is_last: bool,
+    /// Whether that last progress is limited to the `notified` watchers.
+    pub(super) is_only_for_notified: bool,
     /// The running watchers that have `progress_notify` set, by their client-side watch ID.
     pub(super) notified: BTreeSet<i64>,
     polling: Polling,
@@ -47,6 +49,15 @@ pub(super) struct Answer {
 }
 
 impl Progress {
+    /// Whether a response is a last progress notification that its watcher must not get.
+    pub(super) fn is_unwanted(&self, message: &[u8], head: &ResponseHead, watch_id: i64) -> bool {
+        self.is_only_for_notified
+            && head.len == message.len()
+            && !head.is_created
+            && !head.is_canceled
+            && !self.notified.contains(&watch_id)
+    }
+
     pub(super) fn on_client_request(&mut self) {
         self.is_polled = self.polling.on_request(Instant::now().into_std());
     }
@@ -81,7 +92,7 @@ impl WatchBody {
     /// Handles a progress notification that covers all of the watchers on one replica.
     pub(super) fn progress_of(&mut self, at: usize, head: &ResponseHead, message: &Bytes) {
         let is_alone = self.upstreams.iter().enumerate().all(|(other, it)| other == at || it.ids.is_empty());
-        if is_alone {
+        if is_alone && !self.progress.is_only_for_notified {
             return self.emit(message, head, head.watch_id);
         }
         let answer = Answer { head: head.clone(), message: message.clone(), passed: BTreeSet::new() };
