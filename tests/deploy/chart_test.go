@@ -373,3 +373,11 @@ func TestPodsAreRestrictedAndDrain(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEmptyCompactionModeMeansTheDefault(t *testing.T) {
+	manifests, _, err := render(valuesOf(t, "default", `members: {autoCompaction: {mode: ""}}`))
+	check(t, err)
+	if !strings.Contains(manifests, "--auto-compaction-mode=periodic") {
+		t.Error("the members don't get the default mode")
+	}
+}

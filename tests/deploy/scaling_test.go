@@ -38,3 +38,23 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 		}
 	}
 }
+
+func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
+	for change, wanted := range map[string]string{
+		"{}":                              "false",
+		"fanout: {progressOnClose: true}": "true",
+		"fanout: {rebalance: false}":      "",
+	} {
+		for _, tier := range of[*apps.Deployment](installed(t, valuesOf(t, "default", "gateway: {enabled: true}", change))) {
+			got := ""
+			for _, variable := range tier.Spec.Template.Spec.Containers[0].Env {
+				if variable.Name == "TAILWATER_PROGRESS_ON_CLOSE" {
+					got = variable.Value
+				}
+			}
+			if got != wanted {
+				t.Errorf("%s: %s has %q", change, tier.Name, got)
+			}
+		}
+	}
+}

@@ -25,6 +25,31 @@ type postgres struct {
 // TestPatroni kills the leader of two PostgreSQL servers: its lease in the store ends, and the other one takes over.
 func TestPatroni(t *testing.T) {
 	wanted(t, "PATRONI", "POSTGRES_BIN", "TAILWATER_ENDPOINTS")
+	failOver(t)
+}
+
+// TestPatroniThroughAFanout has members without client URLs. Patroni takes its endpoints from the member list.
+func TestPatroniThroughAFanout(t *testing.T) {
+	wanted(t, "PATRONI", "POSTGRES_BIN", "TAILWATER_BIN")
+	var peers, founders []string
+	for i := range 3 {
+		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", freePort(t)))
+		founders = append(founders, fmt.Sprintf("m%d=%s", i, peers[i]))
+	}
+	for i, peer := range peers {
+		start(t, exec.Command(os.Getenv("TAILWATER_BIN"), "serve", "--roles=consensus", fmt.Sprintf("--name=m%d", i),
+			"--data-dir="+t.TempDir(), "--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer,
+			"--initial-cluster="+strings.Join(founders, ",")))
+	}
+	endpoint := fmt.Sprintf("127.0.0.1:%d", freePort(t))
+	start(t, exec.Command(os.Getenv("TAILWATER_BIN"), "serve", "--roles=fanout", "--upstream="+strings.Join(peers, ","),
+		"--listen-client-urls=http://"+endpoint, "--advertise-client-urls=http://"+endpoint))
+	t.Setenv("TAILWATER_ENDPOINTS", endpoint)
+	failOver(t)
+}
+
+func failOver(t *testing.T) {
+	t.Helper()
 	// PostgreSQL refuses to run as root, and a test's own directory is closed to others.
 	home, err := os.MkdirTemp("", "patroni-")
 	check(t, err)

@@ -5,6 +5,7 @@
 //! * `comparison`: the same random watches get the same events at a member and at a gateway.
 //! * `tokens`: a running watch outlives its token, and gains no rights by that.
 //! * `closing`: quiet watchers can resume after their connection has aged.
+//! * `unasked`: with the flags of the chart, a watcher gets no response that it didn't ask for.
 //! * `headers`: clients can rely on the revision and the term in a header.
 //!
 //! `ACCEPTANCE=1` opens 20,000 streams, and compares for five minutes.
@@ -18,3 +19,4 @@ mod limits;
 mod proxies;
 pub(crate) mod support;
 mod tokens;
+mod unasked;

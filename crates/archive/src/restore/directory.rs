@@ -56,7 +56,7 @@ impl Replayed<Directory> {
         self.finish_at(revision, &sha256(&point.encode_to_vec())).map(|()| revision)
     }
 
-    pub(super) fn finish_at(mut self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn finish_at(self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
         let stored = self.state()?;
         let state =
             RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };

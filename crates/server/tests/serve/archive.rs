@@ -166,11 +166,11 @@ fn a_quiet_watcher_lists_again_after_a_restore() {
     ask(&archived.server, "put /quiet 1");
     ask(&archived.server, "put /other 1");
     archived.write(4, "del /quiet");
-    for (name, bump) in [("reused", 0), ("raised", 1_000_000)] {
+    for (name, bump) in [("reused", "0"), ("raised", "1000000"), ("clock", "auto")] {
         let restored = archived.restore(name, &format!("--revision=3 --bump-revision={bump}"));
         let next = restored.revision_of("get /quiet") + 1;
         restored.compact_past(next.max(5), "/other");
-        assert_eq!((restored.resumes("/quiet", 5), restored.resumes("/quiet", next)), (false, bump > 0));
+        assert_eq!((restored.resumes("/quiet", 5), restored.resumes("/quiet", next)), (false, bump == "auto"));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests how an operator keeps several cells alive, with the commands of the manual.
 
 mod archive;
+mod long_revisions;
 mod moved_backups;
 mod moves;
 mod relists;
@@ -65,7 +66,8 @@ impl Cell {
     fn spawn(&mut self) -> &mut Server {
         let (url, Self { peer, flags, .. }) = (self.url(), &self);
         let line = format!(
-            "serve {} --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} --bcrypt-cost=4 {flags}",
+            "serve {} --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} --bcrypt-cost=4 \
+             --resume-quiet-watches=true {flags}",
             self.member_flags()
         );
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();

@@ -84,7 +84,7 @@ fn one_member_is_restored_above_the_clock_and_the_others_start_empty() {
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
     members.iter_mut().for_each(Server::wait_ready);
     let revision = members[2].revision_of("get /key");
-    assert!(said.unwrap().contains(&format!("raised to {revision}.")) && (1 << 50..1 << 53).contains(&revision));
+    assert!(said.unwrap().contains(&format!("raised to {revision}.")) && (1 << 40..10_i64.pow(14)).contains(&revision));
     assert_eq!(all(&members[2]), "/key 1");
     assert!(members[0].command("get /key --rev=2").unwrap_err().contains("compacted"));
     // The others are voters with all the data.

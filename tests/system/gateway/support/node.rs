@@ -102,6 +102,10 @@ impl Node {
     pub(crate) async fn start(&mut self) {
         let mut command = tailwater_testkit::command(&self.program);
         command.arg("serve").args(&self.flags);
+        // No test's store has a predecessor. This is a variable, because older releases would refuse the flag.
+        if !self.flags.iter().any(|flag| flag.starts_with("--resume-quiet-watches")) {
+            command.env("TAILWATER_RESUME_QUIET_WATCHES", "true");
+        }
         command.args(["--listen-client-urls", &self.url, "--advertise-client-urls", &self.advertised]);
         self.process.start(command).unwrap();
         self.process.wait_until("it was ready", || check_ready(&self.url)).await.unwrap();
@@ -114,6 +118,10 @@ impl Node {
     /// Sends SIGTERM, and waits until the process has exited.
     pub(crate) async fn stop(&mut self) {
         self.process.stop().await.unwrap();
+    }
+
+    pub(crate) fn log(&self) -> String {
+        self.process.log()
     }
 
     pub(crate) fn kill(&mut self) {

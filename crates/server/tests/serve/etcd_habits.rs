@@ -1,0 +1,91 @@
+//! What etcd's users do works here too, or fails with the reason.
+
+use std::fs;
+use std::path::Path;
+
+use tailwater_testkit::free_port;
+
+use crate::cluster::kill;
+use crate::support::{Server, command, outcome, serve_flags, tailwater};
+
+/// Restores `source` into the folder `name` of `home`, and starts a member on it.
+fn restored(home: &Path, name: &str, source: &str, flags: &[&str]) -> Server {
+    let port = free_port();
+    let mut arguments = serve_flags(port, &home.join(name));
+    let (data, peer) = (&arguments[1], arguments.last().unwrap());
+    let initial = peer.replace("--initial-advertise-peer-urls", "--initial-cluster=default");
+    command(&format!("snapshot restore {source} {data} {peer} {initial}")).unwrap();
+    arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
+    let mut server = Server::spawn(port, home.join(format!("{name}.log")), &arguments);
+    server.wait_ready();
+    server
+}
+
+fn resumes_a_quiet_watch(server: &Server) -> bool {
+    let next = server.revision_of("put /quiet 1") + 1;
+    server.compact_past(next, "/busy");
+    server.resumes("/quiet", next)
+}
+
+#[test]
+fn a_restored_folder_stops_the_member_and_both_ways_out_work() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut server, data) = (Server::start_in(home.path(), &[]), home.path().join("data"));
+    server.command("put key saved").unwrap();
+    fs::create_dir_all(data.join("member/snap")).unwrap();
+    server.command(&format!("snapshot save {}/member/snap/db", data.display())).unwrap();
+    server.command("put key current").unwrap();
+    kill(&mut server);
+    for _ in 0..2 {
+        let mut refused = server.again(home.path().join("log"));
+        assert!(!refused.wait().success());
+        assert!(refused.log().contains(&format!("`tailwater snapshot restore {} --data-dir=NEW`", data.display())));
+        assert!(refused.log().contains(&format!("`mv {0}/member {0}/member.unused`", data.display())));
+    }
+    assert_eq!(restored(home.path(), "new", data.to_str().unwrap(), &[]).command("get key").unwrap(), "key\nsaved\n");
+    fs::rename(data.join("member"), data.join("member.unused")).unwrap();
+    let mut kept = server.again(home.path().join("log"));
+    kept.wait_ready();
+    assert_eq!(kept.command("get key").unwrap(), "key\ncurrent\n");
+}
+
+#[test]
+fn a_new_store_resumes_quiet_watches_only_if_it_was_founded_with_the_flag() {
+    for flags in [&[][..], &["--resume-quiet-watches=true"]] {
+        let home = tempfile::tempdir().unwrap();
+        let mut server = Server::start_in(home.path(), flags);
+        let peer = server.arguments.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=")).unwrap();
+        let fanout = Server::start_bare(&["--roles=fanout", &format!("--upstream={peer}")]);
+        assert_eq!([&server, &fanout].map(resumes_a_quiet_watch), [!flags.is_empty(); 2]);
+        for signal in ["KILL", "TERM"] {
+            server.signal(signal);
+            server.wait();
+            server = server.again(home.path().join("log"));
+            server.wait_ready();
+            assert_eq!(resumes_a_quiet_watch(&server), !flags.is_empty(), "after {signal}");
+        }
+    }
+}
+
+#[test]
+fn a_restored_store_resumes_quiet_watches_only_if_its_revision_came_from_a_clock() {
+    let (home, origin) = (tempfile::tempdir().unwrap(), Server::start(&[]));
+    let file = home.path().join("backup").display().to_string();
+    origin.command("put key 1").unwrap();
+    origin.command(&format!("snapshot save {file}")).unwrap();
+    let clock = restored(home.path(), "clock", &format!("{file} --bump-revision=auto"), &[]);
+    let fixed = format!("{file} --bump-revision=5000000000000000 --mark-compacted");
+    let fixed = restored(home.path(), "fixed", &fixed, &["--resume-quiet-watches=true"]);
+    fixed.command(&format!("snapshot save {file}")).unwrap();
+    let ahead = restored(home.path(), "ahead", &format!("{file} --bump-revision=auto"), &[]);
+    assert_eq!([&clock, &fixed, &ahead].map(resumes_a_quiet_watch), [true, false, false]);
+}
+
+#[test]
+fn a_flag_wins_over_its_variable() {
+    let [named, exported] = [(); 2].map(|()| Server::start(&[]));
+    let mut put = tailwater(&["put", "key", "1", &format!("--endpoints=127.0.0.1:{}", named.port)]);
+    put.env("ETCDCTL_ENDPOINTS", format!("127.0.0.1:{}", exported.port));
+    assert_eq!(outcome(put), (Some(0), String::new()));
+    assert_eq!([named, exported].map(|it| it.command("get key").unwrap()), ["key\n1\n", ""]);
+}
