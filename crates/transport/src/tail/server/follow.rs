@@ -66,7 +66,7 @@ impl Follower {
         tracing::info!(reader = id, revision = wanted.cursor.revision.0, "serving the tail to a reader");
         Self {
             source: (inner.source)(),
-            hold: inner.holds.take(wanted.cursor),
+            hold: inner.holds.take(reader.id(), wanted.cursor),
             newest: Position(0),
             is_behind: false,
             heartbeat: Box::pin(tokio::time::sleep(wanted.heartbeat_interval)),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_eventlog::{CopyPoint, EventLog, MergeHold};
-use tailwater_model::Cursor;
+use tailwater_model::{Cursor, MemberId};
 
 use super::TailServiceConfig;
 
@@ -43,6 +43,7 @@ pub(super) struct Handovers {
 }
 
 struct Waiting {
+    reader: MemberId,
     /// The transfer's starting cursor, from which its reader will follow.
     at: Cursor,
     hold: Hold,
@@ -51,18 +52,19 @@ struct Waiting {
 }
 
 impl Handovers {
-    pub(super) fn leave(&self, at: Cursor, hold: Hold) {
+    pub(super) fn leave(&self, reader: MemberId, at: Cursor, hold: Hold) {
         hold.renew();
         let now = Instant::now();
         let mut waiting = self.waiting.lock();
         waiting.retain(|other| other.until > now);
-        waiting.push(Waiting { at, until: now + hold.lifetime, hold });
+        waiting.push(Waiting { reader, at, until: now + hold.lifetime, hold });
     }
 
     /// Removes and returns the guard that retains data for a reader that starts following at `at`.
-    pub(super) fn take(&self, at: Cursor) -> Option<Hold> {
+    /// A reader with several prefixes has made a transfer for each. The first guard retains the most.
+    pub(super) fn take(&self, reader: MemberId, at: Cursor) -> Option<Hold> {
         let mut waiting = self.waiting.lock();
-        let place = waiting.iter().position(|waiting| waiting.at == at)?;
-        Some(waiting.swap_remove(place).hold)
+        let own: Vec<_> = waiting.extract_if(.., |waiting| (waiting.reader, waiting.at) == (reader, at)).collect();
+        own.into_iter().next().map(|first| first.hold)
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, Source, SourceError};
+use tailwater_model::{Cursor, MemberId, Source, SourceError};
 use tonic::Status;
 
 use super::chunks::{Chunk, MESSAGE_BYTES, Place};
@@ -60,7 +60,7 @@ pub(super) fn serve(
     let reached = source.transfer_end().0.max(reached);
     if let Some(hold) = hold.filter(|_| will_follow) {
         // Store the hold first, because the reader may start following as soon as it gets the last message.
-        inner.holds.leave(at, hold);
+        inner.holds.leave(MemberId(request.reader_id), at, hold);
     }
     sink.send(wire::TransferResponse { reached, done: true, totals: Some(totals), ..Default::default() })
 }
