@@ -28,8 +28,8 @@ impl Problems {
 /// The kind of problem for an advertised URL that doesn't lead to its node. Everyone can see such URLs in `/status`, so
 /// the summary may name them.
 pub(crate) const WRONG_ADDRESS: &str = "wrong-address";
-pub(crate) const WRONG_ADDRESS_REMEDY: &str = "advertise a URL that leads to that node from all machines. See \"An address \
-                                               leads elsewhere\" in docs/operating/runbook.md";
+pub(crate) const WRONG_ADDRESS_REMEDY: &str = "advertise a URL that leads to that node from all machines. \
+                                               See \"An address leads elsewhere\" in docs/operating/runbook.md";
 
 pub(crate) fn wrong_address(summary: String) -> Problem {
     Problem { kind: WRONG_ADDRESS.into(), summary, detail: WRONG_ADDRESS_REMEDY.into() }

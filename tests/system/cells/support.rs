@@ -11,7 +11,8 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 pub(crate) async fn server() -> Server {
-    Server::tailwater(&Options { flags: vec!["--bcrypt-cost=4".into()], ..Options::default() }).await.unwrap()
+    let flags = vec!["--bcrypt-cost=4".into(), "--resume-quiet-watches=true".into()];
+    Server::tailwater(&Options { flags, ..Options::default() }).await.unwrap()
 }
 
 /// Gives the keys that begin with `prefix` to the cell at `url`, which is named after the prefix.

@@ -178,7 +178,8 @@ async fn a_lagging_member_catches_up_under_writes() {
     let entries = scaled(500, 5000);
     setup.etcd_flags = vec![format!("--snapshot-count={entries}"), format!("--snapshot-catchup-entries={entries}")];
     // The full run writes enough to overflow a raft log of normal size.
-    setup.tailwater_flags = vec![format!("--raft-log-bytes={}", scaled(256 << 10, 64 << 20))];
+    setup.tailwater_flags =
+        vec![format!("--raft-log-bytes={}", scaled(256 << 10, 64 << 20)), "--resume-quiet-watches=true".into()];
     setup.flags = vec![format!("--quota-backend-bytes={}", 8_i64 << 30)];
     let mut cluster = Cluster::start(setup).await.expect("a cluster");
     let seed = seed();

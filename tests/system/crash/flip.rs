@@ -67,7 +67,9 @@ pub(crate) async fn every_kind_of_file(seed: u64) -> anyhow::Result<()> {
     let kept = node.root().with_file_name("kept");
     copy_tree(&node.root(), &kept)?;
     for path in newest.values() {
-        let (length, written) = (path.metadata()?.len(), written_end(path)?);
+        // The last server may have changed the file.
+        let original = kept.join(path.strip_prefix(node.root())?);
+        let (length, written) = (original.metadata()?.len(), written_end(&original)?);
         for at in [random.random_range(0..written.min(16)), written / 2, written - 1, length - 1] {
             std::fs::remove_dir_all(node.root())?;
             copy_tree(&kept, &node.root())?;

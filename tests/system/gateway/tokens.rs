@@ -149,7 +149,12 @@ async fn watch_with_all_headers(tier: &Tier, token: &str) -> Option<Vec<(String,
         for headers in [&[][..], &NODE_HEADERS[..]].into_iter().chain(NODE_HEADERS.chunks(1)) {
             let client = node.client().with_token(token);
             let client = headers.iter().fold(client, |client, (name, value)| client.with_header(name, value));
-            let mut stream = client.open("Watch/Watch", &request).await.unwrap();
+            let opened = client.open("Watch/Watch", &request).await;
+            if name == "the gateway" && headers.contains(&NODE_HEADERS[0]) {
+                assert!(opened.is_err(), "a gateway refuses all calls that claim to be forwarded");
+                continue;
+            }
+            let mut stream = opened.unwrap();
             let created = stream.response().await;
             if created.cancel_reason.ends_with(INVALID_TOKEN) {
                 return None;

@@ -93,8 +93,8 @@ impl Consensus {
             JUMP * if is_home { 2 } else { 1 }
         };
         next.version = new.values().map(revision_of).fold(inspection.revision(), i64::max) + jump;
-        if !staying.is_empty() {
-            check_within_reach(inspection.revision(), next.version)?;
+        for found in staying.iter().filter_map(|slot| inspection.healthy(*slot)) {
+            check_within_reach(revision_of(found), next.version)?;
         }
         for slot in &slots {
             next.cells[slot.0].since = next.version;

@@ -32,8 +32,8 @@ const IN_REACH: Duration = Duration::from_secs(2);
 const STILL_SILENT: Duration = Duration::from_millis(50);
 /// Delay before retrying a call that had no effect.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The error if a cell advertises a client URL that leads to another cell of the same cluster.
-pub(super) const WRONG_CELL: &str = "tailwater: a cell advertises the client URL of another cell; correct the \
+/// The error if a cell advertises a client URL that leads elsewhere.
+pub(super) const WRONG_CELL: &str = "tailwater: a cell advertises the client URL of another cell or server; correct the \
                                      --advertise-client-urls of its nodes";
 
 /// A client's headers, and the routes for its call.
@@ -165,10 +165,15 @@ impl Client {
     }
 
     pub(super) async fn consult(&self, slot: Slot, request: &ConsultRequest) -> Result<ConsultResponse, Fault> {
-        let mut told: ConsultResponse = self.unary(slot, Method::Consult, request, &[]).await?;
+        let wrong_cell = || Fault::Other(Code::Unavailable, WRONG_CELL.into());
+        let forwarder = &self.routes.forwarders[slot.0];
+        let mut told: ConsultResponse = match self.unary(slot, Method::Consult, request, &[]).await {
+            Err(_) if !forwarder.has_replica() && !forwarder.wrong_addresses().is_empty() => return Err(wrong_cell()),
+            told => told?,
+        };
         // All cells share the table's secret, so any of them would accept this call.
         if ![0, self.table()[slot].cluster_id].contains(&told.cluster_id) {
-            return Err(Fault::Other(Code::Unavailable, WRONG_CELL.into()));
+            return Err(wrong_cell());
         }
         let cells = &self.routes.cells;
         cells.shared.has_auth.store(told.has_auth, Ordering::Relaxed);

@@ -58,7 +58,7 @@ fn after_a_delete() -> (Cell, String, i64) {
 #[test]
 fn a_restore_that_is_marked_compacted() {
     let (mut cell, restore, start) = after_a_delete();
-    cell.restore(&format!("{restore} --bump-revision=1000000 --mark-compacted"));
+    cell.restore(&format!("{restore} --bump-revision=auto"));
     cell.relists_once(start);
 }
 
@@ -116,8 +116,8 @@ fn a_cell_that_is_removed() {
 #[test]
 fn cells_that_are_assembled() {
     let (mut home, mut cell) = two_cells();
-    // Without a bump, no quiet watch would resume for a day, whatever the command does.
-    let restore = home.save("") + " --bump-revision=1000000 --mark-compacted";
+    // Without a clock's revision, no quiet watch would resume for a day, whatever the command does.
+    let restore = home.save("") + " --bump-revision=auto";
     home.ok("del b");
     let start = home.cursor();
     cell.kill();

@@ -28,7 +28,10 @@ async fn lines_say_who_did_what_and_hold_no_secret() {
             by(&token, pb::TxnRequest { success: write("/a/x\n\""), failure: write("/a/x2"), compare: Vec::new() });
         // A client can't name another address.
         txn.metadata_mut().insert("tailwater-remote", "AAAAAAAAAAAAAP__CgAAAQAB".parse().unwrap());
-        txn.metadata_mut().insert("tailwater-position-min", "0".parse().unwrap());
+        // A gateway refuses all calls that claim to be forwarded.
+        if std::ptr::eq(server, &raw const member) {
+            txn.metadata_mut().insert("tailwater-position-min", "0".parse().unwrap());
+        }
         kv.txn(txn).await.unwrap();
         kv.put(by(&token, put("/a/unaudited", ""))).await.unwrap();
         kv.put(by(&token, put("/b/", "hunter2"))).await.unwrap_err();
