@@ -15,6 +15,7 @@ use tailwater_model::{
 
 use crate::hub::Hub;
 use crate::metrics;
+use crate::store::backfill::Backfill;
 use crate::store::demand::WindowDemand;
 use crate::store::version::UnreadValues;
 use crate::store::{Published, Store, segment_bytes};
@@ -284,6 +285,8 @@ impl Follower {
         let hub = self.hub.clone();
         let revision = self.store.cursor().revision;
         hub.window.reset(revision);
+        // A member has the events on its own disk, with an index by key.
+        hub.backfill.store((!hub.config.is_beside_writes).then(|| Arc::new(Backfill::below(revision))));
         self.recent = RecentChunks::default();
         let mut registry = hub.registry.lock();
         let from = registry.matched().next();
@@ -377,9 +380,19 @@ impl Follower {
             // would free them all at once.
             self.hub.published.store(Arc::new(self.store.publish()));
         }
+        self.shrink_backfill(window_bytes_max);
         self.recent.shrink(self.hub.config.watch_memory_bytes_max / 8, now);
         self.hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Makes the backfill give way to the window.
+    fn shrink_backfill(&self, window_bytes_max: usize) {
+        let Hub { backfill, window, .. } = &*self.hub;
+        let room = window_bytes_max.saturating_sub(window.bytes());
+        if backfill.load().as_ref().is_some_and(|kept| !kept.shrink(room, window.floor(), self.store.compacted())) {
+            backfill.store(None);
+        }
     }
 
     /// Applies and publishes frames. Returns the number of events that entered the window.

@@ -13,8 +13,9 @@ use crate::metrics::Flow;
 use crate::read::admission::ListMemory;
 use crate::read::pages::Pages;
 use crate::store::Published;
+use crate::store::backfill::Backfill;
 use crate::store::commit_times::CommitTimes;
-use crate::store::window::Window;
+use crate::store::window::{Piece, Window, WindowQuery};
 use crate::watch::delivery::{UNAVAILABLE, text};
 use crate::watch::encode::NodeIds;
 use crate::watch::history::shared::SharedReads;
@@ -35,6 +36,8 @@ pub(crate) struct Hub {
     pub(crate) published: ArcSwap<Published>,
     /// Written by the tail thread.
     pub(crate) window: Window,
+    /// Filled by the history threads. The tail thread starts one with each window, and drops it.
+    pub(crate) backfill: ArcSwapOption<Backfill>,
     /// Locked by the tail thread while matching events, and by streams while adding or removing a watcher.
     pub(crate) registry: Mutex<Registry>,
     pub(crate) wakeups: Wakeups,
@@ -85,6 +88,7 @@ impl Hub {
             source,
             published: ArcSwap::default(),
             window: Window::default(),
+            backfill: ArcSwapOption::empty(),
             registry: Mutex::default(),
             wakeups: Wakeups::default(),
             memory: StreamMemory::default(),
@@ -123,6 +127,11 @@ impl Hub {
     /// Whether the fanout is serving reads and streams.
     pub(crate) fn is_serving(&self) -> bool {
         self.published.load().serves && !self.is_stopped()
+    }
+
+    /// Reads past events from the window or the backfill. Returns `None` if only the source has them.
+    pub(crate) fn read_memory(&self, query: &WindowQuery<'_>) -> Option<Piece> {
+        self.window.read(&self.published.load().keys, query).or_else(|| self.backfill.load().as_ref()?.read(query))
     }
 
     /// Queues a history read; see [`HistoryQueue::submit`].

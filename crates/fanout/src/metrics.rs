@@ -26,7 +26,7 @@ pub const WATCHERS: &str = "tailwater_fanout_watchers";
 /// `no_leader` or `overrun` (too many requests).
 pub const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
 /// Counter: watches that started below the compacted revision, by `outcome`. The outcome is `resumed`, or the reason
-/// why the watch was cancelled: `changed`, `unknown` (the node has no records for those revisions) or `too_many_keys`.
+/// why the watch was cancelled: `changed` or `unknown` (the node has no records for those revisions).
 const COMPACTED_STARTS_TOTAL: &str = "tailwater_fanout_compacted_starts_total";
 /// Gauge: seconds until quiet watches can be resumed again. Resuming is suspended when revisions may have been reused.
 const QUIET_WATCHES_SUSPENDED_SECONDS: &str = "tailwater_fanout_quiet_watches_suspended_seconds";
@@ -220,6 +220,8 @@ impl Flow {
             let starts = count(&self.compacted_starts[since as usize]);
             counter!(COMPACTED_STARTS_TOTAL, "outcome" => since.name()).absolute(starts);
         }
+        // No range has too many keys, but queries may still select this series.
+        counter!(COMPACTED_STARTS_TOTAL, "outcome" => "too_many_keys").absolute(0);
         counter!(FOLLOW_UPS_TOTAL).absolute(count(&self.follow_ups));
         let labels = BUCKETS.iter().map(|(_, label)| *label).chain(["+Inf"]);
         let mut sum = 0;
@@ -245,7 +247,7 @@ pub(crate) fn report(hub: &Hub) {
     set(RECENT_FRAMES_BYTES, hub.ring.load().as_ref().map_or(0, |ring| ring.hot_bytes()));
     set(STREAMS_BEHIND, lag.streams);
     set(POLLING_STREAMS, hub.wakeups.count_polling(hub.now()));
-    let suspended = hub.published.load().deletes.lock().reuse_left(SystemTime::now());
+    let suspended = hub.published.load().deletes.lock().summary().reuse_left(SystemTime::now());
     gauge!(QUIET_WATCHES_SUSPENDED_SECONDS).set(suspended.as_secs_f64());
     set(GROUPS, hub.registry.lock().groups());
     gauge!(LAG_REVISIONS).set(u32::try_from(load.lag_revisions).unwrap_or(u32::MAX));

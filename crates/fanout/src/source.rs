@@ -160,7 +160,7 @@ impl RelaySource {
         let compacted = || hub.published.load().snapshot.compacted;
         let filter = WatchFilter::default();
         let query = WindowQuery { ranges, filter, from, to, with_prev, bytes_max };
-        let Some(piece) = hub.window.read(&hub.published.load().keys, &query) else {
+        let Some(piece) = hub.read_memory(&query) else {
             let key = Arc::new(ReadKey { ranges: ranges.to_vec(), with_prev, is_recent: false });
             return hub.reads.read(&*hub.source, &key, ReadSpan { from, to, bytes_max }, compacted);
         };
@@ -257,7 +257,7 @@ impl Source for RelaySource {
     }
 
     fn transfer_deletes(&self) -> Option<DeleteSummary> {
-        Some(self.hub.published.load().deletes.lock().clone())
+        Some(self.hub.published.load().deletes.lock().summary().clone())
     }
 
     fn transfer_end(&self) -> Revision {

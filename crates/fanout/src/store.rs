@@ -3,7 +3,9 @@
 //! Invariants: `window floor <= snapshot revision`; a key is in the tree at least while it is live or its newest
 //! version is above the floor; the tree's counts reflect the newest revision.
 
+pub(crate) mod backfill;
 pub(crate) mod commit_times;
+mod deletes;
 pub(crate) mod demand;
 pub(crate) mod keys;
 pub(crate) mod version;
@@ -17,6 +19,7 @@ use parking_lot::Mutex;
 use tailwater_model::{AuthFacts, Cursor, DeleteSummary, Event, EventKind, Fact, Position, Revision, Term};
 
 use crate::ReadSnapshot;
+use crate::store::deletes::Deletes;
 use crate::store::keys::KeyTree;
 use crate::store::version::{KeyNode, UnreadValues};
 use crate::store::window::{Window, WindowEvent};
@@ -33,7 +36,7 @@ pub(crate) struct Published {
     pub(crate) snapshot: Arc<ReadSnapshot>,
     pub(crate) keys: KeyTree,
     /// Shared with the store, so it includes at least all deletes up to this revision.
-    pub(crate) deletes: Arc<Mutex<DeleteSummary>>,
+    pub(crate) deletes: Arc<Mutex<Deletes>>,
     /// The term for response headers. The snapshot's own term can decrease after switching to a source that hasn't
     /// learned of an election yet.
     pub(crate) highest_term: Term,
@@ -52,7 +55,7 @@ impl Published {
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     keys: KeyTree,
-    deletes: Arc<Mutex<DeleteSummary>>,
+    deletes: Arc<Mutex<Deletes>>,
     snapshot: ReadSnapshot,
     highest_term: Term,
     /// The source's revision when the last row was read. The state is consistent once the tail has reached this
@@ -92,7 +95,7 @@ impl Store {
     /// whether it was restored from a backup, so revisions are then assumed to be reused.
     pub(crate) fn begin_deletes(&mut self, summary: Option<DeleteSummary>) {
         let is_unknown = summary.is_none();
-        *self.deletes.lock() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));
+        *self.deletes.lock().summary_mut() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));
         if is_unknown {
             self.note_reused_revisions();
         }
@@ -101,13 +104,13 @@ impl Store {
     /// Records a frame's delete events.
     pub(crate) fn note_deletes(&self, events: &[Arc<Event>]) {
         if events.iter().any(|event| event.kind() == EventKind::Delete) {
-            self.deletes.lock().note(events);
+            self.deletes.lock().summary_mut().note(events);
         }
     }
 
     /// See [`DeleteSummary::note_reuse`].
     pub(crate) fn note_reused_revisions(&self) {
-        self.deletes.lock().note_reuse(self.compacted(), SystemTime::now());
+        self.deletes.lock().summary_mut().note_reuse(self.compacted(), SystemTime::now());
     }
 
     pub(crate) fn cursor(&self) -> Cursor {
@@ -156,9 +159,9 @@ impl Store {
             (newest.revision(), newest.sub()) < (event.revision(), event.sub())
         };
         match event.kind() {
-            EventKind::Put => self.keys.upsert(event.key(), |node| {
+            EventKind::Put => self.keys.upsert(event.key(), event.revision(), true, |node| {
                 let held = self.unread.held(event.clone());
-                let Some(node) = node else { return Some(KeyNode::single(held)) };
+                let Some(node) = node else { return Some(Arc::new(KeyNode::single(held))) };
                 if is_outdated(node) {
                     node.replace(held);
                 }
@@ -193,7 +196,7 @@ impl Store {
     pub(crate) fn apply(&mut self, event: Arc<Event>) -> WindowEvent {
         let live = event.kind() == EventKind::Put;
         let key = event.key();
-        let (version, node, was_live) = match self.keys.get_entry(key) {
+        let (version, node, was_live) = match self.keys.get_to_change(key, event.revision()) {
             Some((node, was_live)) => {
                 let node = node.clone();
                 let version = node.push(event.clone());
@@ -205,7 +208,7 @@ impl Store {
             None => {
                 let (node, version) = KeyNode::new(event.clone());
                 let node = Arc::new(node);
-                self.keys.insert(key, node.clone(), live);
+                self.keys.upsert(key, event.revision(), live, |_| Some(node.clone()));
                 (version, node, false)
             }
         };
@@ -218,7 +221,7 @@ impl Store {
         match fact {
             Fact::Compacted(revision) => {
                 snapshot.compacted = snapshot.compacted.max(*revision);
-                self.deletes.lock().note_compaction(snapshot.compacted, SystemTime::now());
+                self.deletes.lock().summary_mut().note_compaction(snapshot.compacted, SystemTime::now());
             }
             Fact::Auth(auth) => snapshot.auth = Arc::new(auth.clone()),
             Fact::Alarms(alarms) => snapshot.alarms.clone_from(alarms),

@@ -53,9 +53,14 @@ impl DeleteSummary {
     /// considered.
     #[must_use]
     pub fn last_in(&self, range: &KeyRange) -> Revision {
+        self.intervals_in(range).fold(Revision(0), Revision::max)
+    }
+
+    /// Returns the last delete of each interval that overlaps `range`.
+    pub fn intervals_in(&self, range: &KeyRange) -> impl Iterator<Item = Revision> {
         let later = self.intervals.range::<[u8], _>((Excluded(&range.start()[..]), Unbounded));
         let within = later.take_while(|(start, _)| !range.ends_before(start));
-        within.map(|(_, revision)| *revision).fold(self.last_at(range.start()), Revision::max)
+        within.map(|(_, revision)| *revision).chain([self.last_at(range.start())])
     }
 
     /// Records the deletes in `events`. It is safe to record an event twice, or late.

@@ -70,4 +70,6 @@ pub use term_table::TermTable;
 pub use terms::ELECTIONS_MAX;
 #[doc(hidden)]
 pub use transfer::{StoredChunk, TransferPoint};
+#[doc(hidden)]
+pub use tree::LastChange;
 pub use tree::{CountedTree, TreeIter, TreeKey};

@@ -10,13 +10,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::KeyRange;
+use crate::{KeyRange, Revision};
 
+mod changes;
 mod iter;
 mod keys;
 mod node;
 mod prefetch;
 
+pub use changes::LastChange;
 pub use iter::TreeIter;
 use keys::Keys;
 pub use keys::TreeKey;
@@ -148,9 +150,22 @@ impl<V: Clone> CountedTree<V> {
     /// # Panics
     /// Panics if `change` gets `None` and returns no value.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&mut V>) -> (Option<V>, bool)) {
+        self.upsert_at(key, Revision(0), |_| Revision(0), change);
+    }
+
+    /// Like [`CountedTree::upsert`], and records that `key` changes at `revision`. `revision_of` returns the revision of
+    /// any value's last change. A tree that is searched for changes must get all of its entries this way.
+    #[doc(hidden)]
+    pub fn upsert_at(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        revision_of: fn(&V) -> Revision,
+        change: impl FnOnce(Option<&mut V>) -> (Option<V>, bool),
+    ) {
         let mut change = Some(change);
         let mut once = |old: Option<&mut V>| change.take().expect("a key has one place")(old);
-        if let Some((separator, right)) = self.root.upsert(key, &mut once) {
+        if let Some((separator, right)) = self.root.upsert(key, revision, revision_of, &mut once) {
             let left = std::mem::replace(&mut self.root, Child::empty());
             self.root = Child::branch(Keys::of(&separator), vec![left, right]);
         }

@@ -1,40 +1,56 @@
-//! An ordered key tree that can count the keys in a range.
+//! An ordered key tree that can count the keys in a range, and find those that changed since a revision.
 
 use std::sync::Arc;
 
-use tailwater_model::{CountedTree, KeyRange};
+use tailwater_model::{CountedTree, KeyRange, LastChange, Revision};
 
 use crate::store::version::KeyNode;
 
 /// The keys in sorted order. Keys deleted within the window remain, marked as not live. Clones share unchanged nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyTree {
-    tree: CountedTree<Arc<KeyNode>>,
+    tree: CountedTree<Entry>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    node: Arc<KeyNode>,
+    /// The node knows this too, but reading it there would miss the CPU cache for each key.
+    last_change: LastChange,
 }
 
 impl KeyTree {
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<KeyNode>> {
-        self.tree.get(key)
+        self.tree.get(key).map(|entry| &entry.node)
     }
 
-    /// Returns the node for `key`, and whether the key is live.
-    pub(crate) fn get_entry(&self, key: &[u8]) -> Option<(&Arc<KeyNode>, bool)> {
-        self.tree.get_entry(key)
+    /// Records that `key` changes at `revision`. Returns its node, and whether the key is live.
+    pub(crate) fn get_to_change(&mut self, key: &[u8], revision: Revision) -> Option<(&Arc<KeyNode>, bool)> {
+        let (entry, is_live) = self.tree.get_to_change(key, revision)?;
+        entry.last_change.raise(revision);
+        Some((&entry.node, is_live))
     }
 
     /// See [`CountedTree::prefetch`].
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.tree.prefetch(keys, Arc::strong_count);
+        self.tree.prefetch(keys, |entry| Arc::strong_count(&entry.node));
     }
 
-    /// Calls `change` with the key's node, if there is one. For a new key, `change` returns the node, which is added as
-    /// live. For an existing key, it must return `None`.
-    pub(crate) fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&KeyNode>) -> Option<KeyNode>) {
-        self.tree.upsert(key, |node| (change(node.map(|node| &**node)).map(Arc::new), true));
-    }
-
-    pub(crate) fn insert(&mut self, key: &[u8], node: Arc<KeyNode>, live: bool) {
-        self.tree.insert(key, node, live);
+    /// Records that `key` changes at `revision`, and calls `change` with its node, if there is one. For a new key,
+    /// `change` returns the node. For an existing key, it must return `None`.
+    pub(crate) fn upsert(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        is_live: bool,
+        change: impl FnOnce(Option<&KeyNode>) -> Option<Arc<KeyNode>>,
+    ) {
+        let revision_of = |entry: &Entry| entry.last_change.get();
+        self.tree.upsert_at(key, revision, revision_of, |entry| {
+            let entry = entry.inspect(|entry| entry.last_change.raise(revision));
+            let node = change(entry.map(|entry| &*entry.node));
+            (node.map(|node| Entry { node, last_change: LastChange::at(revision) }), is_live)
+        });
     }
 
     /// Sets whether `key` is live. The key must be in the tree.
@@ -58,7 +74,14 @@ impl KeyTree {
 
     /// Iterates in order over the keys in `range` that are greater than `after`, whether live or not.
     pub(crate) fn range_after(&self, range: &KeyRange, after: Option<&[u8]>) -> impl Iterator<Item = &Arc<KeyNode>> {
-        self.tree.range_after(range, after).map(|(_, node, _)| node)
+        self.tree.range_after(range, after).map(|(_, entry, _)| &entry.node)
+    }
+
+    /// Iterates over the keys in `range` that changed at or after `since`, whether live or not. That includes changes
+    /// that aren't published yet. The cost depends on their number, not on the width of the range.
+    pub(crate) fn changed_since(&self, range: &KeyRange, since: Revision) -> impl Iterator<Item = &Arc<KeyNode>> {
+        let near = self.tree.near_changes(range, since).map(|(_, entry, _)| entry);
+        near.filter(move |entry| entry.last_change.get() >= since).map(|entry| &entry.node)
     }
 
     /// Like [`KeyTree::range_after`], but skips keys that aren't live.
@@ -67,6 +90,6 @@ impl KeyTree {
         range: &KeyRange,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = &Arc<KeyNode>> {
-        self.tree.live_range_after(range, after).map(|(_, node, _)| node)
+        self.tree.live_range_after(range, after).map(|(_, entry, _)| &entry.node)
     }
 }

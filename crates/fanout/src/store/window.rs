@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
-use tailwater_model::{HistoryEvent, HistoryPoint, KeyRange, Revision};
+use tailwater_model::{Event, HistoryEvent, HistoryPoint, KeyRange, Revision};
 
 use crate::WatchFilter;
 use crate::store::keys::KeyTree;
@@ -21,11 +21,13 @@ use crate::store::version::{KeyNode, Version};
 use crate::watch::encode::event_field_len;
 
 /// Approximate memory overhead per event, for its version, window entry and tree node.
-const ENTRY_BYTES: usize = 208;
+pub(super) const ENTRY_BYTES: usize = 208;
 /// Visiting one key or version costs about as much as scanning this many events.
-const EVENTS_PER_KEY: usize = 8;
+pub(super) const EVENTS_PER_KEY: usize = 8;
 /// Maximum number of events visited in one step of a scan, matching or not.
-const SCAN_EVENTS_MAX: usize = 8192;
+pub(super) const SCAN_EVENTS_MAX: usize = 8192;
+/// A wide range is scanned for if one of this many next events is in it.
+const PROBED_EVENTS: usize = 16;
 
 /// An event in the window.
 #[derive(Clone, Debug)]
@@ -43,6 +45,14 @@ pub(crate) struct Segment {
     pub(crate) events: Vec<WindowEvent>,
     last: Revision,
     bytes: usize,
+    /// Number of events that entered the window before this segment.
+    events_before: usize,
+}
+
+impl Segment {
+    fn events_from(&self, from: HistoryPoint) -> &[WindowEvent] {
+        &self.events[self.events.partition_point(|event| point(&event.version) < from)..]
+    }
 }
 
 /// A chunk of history: its events, and where the next read continues (`None` at the end).
@@ -72,12 +82,20 @@ pub(crate) struct WindowQuery<'a> {
     pub(crate) bytes_max: usize,
 }
 
+impl WindowQuery<'_> {
+    pub(super) fn matches(&self, event: &Event) -> bool {
+        self.filter.wants(event) && self.ranges.iter().any(|range| range.contains(event.key()))
+    }
+}
+
 /// The window. A single thread appends and evicts, but any thread may read.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     segments: RwLock<VecDeque<Arc<Segment>>>,
     floor: AtomicI64,
     bytes: AtomicUsize,
+    /// Number of events that have ever entered the window.
+    appended: AtomicUsize,
 }
 
 impl Window {
@@ -95,13 +113,15 @@ impl Window {
     pub(crate) fn append(&self, events: Vec<WindowEvent>, segment_bytes: usize) {
         let mut segments = Vec::new();
         let mut current: Option<Segment> = None;
-        for event in events {
+        let appended = self.appended.fetch_add(events.len(), Ordering::Relaxed);
+        for (events_before, event) in (appended..).zip(events) {
             let revision = event.version.revision();
             let bytes = event.version.event().bytes().len() + ENTRY_BYTES;
             if let Some(full) = current.take_if(|s| s.last < revision && s.bytes >= segment_bytes) {
                 segments.push(Arc::new(full));
             }
-            let segment = current.get_or_insert_with(|| Segment { events: Vec::new(), last: revision, bytes: 0 });
+            let segment =
+                current.get_or_insert_with(|| Segment { events: Vec::new(), last: revision, bytes: 0, events_before });
             segment.last = revision;
             segment.bytes += bytes;
             segment.events.push(event);
@@ -140,6 +160,9 @@ impl Window {
     /// Returns the matching events from `query.from` on. Returns `None` if the window doesn't go back that far, or if
     /// the first event's previous value is not in memory. `keys` must be a tree published at or after `query.to`.
     pub(crate) fn read(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Piece> {
+        if self.floor() >= query.from.revision {
+            return None;
+        }
         let piece = match self.collect(keys, query) {
             Some(versions) => pick(keys, versions, query),
             None => self.scan(query),
@@ -148,18 +171,18 @@ impl Window {
         piece.filter(|_| self.floor() < query.from.revision)
     }
 
-    /// Looks up the versions of the keys in the ranges, sorted by revision. This is faster than a scan if, for example,
+    /// Looks up the versions of the ranges' changed keys, sorted by revision. This is faster than a scan if, for example,
     /// a watcher resumes after a minute and watches only a few of the keys written since. Returns `None` if the lookup
     /// would cost about as much as scanning all the events. The cost is also limited to that of one scan step, because
     /// a large result takes several reads, and each of them would look up all remaining versions again.
     fn collect(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Vec<Arc<Version>>> {
         let mut left = self.events_from(query.from.revision).min(SCAN_EVENTS_MAX) / EVENTS_PER_KEY;
         let live: usize = query.ranges.iter().map(|range| keys.count(range)).sum();
-        if live >= left {
+        if left == 0 || (live >= left && self.matches_soon(query)) {
             return None;
         }
         let mut versions = Vec::new();
-        for node in query.ranges.iter().flat_map(|range| keys.range_after(range, None)) {
+        for node in query.ranges.iter().flat_map(|range| keys.changed_since(range, query.from.revision)) {
             left = left.checked_sub(1)?;
             node.collect(query.from, query.to, &mut left, &mut versions)?;
         }
@@ -173,7 +196,15 @@ impl Window {
     fn events_from(&self, revision: Revision) -> usize {
         let segments = self.segments.read();
         let at = segments.partition_point(|segment| segment.last < revision);
-        segments.range(at..).map(|segment| segment.events.len()).sum()
+        segments.get(at).map_or(0, |first| self.appended.load(Ordering::Relaxed) - first.events_before)
+    }
+
+    /// Whether one of the first few events matches, so that a scan is likely to fill its piece quickly.
+    fn matches_soon(&self, query: &WindowQuery<'_>) -> bool {
+        let segments = self.segments.read();
+        let at = segments.partition_point(|segment| segment.last < query.from.revision);
+        let events = segments.range(at..).flat_map(|segment| segment.events_from(query.from));
+        events.take(PROBED_EVENTS).any(|event| query.matches(event.version.event()))
     }
 
     fn scan(&self, query: &WindowQuery<'_>) -> Option<Piece> {
@@ -182,8 +213,7 @@ impl Window {
         let mut scanned = 0;
         let mut from = query.from;
         while let Some(segment) = self.segment_at(from.revision) {
-            let begin = segment.events.partition_point(|e| point(&e.version) < from);
-            for event in &segment.events[begin..] {
+            for event in segment.events_from(from) {
                 let at = point(&event.version);
                 if at.revision > query.to {
                     return Some(piece);
@@ -194,8 +224,7 @@ impl Window {
                 }
                 scanned += 1;
                 let version = &event.version;
-                let key = version.event().key();
-                if !query.filter.wants(version.event()) || !query.ranges.iter().any(|range| range.contains(key)) {
+                if !query.matches(version.event()) {
                     continue;
                 }
                 let prev = if query.with_prev { version.before() } else { None };
@@ -279,7 +308,7 @@ pub(crate) fn point(version: &Version) -> HistoryPoint {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_model::{Cursor, Envelope, Event, EventKind, LeaseId};
+    use tailwater_model::{Cursor, Envelope, EventKind, LeaseId};
 
     use super::*;
     use crate::store::Store;
@@ -372,6 +401,25 @@ mod tests {
             bytes_max: 1,
         };
         assert!(window.collect(&keys, &all).is_none(), "many are scanned for");
+    }
+
+    #[test]
+    fn a_wide_range_with_few_changes_is_not_scanned_for() {
+        let (mut store, window) = written(5000, 5000, usize::MAX);
+        for revision in 5000..9000 {
+            let key = if revision % 1000 == 500 { "busy/014" } else { "other" };
+            window.append(vec![store.apply(Arc::new(Event::delete(Revision(revision), 0, key.as_bytes(), None)))], 1);
+        }
+        assert_eq!(window.events_from(Revision(5000)), 4000);
+        let query = WindowQuery {
+            ranges: &[KeyRange::prefixed("busy/".into())],
+            filter: WatchFilter::default(),
+            from: HistoryPoint { revision: Revision(5000), sub: 0 },
+            to: Revision(8999),
+            with_prev: false,
+            bytes_max: 1000,
+        };
+        assert_eq!(window.collect(&store.publish().keys, &query).map(|found| found.len()), Some(4));
     }
 
     #[test]

@@ -8,7 +8,9 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tailwater_model::{HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision};
 
+use crate::WatchFilter;
 use crate::hub::Hub;
+use crate::store::window::{Piece, WindowQuery};
 use crate::watch::inbox::Inbox;
 
 pub(crate) mod shared;
@@ -170,28 +172,12 @@ impl HistoryQueue {
 
     /// Runs the read for the first uncancelled job, and completes all jobs that the result covers.
     fn serve(&self, hub: &Hub, key: Arc<ReadKey>, mut jobs: VecDeque<Job>) {
-        let compacted = || hub.published.load().snapshot.compacted;
         jobs.retain(Job::is_wanted);
-        let mut left = VecDeque::new();
-        if let Some(first) = jobs.pop_front() {
-            let answer = hub.reads.read(&*hub.source, &key, first.span, compacted);
-            match &answer {
-                Err(HistoryError::Unavailable(reason)) => {
-                    for job in jobs {
-                        job.answer(Err(HistoryError::Unavailable(reason.clone())));
-                    }
-                }
-                _ => {
-                    for job in jobs {
-                        match hub.reads.kept(&key, job.span, compacted()) {
-                            Some(answer) => job.answer(answer),
-                            None => left.push_back(job),
-                        }
-                    }
-                }
-            }
-            first.answer(answer);
-        }
+        let left = match jobs.front().map(|first| fill_towards(hub, &key, first.span.from)) {
+            Some(Ok(true)) => answer_from_memory(hub, &key, jobs),
+            Some(Err(HistoryError::Unavailable(reason))) => fail(jobs, &reason),
+            _ => answer_from_source(hub, &key, jobs),
+        };
         let mut queue = self.queue.lock();
         if queue.stopped {
             return;
@@ -208,4 +194,52 @@ impl HistoryQueue {
         queue.turns.clear();
         self.changed.notify_all();
     }
+}
+
+/// Extends the backfill, if there is one. Returns whether it has `from`, or has come closer to it.
+fn fill_towards(hub: &Hub, key: &Arc<ReadKey>, from: HistoryPoint) -> Result<bool, HistoryError> {
+    let backfill = hub.backfill.load_full().filter(|_| !key.is_recent);
+    backfill.map_or(Ok(false), |backfill| backfill.extend(hub, key, from))
+}
+
+/// Answers the jobs that the backfill covers, and returns the others.
+fn answer_from_memory(hub: &Hub, key: &ReadKey, jobs: VecDeque<Job>) -> VecDeque<Job> {
+    answer_each(jobs, |ReadSpan { from, to, bytes_max }| {
+        let filter = WatchFilter::default();
+        let query = WindowQuery { ranges: &key.ranges, filter, from, to, with_prev: key.with_prev, bytes_max };
+        let Piece { events, next } = hub.read_memory(&query)?;
+        Some(Ok(HistoryChunk { events, next, compacted: hub.published.load().snapshot.compacted }))
+    })
+}
+
+/// Reads for the first job. Returns the jobs that the result doesn't cover.
+fn answer_from_source(hub: &Hub, key: &Arc<ReadKey>, mut jobs: VecDeque<Job>) -> VecDeque<Job> {
+    let compacted = || hub.published.load().snapshot.compacted;
+    let Some(first) = jobs.pop_front() else { return jobs };
+    let answer = hub.reads.read(&*hub.source, key, first.span, compacted);
+    let left = match &answer {
+        Err(HistoryError::Unavailable(reason)) => fail(jobs, reason),
+        _ => answer_each(jobs, |span| hub.reads.kept(key, span, compacted())),
+    };
+    first.answer(answer);
+    left
+}
+
+fn fail(jobs: VecDeque<Job>, reason: &str) -> VecDeque<Job> {
+    answer_each(jobs, |_| Some(Err(HistoryError::Unavailable(reason.to_owned()))))
+}
+
+/// Returns the jobs for which `answer` has nothing.
+fn answer_each(
+    jobs: VecDeque<Job>,
+    answer: impl Fn(ReadSpan) -> Option<Result<HistoryChunk, HistoryError>>,
+) -> VecDeque<Job> {
+    let mut left = VecDeque::new();
+    for job in jobs {
+        match answer(job.span) {
+            Some(answer) => job.answer(answer),
+            None => left.push_back(job),
+        }
+    }
+    left
 }

@@ -2,7 +2,7 @@
 
 use super::keys::TreeKey;
 use super::node::{Branch, Child, Leaf, Node};
-use crate::KeyRange;
+use crate::{KeyRange, Revision};
 
 /// An iterator over entries in key order. Yields each entry's key, value and live flag.
 pub struct TreeIter<'a, V> {
@@ -14,11 +14,13 @@ pub struct TreeIter<'a, V> {
     is_inside: bool,
     range: KeyRange,
     live_only: bool,
+    /// Subtrees whose last change is before this revision are skipped.
+    since: Revision,
 }
 
 impl<'a, V> TreeIter<'a, V> {
     pub(super) fn new(root: &'a Child<V>, range: KeyRange, after: Option<&[u8]>, live_only: bool) -> Self {
-        let mut iter = Self { path: Vec::new(), leaf: None, is_inside: false, range, live_only };
+        let mut iter = Self { path: Vec::new(), leaf: None, is_inside: false, range, live_only, since: Revision(0) };
         if iter.range.is_empty() {
             return iter;
         }
@@ -44,6 +46,10 @@ impl<'a, V> TreeIter<'a, V> {
         }
     }
 
+    pub(super) fn changed_since(self, since: Revision) -> Self {
+        Self { since, ..self }
+    }
+
     /// Advances to the next leaf that may hold a matching entry.
     fn next_leaf(&mut self) -> Option<(&'a Leaf<V>, usize)> {
         loop {
@@ -54,7 +60,7 @@ impl<'a, V> TreeIter<'a, V> {
                 continue;
             };
             *place += 1;
-            if self.live_only && child.live == 0 {
+            if (self.live_only && child.live == 0) || child.last_change.get() < self.since {
                 continue;
             }
             match child.node.as_ref() {

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use super::changes::LastChange;
 use super::keys::Keys;
+use crate::Revision;
 
 /// Maximum number of entries in a leaf or children in a branch. A leaf keeps its live flags in one 64-bit word.
 pub(super) const WIDTH_MAX: usize = 64;
@@ -20,11 +22,13 @@ pub(super) struct Child<V> {
     pub(super) node: Arc<Node<V>>,
     pub(super) len: usize,
     pub(super) live: usize,
+    /// No entry of the subtree has changed after this revision.
+    pub(super) last_change: LastChange,
 }
 
 impl<V> Clone for Child<V> {
     fn clone(&self) -> Self {
-        Self { node: Arc::clone(&self.node), len: self.len, live: self.live }
+        Self { node: Arc::clone(&self.node), len: self.len, live: self.live, last_change: self.last_change.clone() }
     }
 }
 
@@ -53,6 +57,10 @@ pub(super) struct Branch<V> {
 /// The low `count` bits.
 fn low_bits(count: usize) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
+}
+
+fn latest(revisions: impl Iterator<Item = Revision>) -> LastChange {
+    LastChange::at(revisions.max().unwrap_or_default())
 }
 
 impl<V> Node<V> {
@@ -140,13 +148,14 @@ impl<V> Child<V> {
     fn leaf(leaf: Leaf<V>) -> Self {
         let len = leaf.keys.len();
         let live = leaf.live.count_ones() as usize;
-        Self { node: Arc::new(Node::Leaf(leaf)), len, live }
+        Self { node: Arc::new(Node::Leaf(leaf)), len, live, last_change: LastChange::default() }
     }
 
     pub(super) fn branch(separators: Keys, children: Vec<Self>) -> Self {
         let len = children.iter().map(|child| child.len).sum();
         let live = children.iter().map(|child| child.live).sum();
-        Self { node: Arc::new(Node::Branch(Branch { separators, children })), len, live }
+        let last_change = latest(children.iter().map(|child| child.last_change.get()));
+        Self { node: Arc::new(Node::Branch(Branch { separators, children })), len, live, last_change }
     }
 
     /// Looks up a key in this node's subtree. Returns its value and whether it is live.
@@ -181,15 +190,22 @@ impl<V> Child<V> {
 
 impl<V: Clone> Child<V> {
     /// Updates or inserts an entry. If the node splits, returns the separator and the new right sibling.
-    pub(super) fn upsert(&mut self, key: &[u8], change: &mut Change<'_, V>) -> Option<(Key, Self)> {
-        let split = match Arc::make_mut(&mut self.node) {
+    pub(super) fn upsert(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        revision_of: fn(&V) -> Revision,
+        change: &mut Change<'_, V>,
+    ) -> Option<(Key, Self)> {
+        self.last_change.raise(revision);
+        let mut split = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => upsert_leaf(leaf, key, change),
             Node::Branch(branch) => {
                 let place = branch.child_of(key);
                 let child = &mut branch.children[place];
                 let other_len = self.len - child.len;
                 let other_live = self.live - child.live;
-                let Some(split) = child.upsert(key, change) else {
+                let Some(split) = child.upsert(key, revision, revision_of, change) else {
                     self.len = other_len + child.len;
                     self.live = other_live + child.live;
                     return None;
@@ -198,7 +214,18 @@ impl<V: Clone> Child<V> {
             }
         };
         self.recount();
+        if let Some((_, right)) = &mut split {
+            self.find_last_change(revision_of);
+            right.find_last_change(revision_of);
+        }
         split
+    }
+
+    fn find_last_change(&mut self, revision_of: fn(&V) -> Revision) {
+        self.last_change = match self.node.as_ref() {
+            Node::Leaf(leaf) => latest(leaf.values.iter().map(revision_of)),
+            Node::Branch(branch) => latest(branch.children.iter().map(|child| child.last_change.get())),
+        };
     }
 
     /// Removes the entry for `key`, which must exist.
@@ -318,4 +345,5 @@ fn merge<V: Clone>(left: &mut Child<V>, separator: &[u8], right: Child<V>) {
     }
     left.len += right.len;
     left.live += right.live;
+    left.last_change.raise(right.last_change.get());
 }

@@ -1,18 +1,20 @@
-//! Decides whether a watch that starts below the compacted revision may continue, because it has missed nothing.
+//! Proves from memory that a range has had no events since a revision.
 //!
-//! This requires proof that the watched range has had no events since the start revision. Puts can be detected from the
-//! live keys, and deletes from the delete summary. Without proof, the watch is cancelled as in etcd.
+//! Puts show in the live keys, and deletes in the delete summary. With proof, a watch that starts below the window needs
+//! no history, and one that starts below the compacted revision may continue. Without proof, the first reads history,
+//! and the second is cancelled as in etcd.
 
 use std::sync::atomic::Ordering;
 
-use tailwater_model::{CellTable, KeyRange, Revision};
+use tailwater_model::{CellTable, HistoryPoint, KeyRange, Revision};
 
+use super::first_of;
 use crate::hub::Hub;
 use crate::store::Published;
+use crate::store::window::Piece;
 
-/// Maximum number of keys to visit. Visiting them is far cheaper than having the client list the range again, but it
-/// blocks a thread.
-const KEYS_MAX: usize = 50_000;
+/// Maximum number of changed keys to visit for a proof that they all changed within the window.
+const CHANGED_KEYS_MAX: usize = 256;
 
 /// Whether a range is known to have changed since a given revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,35 +25,24 @@ pub(crate) enum Since {
     Changed,
     /// The revision is at or below the delete summary's floor.
     Unknown,
-    TooManyKeys,
 }
 
 impl Since {
-    pub(crate) const ALL: [Self; 4] = [Self::Quiet, Self::Changed, Self::Unknown, Self::TooManyKeys];
+    pub(crate) const ALL: [Self; 3] = [Self::Quiet, Self::Changed, Self::Unknown];
 
     /// Determines whether `range` has changed at or after revision `start`.
     pub(super) fn of(published: &Published, range: &KeyRange, start: Revision) -> Self {
-        let (floor, last_delete) = {
-            let deletes = published.deletes.lock();
-            (deletes.floor(), deletes.last_in(range))
-        };
-        let moved = published.snapshot.cells.as_deref().map_or(Revision(0), last_change);
         // No client resumes at revision 1. Clients watch from there only to learn the compacted revision.
-        if start <= floor.max(moved).max(Revision(1)) {
+        let Some(has_deletes) = has_deletes(published, range, start).filter(|_| start > Revision(1)) else {
             return Self::Unknown;
-        }
-        let live = published.keys.count(range);
+        };
         // For a single key that is live, the imprecise delete summary can be ignored. If the key was deleted, it has
         // been put again since, and the check for puts below detects that.
-        let is_live_key = matches!(range, KeyRange::Key(_)) && live == 1;
-        if last_delete >= start && !is_live_key {
+        let is_live_key = || matches!(range, KeyRange::Key(_)) && published.keys.count(range) == 1;
+        if has_deletes && !is_live_key() {
             return Self::Changed;
         }
-        if live > KEYS_MAX {
-            return Self::TooManyKeys;
-        }
-        let mut keys = published.keys.live_range_after(range, None);
-        if keys.any(|key| key.newest().revision() >= start) { Self::Changed } else { Self::Quiet }
+        if published.keys.changed_since(range, start).next().is_some() { Self::Changed } else { Self::Quiet }
     }
 
     /// The label value used in metrics.
@@ -60,9 +51,44 @@ impl Since {
             Self::Quiet => "resumed",
             Self::Changed => "changed",
             Self::Unknown => "unknown",
-            Self::TooManyKeys => "too_many_keys",
         }
     }
+}
+
+/// Whether a key in or near `range` was deleted at or after `start`. Returns `None` if that is unknown.
+fn has_deletes(published: &Published, range: &KeyRange, start: Revision) -> Option<bool> {
+    let moved = published.snapshot.cells.as_deref().map_or(Revision(0), last_change);
+    let mut deletes = published.deletes.lock();
+    (start > deletes.summary().floor().max(moved)).then(|| deletes.last_in(range) >= start)
+}
+
+/// Answers a read that starts below the window, if `range` has no events there. The empty piece ends at the published
+/// revision `to`, or where the window begins.
+pub(super) fn skip(hub: &Hub, range: &KeyRange, from: HistoryPoint, to: Revision) -> Option<Piece> {
+    let floor = hub.window.floor();
+    if from.revision > floor {
+        return None;
+    }
+    let published = hub.published.load();
+    // Revision 1 has no events.
+    let start = from.revision.max(Revision(2));
+    let quiet_until = match Since::of(&published, range, start) {
+        Since::Quiet => to,
+        // The versions at a floor may be gone once it has moved.
+        Since::Changed if is_quiet_until(&published, range, start, floor) && hub.window.floor() == floor => floor,
+        Since::Changed | Since::Unknown => return None,
+    };
+    Some(Piece { events: Vec::new(), next: (quiet_until < to).then(|| first_of(quiet_until.next())) })
+}
+
+/// Whether `range` has had no events from `start` up to the window's `floor`.
+fn is_quiet_until(published: &Published, range: &KeyRange, start: Revision, floor: Revision) -> bool {
+    let mut changed = published.keys.changed_since(range, start);
+    let mut at_floor = changed.by_ref().take(CHANGED_KEYS_MAX).filter_map(|key| key.live_at(floor));
+    floor <= published.revision()
+        && has_deletes(published, range, start) == Some(false)
+        && at_floor.all(|put| put.revision() < start)
+        && changed.next().is_none()
 }
 
 /// Whether a watch from `start` would go on, rather than be cancelled as compacted. For keys that this fanout doesn't

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
 
-use super::{Delivery, Step, UNAVAILABLE, Watcher, answer_at, before, first_of, text};
+use super::{Delivery, Step, UNAVAILABLE, Watcher, answer_at, before, first_of, quiet, text};
 use crate::StreamEnd;
 use crate::metrics;
 use crate::store::Published;
@@ -275,13 +275,14 @@ impl Delivery {
         }
     }
 
-    /// Reads past events from the window if possible, otherwise from history on another thread.
+    /// Reads past events from memory if possible, otherwise from history on another thread.
     fn fetch(&mut self, wanted: &Wanted) -> Result<Fetch, StreamEnd> {
         let Wanted { watch_id, from, to, with_prev, bytes_max, .. } = *wanted;
         let range = wanted.group.key().range();
         let filter = wanted.group.key().filter();
         let query = WindowQuery { ranges: std::slice::from_ref(&range), filter, from, to, with_prev, bytes_max };
-        if let Some(piece) = self.hub.window.read(&self.hub.published.load().keys, &query) {
+        if let Some(piece) = quiet::skip(&self.hub, &range, from, to).or_else(|| self.hub.read_memory(&query)) {
+            self.job.take_if(|job| job.watch_id == watch_id);
             return Ok(Fetch::Read(piece, to));
         }
         if let Some(job) = self.job.take() {

@@ -70,11 +70,11 @@ impl Kept {
     }
 }
 
-fn point(found: &HistoryEvent) -> HistoryPoint {
+pub(crate) fn point(found: &HistoryEvent) -> HistoryPoint {
     HistoryPoint { revision: found.event.revision(), sub: found.event.sub() }
 }
 
-fn bytes_of(found: &HistoryEvent) -> usize {
+pub(crate) fn bytes_of(found: &HistoryEvent) -> usize {
     found.event.bytes().len() + found.prev.as_ref().map_or(0, |prev| prev.bytes().len())
 }
 
