@@ -152,9 +152,11 @@ impl Hub {
     }
 
     /// The memory threshold below which streams get full-size chunks: a quarter of the limit, after subtracting socket
-    /// buffers.
+    /// buffers. Thousands of connections reserve more than the whole limit, but hardly use it. So streams keep an eighth,
+    /// without which they would send every event in tiny pieces.
     pub(crate) fn ample_bytes(&self) -> usize {
-        self.config.watch_memory_bytes_max.saturating_sub(self.memory.sockets.load(Ordering::Relaxed)) / 4
+        let limit = self.config.watch_memory_bytes_max;
+        limit.saturating_sub(self.memory.sockets.load(Ordering::Relaxed)).max(limit / 8) / 4
     }
 
     /// Returns the size limit for a stream's next piece of output, in bytes.

@@ -1,6 +1,7 @@
 //! Accepts connections on the client ports and passes their requests to the gateway.
 
 mod addresses;
+mod arrivals;
 pub(crate) mod connection;
 pub(crate) mod front;
 pub(crate) mod listener;

@@ -71,6 +71,8 @@ impl Door {
     /// [`Rejected::log_peer`] log the reason as etcd does.
     pub async fn accept(&self, stream: TcpStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
         let Some(tls) = &self.tls else { return Ok(Accepted { stream: Stream::Plain(stream), peer: None }) };
+        // The handshake's time starts only now, because a busy server may get to the first bytes late.
+        in_time(async { stream.readable().await.map_err(|error| Refusal::early(Cause::Io(error))) }, remote).await?;
         let entering = async {
             if self.is_plain && !begins_with_tls(&stream).await.map_err(|error| Refusal::early(Cause::Io(error)))? {
                 return Ok(Accepted { stream: Stream::Plain(stream), peer: None });
@@ -115,10 +117,10 @@ impl Arrival for UnixStream {
     }
 }
 
-async fn in_time(
-    entering: impl Future<Output = Result<Accepted, Box<Refusal>>>,
+async fn in_time<T>(
+    entering: impl Future<Output = Result<T, Box<Refusal>>>,
     remote: SocketAddr,
-) -> Result<Accepted, Rejected> {
+) -> Result<T, Rejected> {
     let entered = tokio::time::timeout(HANDSHAKE_MAX, entering).await;
     let entered = entered.unwrap_or_else(|_| Err(Refusal::early(Cause::Slow)));
     entered.map_err(|refusal| Rejected::new(remote, refusal))

@@ -15,7 +15,7 @@
 //!   within its validity period, is not revoked, and has an allowed name.
 //! - Every connection uses the same validator, which never accepts a chain that Go's `crypto/x509` rejects.
 //! - Sessions are never resumed, so each connection's certificate is checked against the current files.
-//! - A handshake ends within [`HANDSHAKE_MAX`].
+//! - A handshake begins within [`HANDSHAKE_MAX`], and takes at most that long.
 
 mod certificate;
 mod client;

@@ -24,6 +24,13 @@ impl Backoff {
         pause
     }
 
+    /// Records a failure and sleeps for 50 % to 100 % of the delay, so that nodes that failed together don't all retry
+    /// together.
+    #[doc(hidden)]
+    pub async fn wait(&mut self) {
+        tokio::time::sleep(self.pause().mul_f64(rand::random_range(0.5..=1.0))).await;
+    }
+
     /// Resets the delay to its minimum after a successful attempt.
     pub fn reset(&mut self) {
         self.next = self.min;
@@ -33,6 +40,18 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_differ_and_never_exceed_the_pause() {
+        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
+        let mut waits = std::collections::BTreeSet::new();
+        for _ in 0..50 {
+            let begun = tokio::time::Instant::now();
+            backoff.wait().await;
+            waits.insert(begun.elapsed().as_millis());
+        }
+        assert!(waits.len() > 10 && waits.iter().all(|wait| (500..=1001).contains(wait)), "{waits:?}");
+    }
 
     #[test]
     fn the_pause_doubles_up_to_the_maximum_until_reset() {

@@ -108,7 +108,7 @@ pub enum ConnectError {
 /// # Errors
 /// See [`ConnectError`].
 pub async fn connect(url: &str, config: &LinkConfig) -> Result<Channel, ConnectError> {
-    open(url, config, CancellationToken::new(), Received::default()).await
+    open(url, config, CancellationToken::new(), Received::default(), usize::MAX).await
 }
 
 /// Like [`connect`], but also counts the bytes received.
@@ -117,7 +117,16 @@ pub async fn connect(url: &str, config: &LinkConfig) -> Result<Channel, ConnectE
 /// See [`ConnectError`].
 pub(crate) async fn connect_counting(url: &str, config: &LinkConfig) -> Result<(Channel, Received), ConnectError> {
     let received = Received::default();
-    Ok((open(url, config, CancellationToken::new(), received.clone()).await?, received))
+    Ok((open(url, config, CancellationToken::new(), received.clone(), usize::MAX).await?, received))
+}
+
+/// Like [`connect_counting`], but the channel never connects again, so all of its calls reach the same process.
+///
+/// # Errors
+/// See [`ConnectError`].
+pub(crate) async fn connect_once(url: &str, config: &LinkConfig) -> Result<(Channel, Received), ConnectError> {
+    let received = Received::default();
+    Ok((open(url, config, CancellationToken::new(), received.clone(), 1).await?, received))
 }
 
 /// A count of received bytes, including those of messages that are still incomplete.
@@ -159,7 +168,7 @@ impl Received {
 pub(crate) async fn connect_for_session(url: &str, config: &LinkConfig) -> Result<(Channel, DropGuard), ConnectError> {
     let cut = CancellationToken::new();
     let guard = cut.clone().drop_guard();
-    Ok((open(url, config, cut, Received::default()).await?, guard))
+    Ok((open(url, config, cut, Received::default(), usize::MAX).await?, guard))
 }
 
 /// Returns the root cause of an error. The outer errors only say that something failed.
@@ -176,6 +185,7 @@ async fn open(
     config: &LinkConfig,
     cut: CancellationToken,
     received: Received,
+    connections_max: usize,
 ) -> Result<Channel, ConnectError> {
     let bad = |reason: String| ConnectError::Url { url: url.to_owned(), reason };
     let target = target_of(url, config).map_err(|reason| bad(reason.to_owned()))?;
@@ -191,8 +201,11 @@ async fn open(
     let greeted = CancellationToken::new();
     let link = config.clone();
     let greeting = greeted.clone();
+    let mut connections = 0..connections_max;
     let connector = tower::service_fn(move |_: Uri| {
-        dial(target.clone(), link.clone(), cut.clone(), received.clone(), greeting.clone().drop_guard())
+        let is_allowed = connections.next().is_some();
+        let dialling = dial(target.clone(), link.clone(), cut.clone(), received.clone(), greeting.clone().drop_guard());
+        async move { if is_allowed { dialling.await } else { Err(io::ErrorKind::NotConnected.into()) } }
     });
     let channel = endpoint.connect_with_connector(connector).await.map_err(|source| {
         match innermost(&source).downcast_ref().map(io::Error::kind) {

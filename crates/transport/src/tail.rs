@@ -29,7 +29,7 @@ mod uplink;
 pub use codec::CodecError;
 pub(crate) use copy::copy_counting;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
-pub use delegated_auth::fetch_authenticated;
+pub use delegated_auth::{LoginLink, fetch_authenticated};
 pub(crate) use describe::explain;
 pub use describe::{DescribeClient, DescribeFailed, fetch_report};
 pub use description::{ClusterReport, NodeReport, RejectedNode};

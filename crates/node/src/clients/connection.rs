@@ -128,7 +128,8 @@ pub(crate) async fn serve(
             let mut builder = http1::Builder::new();
             // No timeout, because clients may keep idle connections in their pools indefinitely.
             builder.timer(TokioTimer::new()).header_read_timeout(None);
-            end.serve(pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades())).await;
+            // Boxed, so that HTTP/2 connections don't pay for its size.
+            end.serve(Box::pin(builder.serve_connection(TokioIo::new(stream), service).with_upgrades()).as_mut()).await;
         }
     }
 }

@@ -17,13 +17,14 @@ use tokio::task::JoinHandle;
 use tokio::time::error::Elapsed;
 use tokio_util::task::TaskTracker;
 
+use crate::clients::arrivals::Arrivals;
 use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
 use crate::config::connections::ConnectionLimits;
 use crate::config::{Listen, Place};
 
-/// Maximum number of connections waiting to be accepted.
-const BACKLOG: i32 = 1024;
+/// Maximum number of connections waiting to be accepted. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 65_535;
 /// Maximum number of unsent bytes that the kernel queues for a peer. Heartbeats and pings never wait behind more than
 /// this.
 const UNSENT_BYTES: u32 = 64 << 10;
@@ -140,6 +141,7 @@ impl Connections {
 
     async fn accept_from(mut self, mut acceptor: Acceptor<impl Listening>, door: Door) {
         let mut brief = Brief::default();
+        let mut arrivals = Arrivals::default();
         loop {
             let (stream, peer) = tokio::select! {
                 accepted = acceptor.accept() => accepted,
@@ -148,7 +150,7 @@ impl Connections {
             let (counted, held, addresses) = self.front.addresses.open(peer.ip());
             if let Some(permit) = acceptor.admit_fairly(&stream, peer, held, addresses) {
                 let serving = permit.hold_during(self.serve(self.surface, (door.clone(), stream, peer)));
-                self.tracker.spawn(serving.map(|()| drop(counted)));
+                self.tracker.spawn(arrivals.admit(serving).map(|()| drop(counted)));
             } else if self.surface.is_for_both()
                 && let Some(permit) = Caller::Probe.admit(&stream)
             {

@@ -210,11 +210,8 @@ impl FanoutNode {
         gateway.forward_snapshots(Box::new(move || Box::pin(elsewhere.clone().current())));
         gateway.forward_stale_snapshots(Box::new(move || Box::pin(stale.clone().stale())));
         let seen = fanout.clone();
-        let members = directory.clone();
-        let link = self.config.link();
-        gateway.forward_logins(Box::new(move |shown| {
-            Box::pin(logins::ask(seen.snapshot(), members.clone(), link.clone(), shown))
-        }));
+        let logins = logins::Forwarder::new(directory.clone(), self.config.link());
+        gateway.forward_logins(Box::new(move |shown| Box::pin(logins.clone().ask(seen.snapshot(), shown))));
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
         let members =

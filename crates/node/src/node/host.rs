@@ -27,9 +27,8 @@ use crate::config::connections::ConnectionLimits;
 use crate::config::{Config, Listen, PEER_FLAG, explain};
 use crate::startup::welcome;
 
-/// Average delay between draining one connection and the next on shutdown. The delays add up to at most one second.
+/// Average delay between draining one connection and the next on shutdown.
 const DRAIN_STEP: Duration = Duration::from_millis(10);
-const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Sockets and runtimes.
 pub(crate) struct Host {
@@ -136,7 +135,8 @@ impl Host {
     /// then its watches end. `end_streams` is called after all connections have been notified.
     pub(crate) fn drain(self, end_streams: impl FnOnce()) {
         let count = u32::try_from(self.connections.len()).unwrap_or(u32::MAX);
-        let within = DRAIN_STEP.saturating_mul(count).min(DRAIN_MAX).min(self.drain_grace / 2);
+        // The last quarter is for the calls of the last connections.
+        let within = DRAIN_STEP.saturating_mul(count).min(self.drain_grace / 4 * 3);
         self.draining.send_replace(Draining::Within(within));
         self.connections.close();
         let is_in_time = self.control.block_on(async {

@@ -1,22 +1,31 @@
 //! Handles logins on nodes that hold only redacted secrets. Such a node asks a member or relay that has the real
 //! secrets to check the credentials.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, ReadSnapshot};
 use tailwater_gateway::{AuthDelegate, AuthTeller, Code, Fault};
 use tailwater_model::{Fact, Member, Source as _};
-use tailwater_transport::{Directory, HashFailed, LinkConfig, LoginChecker, fetch_authenticated};
+use tailwater_transport::{Directory, HashFailed, LinkConfig, LoginChecker, LoginLink};
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::peers::in_turn;
 use crate::peers::snapshots::{fault, status};
 
 /// Per-node timeout, long enough to allow for password checks queuing up on that node.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A check leaves the shared connection if that is silent for this long, or takes this long to open.
+const SILENCE_MAX: Duration = Duration::from_millis(700);
+/// Logins wait in one of this many queues, by the user's name, so that one user's crowd doesn't delay the others.
+const QUEUES: u8 = 64;
+/// Maximum number of checks in flight for each queue.
+const CHECKS_MAX: usize = 64;
 
 /// The auth state of a member, with or without a read plane.
 pub(crate) fn of_member(source: LocalSource) -> AuthTeller {
@@ -57,29 +66,78 @@ fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
     nodes
 }
 
-/// Tries each node in turn until one of them can check the client's credentials.
-///
-/// # Errors
-/// Fails if no node can check the credentials. The last failure is converted into a client error.
-pub(crate) async fn ask(
-    seen: Arc<ReadSnapshot>,
+/// Has other nodes check credentials. All checks share one connection for as long as it works.
+pub(crate) struct Forwarder {
     directory: Arc<Directory>,
     link: LinkConfig,
-    shown: Shown,
-) -> Result<Option<Authenticated>, Fault> {
-    let cluster_id = directory.cluster_id();
-    let link = &link;
-    let question = |url: String| {
-        let asked = (seen.cursor.position, shown.clone());
-        async move { fetch_authenticated(&url, cluster_id, asked, TIMEOUT, link).await }
-    };
-    let nodes = preferred(directory.members(), &seen);
-    in_turn::ask_among(nodes, cluster_id, link, question, |_| false).await.map_err(|failed| match failed {
-        HashFailed::Failed(status) if status.code() != tonic::Code::Unimplemented => fault(&status),
-        failed => {
-            Fault::Other(Code::Unavailable, format!("tailwater: no member is available to check logins: {failed}"))
+    shared: Mutex<Arc<OnceCell<LoginLink>>>,
+    /// The last queue is for tokens.
+    queues: Vec<Semaphore>,
+    hasher: RandomState,
+}
+
+impl Forwarder {
+    pub(crate) fn new(directory: Arc<Directory>, link: LinkConfig) -> Arc<Self> {
+        let queues = (0..=QUEUES).map(|_| Semaphore::new(CHECKS_MAX)).collect();
+        Arc::new(Self { directory, link, shared: Mutex::default(), queues, hasher: RandomState::new() })
+    }
+
+    /// # Errors
+    /// Fails if no node can check the credentials. The last failure is converted into a client error.
+    pub(crate) async fn ask(
+        self: Arc<Self>,
+        seen: Arc<ReadSnapshot>,
+        shown: Shown,
+    ) -> Result<Option<Authenticated>, Fault> {
+        let queue = match &shown {
+            Shown::Password { name, .. } => self.hasher.hash_one(name).to_le_bytes()[0] % QUEUES,
+            Shown::Token(_) => QUEUES,
+        };
+        let _turn = self.queues[usize::from(queue)].acquire().await;
+        if let Ok(answer) = Box::pin(self.ask_shared(&seen, shown.clone())).await {
+            return Ok(answer);
         }
-    })
+        Box::pin(self.ask_in_turn(&seen, &shown)).await.map_err(|failed| match failed {
+            HashFailed::Failed(status) if status.code() != tonic::Code::Unimplemented => fault(&status),
+            failed => {
+                Fault::Other(Code::Unavailable, format!("tailwater: no member is available to check logins: {failed}"))
+            }
+        })
+    }
+
+    async fn ask_shared(&self, seen: &ReadSnapshot, shown: Shown) -> Result<Option<Authenticated>, HashFailed> {
+        let shared = self.shared.lock().clone();
+        let opening = shared.get_or_try_init(|| Box::pin(self.in_turn(seen, |url| self.open(url))));
+        let link = tokio::time::timeout(SILENCE_MAX, opening).await.map_err(|_| HashFailed::Silent)??;
+        tokio::select! {
+            answer = link.check(seen.cursor.position, shown) => answer,
+            () = link.silent_for(SILENCE_MAX) => Err(HashFailed::Silent),
+        }
+    }
+
+    /// Tries each node until one can check the credentials. Its connection becomes the shared one.
+    async fn ask_in_turn(&self, seen: &ReadSnapshot, shown: &Shown) -> Result<Option<Authenticated>, HashFailed> {
+        let question = |url| async move {
+            let link = self.open(url).await?;
+            let answer = link.check(seen.cursor.position, shown.clone()).await?;
+            *self.shared.lock() = Arc::new(link.into());
+            Ok(answer)
+        };
+        self.in_turn(seen, question).await
+    }
+
+    async fn open(&self, url: String) -> Result<LoginLink, HashFailed> {
+        LoginLink::open(&url, self.directory.cluster_id(), TIMEOUT, &self.link).await
+    }
+
+    async fn in_turn<A, F: Future<Output = Result<A, HashFailed>>>(
+        &self,
+        seen: &ReadSnapshot,
+        question: impl Fn(String) -> F,
+    ) -> Result<A, HashFailed> {
+        let nodes = preferred(self.directory.members(), seen);
+        in_turn::ask_among(nodes, self.directory.cluster_id(), &self.link, question, |_| false).await
+    }
 }
 
 #[cfg(test)]

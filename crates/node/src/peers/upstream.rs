@@ -65,7 +65,7 @@ impl Upstream {
                 }
                 Verdict::Silent | Verdict::Doubtful(_) => {}
             }
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
         }
     }
 

@@ -300,7 +300,7 @@ async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, word
         if words.send((urls.clone(), word)).await.is_err() {
             return;
         }
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
 }
 

@@ -294,7 +294,7 @@ async fn run(link: Arc<LinkShared>, kind: LaneKind) {
         link.show_queue(kind);
         link.counts.failures.increment(1);
         link.inner.report_unreachable(link.to);
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
 }
 

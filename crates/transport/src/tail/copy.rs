@@ -126,7 +126,7 @@ pub(crate) async fn copy_counting(
         if failures >= config.attempts_max {
             break;
         }
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
     Err(CopyFailed::Unavailable(reason))
 }

@@ -6,11 +6,13 @@ use tailwater_api::tail as wire;
 use tailwater_api::tail::vouch_request::Shown as Wire;
 use tailwater_consensus::{Authenticated, LoginMark, Shown};
 use tailwater_model::Position;
+use tonic::transport::Channel;
 
 use super::codec::{CodecError, PROTOCOL_VERSION};
 use super::hash::HashFailed;
 use super::uplink;
-use crate::{LinkConfig, connect};
+use crate::LinkConfig;
+use crate::endpoint::{Received, connect_once};
 
 /// Asks the node at a peer URL to authenticate a client against its state at `at` or later. Returns `None` if the user
 /// is unknown or the credentials are wrong.
@@ -24,24 +26,66 @@ pub async fn fetch_authenticated(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<Option<Authenticated>, HashFailed> {
-    let shown = match shown {
-        Shown::Password { name, password } => Wire::Login(wire::Login { name, password }),
-        Shown::Token(token) => Wire::Token(token),
-    };
-    let request = |shown| wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown };
-    let mut client = uplink::client(connect(url, &link.within(timeout)).await?);
-    let asking = async {
-        // The credentials must not reach another cluster. A node checks the cluster ID first, so it belongs to ours if it
+    LoginLink::open(url, cluster_id, timeout, link).await?.check(at, shown).await
+}
+
+/// A connection to a node of this cluster, for checking credentials. Clones share it.
+#[derive(Clone)]
+#[doc(hidden)]
+pub struct LoginLink {
+    channel: Channel,
+    received: Received,
+    cluster_id: u64,
+    timeout: Duration,
+}
+
+impl LoginLink {
+    /// Connects to a peer URL. `timeout` applies to each call.
+    ///
+    /// # Errors
+    /// Fails if the node is unreachable, belongs to another cluster, or can't check credentials.
+    pub async fn open(url: &str, cluster_id: u64, timeout: Duration, link: &LinkConfig) -> Result<Self, HashFailed> {
+        let (channel, received) = connect_once(url, &link.within(timeout)).await?;
+        let link = Self { channel, received, cluster_id, timeout };
+        // Credentials must not reach another cluster. A node checks the cluster ID first, so it belongs to ours if it
         // complains that they are missing.
-        match client.vouch(request(None)).await {
-            Err(status) if status.code() != tonic::Code::InvalidArgument => Err(status),
-            _ => client.vouch(request(Some(shown))).await,
+        match link.call(Position(0), None).await {
+            Err(HashFailed::Failed(status)) if status.code() == tonic::Code::InvalidArgument => Ok(link),
+            answer => answer.map(|_| link),
         }
-    };
-    let answer = tokio::time::timeout(timeout, asking).await.map_err(|_| HashFailed::Silent)?;
-    let answer = answer.map_err(HashFailed::Failed)?;
-    authenticated_in(answer.into_inner())
-        .map_err(|error| HashFailed::Failed(tonic::Status::internal(error.to_string())))
+    }
+
+    /// See [`fetch_authenticated`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn check(&self, at: Position, shown: Shown) -> Result<Option<Authenticated>, HashFailed> {
+        let shown = match shown {
+            Shown::Password { name, password } => Wire::Login(wire::Login { name, password }),
+            Shown::Token(token) => Wire::Token(token),
+        };
+        let answer = self.call(at, Some(shown)).await?;
+        authenticated_in(answer).map_err(|error| HashFailed::Failed(tonic::Status::internal(error.to_string())))
+    }
+
+    /// Resolves once the node has sent nothing for a whole `period`.
+    pub async fn silent_for(&self, period: Duration) {
+        loop {
+            let before = self.received.bytes();
+            tokio::time::sleep(period).await;
+            if self.received.bytes() == before {
+                return;
+            }
+        }
+    }
+
+    async fn call(&self, at: Position, shown: Option<Wire>) -> Result<wire::VouchResponse, HashFailed> {
+        let cluster_id = self.cluster_id;
+        let request = wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown };
+        let mut client = uplink::client(self.channel.clone());
+        let answer = tokio::time::timeout(self.timeout, client.vouch(request)).await.map_err(|_| HashFailed::Silent)?;
+        Ok(answer.map_err(HashFailed::Failed)?.into_inner())
+    }
 }
 
 fn authenticated_in(answer: wire::VouchResponse) -> Result<Option<Authenticated>, CodecError> {

@@ -285,7 +285,7 @@ impl Keeper {
                     backoff.reset();
                 }
             }
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
         }
     }
 

@@ -329,7 +329,7 @@ async fn run(shared: Arc<Shared>) {
         if shared.end_session() {
             counter!(ROUTED_BREAKS).increment(1);
         }
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
 }
 

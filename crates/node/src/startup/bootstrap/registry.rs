@@ -143,7 +143,7 @@ async fn patiently<A, F: Future<Output = Result<A, Error>>>(step: &str, call: im
             Ok(answer) => return answer,
             Err(error) => tracing::warn!(step, %error, "a request to --discovery-endpoints failed; retrying"),
         }
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
 }
 

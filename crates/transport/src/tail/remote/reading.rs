@@ -82,7 +82,7 @@ async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<
         if Instant::now() >= until {
             break;
         }
-        tokio::time::sleep(backoff.pause()).await;
+        backoff.wait().await;
     }
     Err(HistoryError::Unavailable(reason))
 }

@@ -1,0 +1,150 @@
+//! Makes new connections take turns, so that a crowd of them doesn't delay the clients that are already connected.
+//!
+//! The runtime serves its tasks in order, so an event would wait behind every handshake that is ready. Instead, only a
+//! few new connections run in each *round* of the runtime's tasks. The oldest go first, so that a handshake that has
+//! begun ends in time. A turn is one poll: a connection that waits for its client holds nothing.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+/// Number of turns in a round, for each of the runtime's threads.
+const TURNS_PER_THREAD: usize = 8;
+/// A connection is new for this many turns, which cover a handshake, a login, a list and some watches.
+const TURNS_MAX: u32 = 64;
+/// A connection is new for at most this long after its first turn.
+const NEW_FOR: Duration = Duration::from_secs(5);
+
+/// The new connections of one listener.
+#[derive(Default)]
+pub(super) struct Arrivals {
+    queue: Arc<Mutex<Queue>>,
+    count: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The connections that wait for a turn, in the order in which they were accepted.
+    waiting: BTreeMap<u64, Waker>,
+    /// The turns that are left in this round.
+    left: usize,
+    /// Whether a task is starting rounds.
+    has_rounds: bool,
+}
+
+impl Arrivals {
+    /// Runs a connection, which takes turns while it is new.
+    pub(super) fn admit<F: Future>(&mut self, connection: F) -> impl Future<Output = F::Output> + use<F> {
+        self.count += 1;
+        let mut arrival =
+            Arrival { queue: self.queue.clone(), number: self.count, is_queued: false, turns: 0, first_turn: None };
+        let mut connection = Box::pin(connection);
+        poll_fn(move |cx| {
+            if arrival.turns < TURNS_MAX {
+                ready!(arrival.poll_turn(cx));
+            }
+            connection.as_mut().poll(cx)
+        })
+    }
+}
+
+struct Arrival {
+    queue: Arc<Mutex<Queue>>,
+    number: u64,
+    /// Whether the connection has joined the queue. It has its turn once it is no longer in there.
+    is_queued: bool,
+    turns: u32,
+    first_turn: Option<Instant>,
+}
+
+impl Arrival {
+    fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
+        // The first turns are for the handshake, however late its client goes on.
+        if self.turns > 2 && self.first_turn.is_some_and(|first| first.elapsed() > NEW_FOR) {
+            self.turns = TURNS_MAX;
+            return Poll::Ready(());
+        }
+        let mut queue = self.queue.lock();
+        if self.is_queued {
+            self.is_queued = queue.waiting.contains_key(&self.number);
+        } else if queue.left > 0 {
+            queue.left -= 1;
+        } else {
+            self.is_queued = true;
+        }
+        if self.is_queued {
+            queue.waiting.insert(self.number, cx.waker().clone());
+            if !std::mem::replace(&mut queue.has_rounds, true) {
+                tokio::spawn(start_rounds(self.queue.clone()));
+            }
+            return Poll::Pending;
+        }
+        self.turns += 1;
+        self.first_turn.get_or_insert_with(Instant::now);
+        Poll::Ready(())
+    }
+}
+
+/// Hands out turns until no connection waits.
+async fn start_rounds(queue: Arc<Mutex<Queue>>) {
+    let turns = TURNS_PER_THREAD * Handle::current().metrics().num_workers();
+    loop {
+        // Lets the runtime check its sockets, and run the tasks that are ready.
+        tokio::task::yield_now().await;
+        let mut queue = queue.lock();
+        let chosen: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_first()).take(turns).collect();
+        let has_more = !queue.waiting.is_empty();
+        queue.left = turns - chosen.len();
+        queue.has_rounds = has_more;
+        drop(queue);
+        for (_, waker) in chosen {
+            waker.wake();
+        }
+        if !has_more {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn other_tasks_run_after_every_few_new_connections() {
+        let mut arrivals = Arrivals::default();
+        let served = Arc::new(Mutex::new(Vec::new()));
+        for number in 0..1000 {
+            let served = served.clone();
+            tokio::spawn(arrivals.admit(async move { served.lock().push(number) }));
+        }
+        let connected = tokio::spawn(async move {
+            let mut before = 0;
+            while before < 1000 {
+                let now = served.lock().len();
+                assert!(now - before <= 2 * TURNS_PER_THREAD, "{before} to {now}");
+                before = now;
+                yield_now().await;
+            }
+            assert!(served.lock().is_sorted());
+        });
+        connected.await.expect("all are served, in order");
+    }
+
+    #[tokio::test]
+    async fn silent_connections_hold_no_turn() {
+        let mut arrivals = Arrivals::default();
+        for _ in 0..1000 {
+            tokio::spawn(arrivals.admit(std::future::pending::<()>()));
+        }
+        assert_eq!(tokio::spawn(arrivals.admit(async { 7 })).await.expect("it ends"), 7);
+    }
+}
