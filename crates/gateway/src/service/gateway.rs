@@ -22,6 +22,7 @@ use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
 use crate::service::auth::{AuthView, Credentials, LoginForwarder, Passwords, Tokens, is_stale};
 use crate::service::cell::{Closing, Seen};
+use crate::service::lease::RenewalTicks;
 use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
 use crate::service::tenants::Tenants;
@@ -69,6 +70,7 @@ struct Shared {
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     stale_snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<LoginForwarder>,
+    renewal_ticks: RenewalTicks,
     name_key: OnceLock<NameKey>,
     for_members: OnceLock<ForMembers>,
     /// Forwards requests for keys that the local fanout doesn't hold.
@@ -125,6 +127,7 @@ impl Gateway {
                 snapshots_elsewhere: OnceLock::new(),
                 stale_snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
+                renewal_ticks: RenewalTicks::default(),
                 name_key: OnceLock::new(),
                 for_members: OnceLock::new(),
                 forwarder: OnceLock::new(),
@@ -259,6 +262,10 @@ impl Gateway {
 
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.shared.tokens
+    }
+
+    pub(crate) fn renewal_ticks(&self) -> &RenewalTicks {
+        &self.shared.renewal_ticks
     }
 
     /// Returns the forwarder for logins, which is used when this node has only redacted secrets.

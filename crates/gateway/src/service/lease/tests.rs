@@ -1,7 +1,9 @@
 //! Tests keepalive streams against a mock leader whose responses can be delayed.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use http::Request;
@@ -101,7 +103,7 @@ async fn queued_renewals_are_batched_and_answered_in_order() {
     let mut client = Client::open(&gateway).await;
     leader.holds.send_replace(true);
     client.send(keepalives(1..=1)).await;
-    let held = tokio::time::timeout(std::time::Duration::from_millis(50), client.answer()).await;
+    let held = tokio::time::timeout(Duration::from_millis(50), client.answer()).await;
     assert!(held.is_err(), "the leader has said nothing yet");
     // Send more than one batch, including some leases that don't exist.
     let more: Vec<i64> = (1..=3000).map(|id| if id % 10 == 0 { -id } else { id }).collect();
@@ -129,4 +131,42 @@ async fn requests_before_a_malformed_one_are_answered() {
     }
     assert_ne!(client.answer().await.unwrap_err(), "0");
     gateway.fanout().stop();
+}
+
+/// Has 100 clients renew a lease twice, `apart` from each other. Returns the longest wait of a second renewal, and the
+/// number of different times at which they were answered.
+async fn second_renewals(ttl: i64, period: Duration, apart: Duration) -> (Duration, usize) {
+    let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
+    tokio::time::pause();
+    let renew_twice = async |number: u32| {
+        let mut client = Client::open(&gateway).await;
+        let mut sent = Instant::now();
+        for pause in [apart * number, period] {
+            tokio::time::sleep(pause).await;
+            sent = Instant::now();
+            client.send(keepalives(ttl..=ttl)).await;
+            assert_eq!(client.answer().await, Ok((ttl, ttl)));
+        }
+        (sent.elapsed(), Instant::now())
+    };
+    let (waits, times): (Vec<_>, BTreeSet<_>) = join_all((0..100).map(&renew_twice)).await.into_iter().unzip();
+    tokio::time::resume();
+    gateway.fanout().stop();
+    (waits.into_iter().max().unwrap(), times.len())
+}
+
+#[tokio::test]
+async fn periodic_renewals_of_a_crowd_reach_the_leader_together() {
+    let (wait, times) = second_renewals(15, Duration::from_secs(5), Duration::from_millis(4)).await;
+    assert!(wait <= Duration::from_millis(252) && times < 10, "{wait:?}, {times}");
+}
+
+#[tokio::test]
+async fn other_renewals_never_wait() {
+    for (what, ttl, period_ms, apart_ms) in
+        [("short", 9, 3000, 4), ("back to back", 15, 0, 4), ("late", 15, 7400, 4), ("few", 15, 5000, 100)]
+    {
+        let (wait, _) = second_renewals(ttl, Duration::from_millis(period_ms), Duration::from_millis(apart_ms)).await;
+        assert_eq!(wait, Duration::ZERO, "{what}");
+    }
 }
