@@ -117,7 +117,7 @@ bench-quick bench-full bench-long: bench-%: build bench-reference
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
+	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' crowd isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
 
 CONTROL_PLANE = TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/bench-reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/workload/run.sh

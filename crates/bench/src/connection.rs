@@ -2,7 +2,7 @@
 //! etcdctl's.
 
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,17 +52,26 @@ impl Access {
         Self { user: Some(user), ..Self::default() }
     }
 
+    /// Uses a certificate that is its own CA.
+    pub(crate) fn self_signed(cert: &Path, key: &Path) -> Self {
+        Self { cacert: Some(cert.into()), cert: Some(cert.into()), key: Some(key.into()), user: None }
+    }
+
+    pub(crate) fn tls(&self) -> ClientTls {
+        ClientTls::new(TlsConfig {
+            cert_file: self.cert.clone(),
+            key_file: self.key.clone(),
+            trusted_ca_file: self.cacert.clone(),
+            ..TlsConfig::default()
+        })
+    }
+
     /// Opens `count` connections, round-robin across the endpoints.
     ///
     /// # Errors
     /// Fails if an endpoint is unreachable, or rejects the certificate or the user.
     pub(crate) async fn connect(&self, endpoints: &[String], count: usize) -> anyhow::Result<Vec<Connection>> {
-        let tls = ClientTls::new(TlsConfig {
-            cert_file: self.cert.clone(),
-            key_file: self.key.clone(),
-            trusted_ca_file: self.cacert.clone(),
-            ..TlsConfig::default()
-        });
+        let tls = self.tls();
         let mut token = None;
         let mut connections = Vec::with_capacity(count);
         for endpoint in endpoints.iter().cycle().take(count) {
@@ -171,7 +180,12 @@ impl Connection {
         Ok(Messages::new(answers, stream))
     }
 
-    async fn open(url: &str, tls: &ClientTls) -> anyhow::Result<Self> {
+    /// `user` is NAME:PASSWORD.
+    pub(crate) async fn log_in(self, user: &str) -> anyhow::Result<Self> {
+        Ok(Self { token: Some(authenticate(self.clone(), user).await?), ..self })
+    }
+
+    pub(crate) async fn open(url: &str, tls: &ClientTls) -> anyhow::Result<Self> {
         let parts = url.parse::<Uri>()?.into_parts();
         let (scheme, authority) =
             parts.scheme.zip(parts.authority).context("an endpoint must have the form http://HOST:PORT")?;

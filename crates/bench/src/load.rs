@@ -68,7 +68,7 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Opens a stream with the given watches, and waits until all are created.
 ///

@@ -43,6 +43,8 @@ enum Command {
     Shapes(tier::shapes::Arguments),
     /// Measure how soon new fanouts are ready, and what they cost the member and its writes.
     ScaleOut(tier::scale_out::Arguments),
+    /// Measure how many connections and watches one fanout holds, and what their arrival costs.
+    Crowd(tier::crowd::Arguments),
     /// Measure a quiet client beside one that misbehaves.
     Neighbours(tier::neighbours::Arguments),
     /// Plot how cost grows with keys, history, watchers, fanouts and time.
@@ -86,6 +88,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Topology(arguments) => tier::topology::run(arguments).await,
         Command::Shapes(arguments) => tier::shapes::run(arguments).await,
         Command::ScaleOut(arguments) => tier::scale_out::run(arguments).await,
+        Command::Crowd(arguments) => tier::crowd::run(arguments).await,
         Command::Neighbours(arguments) => tier::neighbours::run(arguments).await,
         Command::Growth(arguments) => tier::growth::run(arguments).await,
         Command::Echo(arguments) => echo::run(arguments).await,

@@ -1,11 +1,13 @@
 //! A server process being benchmarked.
 
+mod program;
+mod proxy;
 mod usage;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -15,53 +17,12 @@ use tailwater_api::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
+pub(crate) use program::{BEFORE, ECHO, Program};
+pub(crate) use proxy::Proxy;
 pub(crate) use usage::{Usage, field, settle, usage_of, usage_of_all};
 
-/// A server binary and how to start it.
-#[derive(Clone, Debug)]
-pub(crate) struct Program {
-    /// The name shown in the result tables.
-    pub(crate) name: &'static str,
-    pub(crate) path: PathBuf,
-    pub(crate) subcommand: Option<&'static str>,
-    /// Whether the server runs at the lowest priority.
-    yields: bool,
-}
-
-/// The name of the no-op server.
-pub(crate) const ECHO: &str = "bare echo";
-/// The name of an earlier Tailwater build.
-pub(crate) const BEFORE: &str = "before";
-
-impl Program {
-    /// The Tailwater server.
-    pub(crate) fn tailwater(path: PathBuf) -> Self {
-        Self { name: "tailwater", path, subcommand: Some("serve"), yields: false }
-    }
-
-    /// An earlier Tailwater build to compare with.
-    pub(crate) fn before(path: PathBuf) -> Self {
-        Self { name: BEFORE, ..Self::tailwater(path) }
-    }
-
-    /// The etcd server, which is the baseline.
-    pub(crate) fn etcd(path: PathBuf) -> Self {
-        Self { name: "etcd", path, subcommand: None, yields: false }
-    }
-
-    /// The no-op server: this same program, run as a server with nothing but an RPC layer.
-    ///
-    /// # Errors
-    /// Fails if the program's own path isn't known.
-    pub(crate) fn echo() -> anyhow::Result<Self> {
-        Ok(Self { name: ECHO, path: std::env::current_exe()?, subcommand: Some("echo"), yields: false })
-    }
-
-    /// Configures the server to run at the lowest priority. Used when it shares a CPU with the load generator.
-    pub(crate) fn yielding(self) -> Self {
-        Self { yields: true, ..self }
-    }
-}
+/// Members with this flag serve no clients, so nothing waits for them, and the leader may not come first.
+pub(crate) const CONSENSUS_ONLY: &str = "--roles=consensus";
 
 /// A running server or cluster, with fresh data directories.
 pub(crate) struct Running {
@@ -71,6 +32,8 @@ pub(crate) struct Running {
     pub(crate) endpoints: Vec<String>,
     /// The peer URLs of all members, leader first.
     pub(crate) peers: Vec<String>,
+    /// See [`Program::with_proxies`].
+    pub(crate) proxies: Vec<Proxy>,
     /// The member processes, leader first.
     children: Vec<Child>,
     start: Start,
@@ -110,6 +73,8 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
 struct Place {
     client: String,
     peer: String,
+    /// Differs from `peer` if that is a proxy.
+    listens_for_peers: String,
 }
 
 impl Running {
@@ -127,9 +92,16 @@ impl Running {
         arguments: &[String],
     ) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-bench-").tempdir_in(data)?;
-        let url = || Ok::<_, anyhow::Error>(format!("http://127.0.0.1:{}", free_port()?));
-        let places: Vec<Place> =
-            (0..members).map(|_| Ok(Place { client: url()?, peer: url()? })).collect::<anyhow::Result<_>>()?;
+        let mut places = Vec::new();
+        let mut proxies = Vec::new();
+        for _ in 0..members {
+            let listens_for_peers = program.free_url()?;
+            if program.has_proxies {
+                proxies.push(Proxy::start(&listens_for_peers).await?);
+            }
+            let peer = proxies.last().map_or(&listens_for_peers, |proxy| &proxy.url).clone();
+            places.push(Place { client: program.free_url()?, peer, listens_for_peers });
+        }
         let group: Vec<String> = places.iter().enumerate().map(|(at, place)| format!("m{at}={}", place.peer)).collect();
         let mut children = Vec::new();
         for (at, place) in places.iter().enumerate() {
@@ -137,18 +109,19 @@ impl Running {
             children.push(spawn(program, pin, &data, at, place, &group.join(","), arguments)?);
         }
         let mut leader = 0;
+        let has_clients = !arguments.iter().any(|flag| flag == CONSENSUS_ONLY);
         for (at, place) in places.iter().enumerate() {
-            if wait_until_it_answers(program, &place.client).await? {
+            if has_clients && wait_until_it_answers(program, &place.client).await? {
                 leader = at;
             }
         }
         children.swap(0, leader);
-        let mut places = places;
         places.swap(0, leader);
         Ok(Self {
             endpoint: places[0].client.clone(),
             endpoints: places.iter().map(|place| place.client.clone()).collect(),
             peers: places.iter().map(|place| place.peer.clone()).collect(),
+            proxies,
             children,
             start: Start {
                 program: program.clone(),
@@ -264,8 +237,9 @@ fn spawn(
             .arg("--data-dir")
             .arg(data)
             .args(["--listen-client-urls", &place.client, "--advertise-client-urls", &place.client])
-            .args(["--listen-peer-urls", &place.peer, "--initial-advertise-peer-urls", &place.peer])
+            .args(["--listen-peer-urls", &place.listens_for_peers, "--initial-advertise-peer-urls", &place.peer])
             .args(["--initial-cluster", group, "--quota-backend-bytes", "8589934592"])
+            .args(program.tls_flags()?)
             .args(arguments);
     }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit()).kill_on_drop(true);
@@ -273,7 +247,7 @@ fn spawn(
 }
 
 /// How long to wait for a server to start responding. This is generous because a fanout loads the whole store first.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Waits until the server responds, and returns whether it is the leader.
 pub(crate) async fn wait_until_it_answers(program: &Program, endpoint: &str) -> anyhow::Result<bool> {
@@ -291,7 +265,7 @@ pub(crate) async fn wait_until_it_answers(program: &Program, endpoint: &str) -> 
 
 async fn ask_for_leader(program: &Program, endpoint: &str) -> anyhow::Result<bool> {
     // A linearizable read needs a leader, so this read ensures that a leader is elected before the load starts.
-    let channel = crate::load::connect(endpoint, 1).await?.remove(0);
+    let channel = program.access().connect(&[endpoint.to_owned()], 1).await?.remove(0);
     crate::load::kv(&channel).range(pb::RangeRequest { key: "any".into(), ..Default::default() }).await?;
     if program.name == ECHO {
         return Ok(true);

@@ -10,6 +10,7 @@ pub(crate) mod bound;
 pub(crate) mod cells;
 pub(crate) mod clients;
 mod cluster;
+pub(crate) mod crowd;
 pub(crate) mod figures;
 pub(crate) mod growth;
 pub(crate) mod isolation;
@@ -20,7 +21,6 @@ pub(crate) mod neighbours;
 pub(crate) mod puts;
 pub(crate) mod scale_out;
 pub(crate) mod shapes;
-mod stack;
 pub(crate) mod topology;
 
 use std::path::PathBuf;

@@ -55,6 +55,6 @@ pub use tail::{
     fetch_hash, fetch_hash_kv, fetch_report, fetch_snapshot,
 };
 #[doc(hidden)]
-pub use tail::{Maintainer, ask_maintenance};
+pub use tail::{LoginLink, Maintainer, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

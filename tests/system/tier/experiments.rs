@@ -47,3 +47,12 @@ async fn a_relay_costs_the_leader_as_much_as_one_fanout() -> anyhow::Result<()> 
     anyhow::ensure!(said.contains("kept: bytes sent for a relay"), "what the leader sends: {said}");
     Ok(())
 }
+
+/// Each agent checks that it gets exactly the events that it has missed, and then a new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowd_resumes_on_a_new_fanout() -> anyhow::Result<()> {
+    let small = ["--agents=200", "--streams=200", "--members=1", "--rows=passwords,distant,watches"];
+    let Some(said) = run("crowd", &small).await? else { return Ok(()) };
+    anyhow::ensure!(said.contains("kept: watches, memory"), "{said}");
+    Ok(())
+}

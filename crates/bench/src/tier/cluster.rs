@@ -7,11 +7,26 @@ use anyhow::Context;
 use tokio::process::{Child, Command};
 
 use super::Common;
-use crate::server::{Program, Running, Usage, field, free_port, usage_of, wait_until_it_answers};
+use crate::server::{CONSENSUS_ONLY, Program, Running, Usage, field, usage_of, wait_until_it_answers};
 
 /// Niceness of fanout processes that share a CPU with the load generator. A fanout may have many busy threads, and they
 /// would delay the generator if their priority were higher.
 const FANOUT_NICE: u32 = 15;
+
+/// The roles of nodes without a disk.
+pub(crate) const FANOUT: &str = "fanout,gateway";
+pub(crate) const GATEWAY: &str = "gateway";
+
+/// Where a node without a disk runs under `--pin`.
+#[derive(Clone, Copy)]
+pub(crate) enum Cpu {
+    /// On CPU 0.
+    OfServers,
+    /// On CPU 1, at a lower priority than the load generator.
+    OfLoad,
+    /// It stands for another machine, and only gets the time that other processes leave unused.
+    Spare,
+}
 
 /// A fanout process.
 pub(crate) struct Fanout {
@@ -30,7 +45,7 @@ impl Fanout {
         pin: bool,
         arguments: &[String],
     ) -> anyhow::Result<Self> {
-        Self::start_as("fanout,gateway", program, upstream, pin, arguments).await
+        Self::start_as(FANOUT, program, upstream, pin, arguments).await
     }
 
     /// Like [`Fanout::start`], but starts a node with the given roles, which must not need a disk.
@@ -41,19 +56,37 @@ impl Fanout {
         pin: bool,
         arguments: &[String],
     ) -> anyhow::Result<Self> {
-        let url = || Ok::<_, anyhow::Error>(format!("http://127.0.0.1:{}", free_port()?));
-        let endpoint = url()?;
-        let peer = url()?;
-        let mut command = nice(&program.path, pin, FANOUT_NICE);
+        let is_relay = roles == FANOUT;
+        Self::start_on(pin.then_some(Cpu::OfLoad), roles, is_relay, program, upstream, arguments).await
+    }
+
+    /// Like [`Fanout::start_as`]. Only a relay listens on its peer URL.
+    pub(crate) async fn start_on(
+        cpu: Option<Cpu>,
+        roles: &str,
+        is_relay: bool,
+        program: &Program,
+        upstream: &[String],
+        arguments: &[String],
+    ) -> anyhow::Result<Self> {
+        let endpoint = program.free_url()?;
+        let peer = program.free_url()?;
+        let mut command = match cpu {
+            None => Command::new(&program.path),
+            Some(Cpu::OfLoad) => nice(&program.path, true, FANOUT_NICE),
+            Some(Cpu::OfServers) => taskset("0", &program.path),
+            Some(Cpu::Spare) => taskset("0,1 chrt --idle 0", &program.path),
+        };
         command
             .args(["serve", "--roles", roles, "--log-level", "error", "--name", &format!("f{endpoint}")])
             .arg(format!("--upstream={}", upstream.join(",")))
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
+            .args(program.tls_flags()?)
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .kill_on_drop(true);
-        if roles.contains("fanout") {
+        if is_relay {
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         }
         let child = command.spawn().with_context(|| format!("starting {command:?}"))?;
@@ -84,11 +117,12 @@ pub(crate) fn resident_bytes(process: u32) -> anyhow::Result<u64> {
 
 /// Builds a command for `program`. With `pin`, it runs on CPU 1 at a lower priority than this process.
 pub(crate) fn nice(program: &Path, pin: bool, by: u32) -> Command {
-    if !pin {
-        return Command::new(program);
-    }
+    if pin { taskset(&format!("1 nice -n {by}"), program) } else { Command::new(program) }
+}
+
+fn taskset(words: &str, program: &Path) -> Command {
     let mut command = Command::new("taskset");
-    command.args(["-c", "1", "nice", "-n", &by.to_string()]).arg(program);
+    command.arg("-c").args(words.split(' ')).arg(program);
     command
 }
 
@@ -113,6 +147,46 @@ impl Cluster {
             fanouts.push(Fanout::start(program, &upstream, common.pin, arguments).await?);
         }
         Ok(Self { members, fanouts })
+    }
+
+    /// Starts members with a quota that no load reaches, and then a node with each of `roles`. All share a CPU.
+    pub(crate) async fn start_together(
+        common: &Common,
+        program: &Program,
+        members: usize,
+        has_clients: bool,
+        roles: &[&str],
+    ) -> anyhow::Result<Self> {
+        let mut flags = vec![format!("--quota-backend-bytes={}", 1u64 << 36), "--log-level=fatal".to_owned()];
+        flags.extend((!has_clients).then(|| CONSENSUS_ONLY.to_owned()));
+        let members = Running::start_cluster(program, members, &common.data(), common.pin, &flags).await?;
+        let mut cluster = Self { members, fanouts: Vec::new() };
+        cluster.add_together(common, program, roles).await?;
+        Ok(cluster)
+    }
+
+    /// Adds a node with each of `roles`, on the members' CPU.
+    pub(crate) async fn add_together(
+        &mut self,
+        common: &Common,
+        program: &Program,
+        roles: &[&str],
+    ) -> anyhow::Result<()> {
+        for roles in roles {
+            let cpu = common.pin.then_some(Cpu::OfServers);
+            self.fanouts.push(Fanout::start_on(cpu, roles, false, program, &self.members.peers, &[]).await?);
+        }
+        Ok(())
+    }
+
+    /// The client URL of the node that was added last, or else of the leader.
+    pub(crate) fn front(&self) -> &str {
+        self.fanouts.last().map_or(&self.members.endpoint, |fanout| &fanout.endpoint)
+    }
+
+    /// Returns the IDs of all processes, beginning with that of [`Cluster::front`].
+    pub(crate) fn processes(&self) -> anyhow::Result<Vec<u32>> {
+        self.fanouts.iter().rev().map(Fanout::process).chain(self.members.processes()?.into_iter().map(Ok)).collect()
     }
 
     /// Returns the endpoints for readers: the fanouts if there are any, otherwise the members.

@@ -15,9 +15,9 @@ use tokio::time::{sleep, timeout};
 
 use self::noise::{JOBS, Noise, QUOTA, misbehave};
 use super::Common;
+use super::cluster::{Cluster, FANOUT, GATEWAY};
 use super::figures::{Figures, verdict};
 use super::puts::Target;
-use super::stack::{Node, Role, Stack};
 use crate::connection::{Access, Connection};
 use crate::server::{BEFORE, Program};
 
@@ -63,14 +63,13 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut compared = Vec::new();
     for (&noise, path) in noise.iter().flat_map(|noise| paths.iter().map(move |path| (noise, path))) {
         for program in programs.iter().filter(|program| program.subcommand.is_some() || path == PATHS[0]) {
-            let stack = Stack::new(&common, program, false)?;
             let has_quota = noise == Noise::Deletes && program.subcommand.is_some();
-            let nodes = start(&stack, path, (noise, has_quota), tool).await?;
+            let cluster = start(&common, program, path, (noise, has_quota), tool).await?;
             // `top` ranks clients by calls and bytes. A client that sends slow comparisons ranks low on both, so it
             // won't stand out.
             let has_top = program.subcommand.is_some() && program.name != BEFORE && noise != Noise::Compares;
             sleep(Duration::from_secs(if has_top { FORGOTTEN_SECONDS.saturating_sub(seconds) } else { 0 })).await;
-            let (values, top) = measure(&nodes, (noise, has_quota), Duration::from_secs(seconds), tool).await?;
+            let (values, top) = measure(&cluster, (noise, has_quota), Duration::from_secs(seconds), tool).await?;
             let scenario = format!("{noise:?}, {path}").to_lowercase();
             eprintln!("{}, {scenario}: {values:.1?}", program.name);
             for (column, value) in COLUMNS.into_iter().zip(values) {
@@ -103,58 +102,54 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the nodes and returns them. The first is the one that clients connect to.
-async fn start(stack: &Stack, path: &str, (noise, has_quota): (Noise, bool), tool: &Path) -> anyhow::Result<Vec<Node>> {
-    let mut nodes = vec![stack.start(Role::Member, false).await?];
-    if path != PATHS[0] {
-        nodes.push(stack.start(Role::Fanout(&nodes[0]), false).await?);
-    }
-    if path == PATHS[2] {
-        nodes.push(stack.start(Role::Gateway(&nodes[0]), false).await?);
-    }
-    nodes.reverse();
+/// Starts the nodes, and gives them their keys and users.
+async fn start(
+    common: &Common,
+    program: &Program,
+    path: &str,
+    (noise, has_quota): (Noise, bool),
+    tool: &Path,
+) -> anyhow::Result<Cluster> {
+    let tiers = PATHS.iter().position(|known| *known == path).context("an unknown path")?;
+    let cluster = Cluster::start_together(common, program, 1, true, &[FANOUT, GATEWAY][..tiers]).await?;
+    let url = cluster.front();
     for (prefix, keys) in [("/noisy/", 1024), ("/quiet/", 64)] {
-        Target { endpoint: nodes[0].url.clone(), prefix, keys, value_bytes: 16 << 10 }.fill(keys).await?;
+        Target { endpoint: url.to_owned(), prefix, keys, value_bytes: 16 << 10 }.fill(keys).await?;
     }
     if noise.is_txns() {
-        Target { endpoint: nodes[0].url.clone(), prefix: JOBS.0, keys: JOBS.1, value_bytes: 0 }.fill(JOBS.1).await?;
+        Target { endpoint: url.to_owned(), prefix: JOBS.0, keys: JOBS.1, value_bytes: 0 }.fill(JOBS.1).await?;
     }
     if has_quota {
-        command(tool, &nodes[0], QUOTA).await?;
+        command(tool, url, QUOTA).await?;
     }
     // Use non-root users, because root skips the permission check on each lease renewal.
-    command(tool, &nodes[0], "role add tenant").await?;
-    command(tool, &nodes[0], "role grant-permission tenant readwrite / --prefix").await?;
+    command(tool, url, "role add tenant").await?;
+    command(tool, url, "role grant-permission tenant readwrite / --prefix").await?;
     for (user, role) in [("root", "root"), ("noisy", "tenant"), ("quiet", "tenant")] {
-        command(tool, &nodes[0], &format!("user add {user}:p")).await?;
-        command(tool, &nodes[0], &format!("user grant-role {user} {role}")).await?;
+        command(tool, url, &format!("user add {user}:p")).await?;
+        command(tool, url, &format!("user grant-role {user} {role}")).await?;
     }
-    command(tool, &nodes[0], "auth enable").await?;
-    Ok(nodes)
+    command(tool, url, "auth enable").await?;
+    Ok(cluster)
 }
 
-async fn command(tool: &Path, node: &Node, line: &str) -> anyhow::Result<String> {
-    let output = Command::new(tool)
-        .args(line.split(' '))
-        .arg(format!("--endpoints={}", node.url))
-        .kill_on_drop(true)
-        .output()
-        .await?;
+async fn command(tool: &Path, url: &str, line: &str) -> anyhow::Result<String> {
+    let output =
+        Command::new(tool).args(line.split(' ')).arg(format!("--endpoints={url}")).kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns the measurements, and the final output of `tailwater top`.
 async fn measure(
-    nodes: &[Node],
+    cluster: &Cluster,
     (noise, has_quota): (Noise, bool),
     length: Duration,
     tool: &Path,
 ) -> anyhow::Result<([f64; 6], String)> {
-    let url = &nodes[0].url;
-    let cpu = || nodes.iter().map(Node::cpu_seconds).sum::<anyhow::Result<f64>>();
-    let limit =
-        [format!("--pid={}", nodes[0].child.id().context("the server has exited")?), format!("--nofile={DESCRIPTORS}")];
+    let url = cluster.front();
+    let cpu = || cluster.cpu_seconds().map(|(members, others)| members + others);
+    let limit = [format!("--pid={}", cluster.processes()?[0]), format!("--nofile={DESCRIPTORS}")];
     ensure!(Command::new("prlimit").args(limit).status().await?.success(), "prlimit failed");
     let connection = connect(url, "quiet", 1).await?.remove(0);
     let kept = KvClient::new(connection.clone());
@@ -173,7 +168,7 @@ async fn measure(
     let cpu_before = cpu()?;
     // Run the neighbour on its own thread, so that it can't delay the quiet client within this process.
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let target = url.clone();
+    let target = url.to_owned();
     let neighbour = std::thread::spawn(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             tokio::select! {
@@ -192,9 +187,9 @@ async fn measure(
         }),
     );
     let errors = txns.0 + lists.0 + renewals.0;
-    let member = nodes.last().expect("there is a member");
-    let figures = [errors, txns.1, lists.1, renewals.1, cpu()? - cpu_before, member.peak_mib()?];
-    let top = timeout(PATIENCE / 2, command(tool, &nodes[0], "top --user=root:p")).await;
+    let peak_mib = cluster.members.usage()?.memory_bytes_max as f64 / f64::from(1 << 20);
+    let figures = [errors, txns.1, lists.1, renewals.1, cpu()? - cpu_before, peak_mib];
+    let top = timeout(PATIENCE / 2, command(tool, url, "top --user=root:p")).await;
     drop(stop);
     neighbour.join().expect("the neighbour doesn't panic")?;
     Ok((figures, top.ok().and_then(Result::ok).unwrap_or_default()))

@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use clap::Args;
 use futures_util::future::try_join_all;
 
 use super::Common;
+use super::cluster::{Cluster, Cpu, FANOUT, Fanout};
 use super::figures::Figures;
 use super::puts::Target;
-use super::stack::{Node, Role, Stack};
 use crate::load::histogram;
-use crate::server::{BEFORE, Program, settle};
+use crate::server::{BEFORE, Program, Running};
 use crate::stalled::millis;
 
 const PUTS_PER_SECOND: u64 = 50;
@@ -40,16 +39,15 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     common.begin()?;
     let mut figures = Figures::default();
     for program in common.tailwater.clone().map(Program::tailwater).into_iter().chain(before.map(Program::before)) {
-        let stack = Stack::new(&common, &program, false)?;
-        let member = stack.start(Role::Member, false).await?;
+        let member = Cluster::start_together(&common, &program, 1, true, &[]).await?.members;
         let keys = (mib << 20) / value_bytes.max(1) as u64;
-        Target { endpoint: member.url.clone(), prefix: "/data/", keys, value_bytes }.fill(keys).await?;
+        Target { endpoint: member.endpoint.clone(), prefix: "/data/", keys, value_bytes }.fill(keys).await?;
         for state in ["uncompacted", "compacted"] {
             if state == "compacted" {
                 // Each put so far has created one revision, so the key count can be used as the compaction revision.
-                stack.command(&member, &format!("compact {keys} --physical --command-timeout=1h")).await?;
+                program.command(&member.endpoint, &format!("compact {keys} --physical --command-timeout=1h")).await?;
             }
-            settle(&[member.child.id().context("the member has exited")?]).await?;
+            member.settle().await?;
             let mut relay = None;
             for source in ["the member", "a relay"] {
                 if source == "a relay" {
@@ -58,11 +56,12 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
                     if program.name == BEFORE || state == "uncompacted" {
                         continue;
                     }
-                    relay = Some(stack.start(Role::Relay(&member), false).await?);
+                    let cpu = common.pin.then_some(Cpu::OfServers);
+                    relay = Some(Fanout::start_on(cpu, FANOUT, true, &program, &member.peers, &[]).await?);
                 }
                 for fanouts in BTreeSet::from([1, common.fanouts]) {
                     let scenario = format!("{fanouts} from {source}, {state}");
-                    let values = measure(&stack, &member, fanouts).await?;
+                    let values = measure(&common, &program, &member, fanouts).await?;
                     eprintln!("{}, {scenario}: {values:.2?}", program.name);
                     for (column, value) in COLUMNS.into_iter().zip(values) {
                         figures.add(program.name, &scenario, column, value);
@@ -77,20 +76,21 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// The CPU time reported for the member includes the time spent on the puts.
-async fn measure(stack: &Stack, member: &Node, fanouts: usize) -> anyhow::Result<[f64; 4]> {
-    let target = Target { endpoint: member.url.clone(), prefix: "/puts/", keys: 1000, value_bytes: 256 };
+async fn measure(common: &Common, program: &Program, member: &Running, fanouts: usize) -> anyhow::Result<[f64; 4]> {
+    let target = Target { endpoint: member.endpoint.clone(), prefix: "/puts/", keys: 1000, value_bytes: 256 };
     let began = Instant::now();
-    let cpu = member.cpu_seconds()?;
+    let cpu = member.usage()?.cpu_seconds;
     let mut latency = histogram();
     let putting = async {
         loop {
             latency.add(target.open_loop(PUTS_PER_SECOND, Duration::from_secs(2)).await?.latency)?;
         }
     };
+    let start = |_| Fanout::start_on(common.pin.then_some(Cpu::Spare), FANOUT, false, program, &member.peers, &[]);
     tokio::select! {
         failed = putting => return failed,
-        started = try_join_all((0..fanouts).map(|_| stack.start(Role::Fanout(member), true))) => started?,
+        started = try_join_all((0..fanouts).map(start)) => started?,
     };
     let [p50, p99] = [0.5, 0.99].map(|quantile| millis(latency.value_at_quantile(quantile)));
-    Ok([began.elapsed().as_secs_f64(), member.cpu_seconds()? - cpu, p50, p99])
+    Ok([began.elapsed().as_secs_f64(), member.usage()?.cpu_seconds - cpu, p50, p99])
 }

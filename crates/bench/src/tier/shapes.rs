@@ -7,12 +7,13 @@ use anyhow::Context as _;
 use clap::Args;
 
 use super::Common;
+use super::cluster::{self, Cluster};
 use super::figures::{Figures, verdict};
 use super::growth::plot::{Line, Panel, draw};
-use super::stack::{self, Node, Role, Stack};
 use crate::meter::Meter;
+use crate::report::Report;
 use crate::server::Program;
-use crate::suite;
+use crate::{suite, workload};
 
 const ETCD: &str = "etcd";
 const SINGLE: &str = "single";
@@ -138,22 +139,21 @@ async fn measure(
     rows: &[Row],
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
-    let (stack, nodes) = start(&arguments.common, shape, has_tls).await?;
-    let serving = if shape == ETCD_3 { &nodes[..] } else { &nodes[..1] };
-    let endpoints = serving.iter().map(|node| node.url.as_str()).collect::<Vec<_>>().join(",");
-    let processes: Option<Vec<_>> = nodes.iter().map(|node| node.child.id()).collect();
-    let processes = processes.context("a server has exited")?;
+    let (program, cells) = start(&arguments.common, shape, has_tls).await?;
+    let endpoints = if shape == ETCD_3 { cells[0].members.endpoints.join(",") } else { cells[0].front().to_owned() };
+    let processes = cells.iter().map(Cluster::processes).collect::<anyhow::Result<Vec<_>>>()?.concat();
+    let parse = |line: &str, file| suite::parse_with(&format!("{line} {}", program.client_flags()), &endpoints, file);
     if rows[0].0 != REPLAY {
-        stack.load(&nodes[0], "range --val-size=1024 --total=1").await?;
-        stack.load(&nodes[0], "list --total=1").await?;
+        run_load(parse("range --val-size=1024 --total=1", None)?).await?;
+        run_load(parse("list --total=1", None)?).await?;
     }
     for &(row, line, _) in rows {
         let meter = Arc::new(Meter::start(processes.clone())?);
         let load = match row {
-            REPLAY => stack.parse(line, &endpoints, arguments.history.as_deref())?.metered(&meter),
-            _ => stack.parse(&format!("{line} --seconds={}", arguments.seconds), &endpoints, None)?,
+            REPLAY => parse(line, arguments.history.as_deref())?.metered(&meter),
+            _ => parse(&format!("{line} --seconds={}", arguments.seconds), None)?,
         };
-        let report = stack::run(load).await?;
+        let report = run_load(load).await?;
         let each: Vec<_> = meter.read_each()?.iter().map(|seconds| seconds * 1e6 / report.operations as f64).collect();
         eprintln!("{shape} {row}: {each:.2?} us by process, {:.0} per second", report.per_second);
         figures.add(shape, row, CPU, each.iter().sum());
@@ -162,30 +162,37 @@ async fn measure(
     Ok(())
 }
 
-/// Starts the nodes of a shape and returns them. The first is the one that clients connect to.
-async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(Stack, Vec<Node>)> {
+/// Runs a load, and fails if its report shows a failure or a violation.
+async fn run_load(load: workload::Arguments) -> anyhow::Result<Report> {
+    let report = workload::measure(load).await?;
+    anyhow::ensure!(report.is_good(), "{}", report.text());
+    Ok(report)
+}
+
+/// Starts the cells of a shape. Clients connect to the first.
+async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(Program, Vec<Cluster>)> {
     let program = match shape {
         ETCD | ETCD_3 => Program::etcd(common.etcd.clone().context("--etcd PATH is required to benchmark etcd")?),
         _ => Program::tailwater(common.tailwater.clone().context("--tailwater PATH is required")?),
     };
-    let stack = Stack::new(common, &program, has_tls)?;
+    let program = if has_tls { program.with_tls()? } else { program };
     let members = if matches!(shape, ETCD_3 | TIERS_3) { 3 } else { 1 };
-    let mut nodes = stack.start_members(members, !matches!(shape, TIERS | TIERS_3)).await?;
+    let has_clients = !matches!(shape, TIERS | TIERS_3);
+    let mut cells = vec![Cluster::start_together(common, &program, members, has_clients, &[]).await?];
     if shape == CELLS {
-        let cell = stack.start(Role::Member, false).await?;
-        stack.command(&nodes[0], "cells init").await?;
-        stack.command(&nodes[0], &format!("cells add second --cell={} --prefix=/", cell.url)).await?;
-        nodes.extend([stack.start(Role::Fanout(&cell), false).await?, cell]);
+        let mut cell = Cluster::start_together(common, &program, 1, true, &[]).await?;
+        program.command(cells[0].front(), "cells init").await?;
+        program.command(cells[0].front(), &format!("cells add second --cell={} --prefix=/", cell.front())).await?;
+        cell.add_together(common, &program, &[cluster::FANOUT]).await?;
+        cells.push(cell);
     }
-    let has_gateway = matches!(shape, GATEWAY | CELLS | TIERS | TIERS_3);
-    if has_gateway || shape == FANOUT {
-        nodes.push(stack.start(Role::Fanout(&nodes[0]), false).await?);
-    }
-    if has_gateway {
-        nodes.push(stack.start(Role::Gateway(&nodes[0]), false).await?);
-    }
-    nodes.reverse();
-    Ok((stack, nodes))
+    let roles: &[&str] = match shape {
+        GATEWAY | CELLS | TIERS | TIERS_3 => &[cluster::FANOUT, cluster::GATEWAY],
+        FANOUT => &[cluster::FANOUT],
+        _ => &[],
+    };
+    cells[0].add_together(common, &program, roles).await?;
+    Ok((program, cells))
 }
 
 /// Plots the p99 put latency against the number of watchers. Writers and watchers use the same endpoint, with TLS.
@@ -194,11 +201,12 @@ async fn plot(arguments: &Arguments, file: &Path) -> anyhow::Result<()> {
     let labels = WATCHERS.map(|count| count.to_string());
     let sides = [(GATEWAY, "Tailwater: member, fanout and gateway"), (ETCD, ETCD)];
     for (shape, _) in sides.repeat(arguments.rounds) {
-        let (stack, nodes) = start(&arguments.common, shape, true).await?;
+        let (program, cells) = start(&arguments.common, shape, true).await?;
         for count in &labels {
             let line =
                 format!("watch --streams={count} --clients=16 --conns=4 --rate=50 --seconds={}", arguments.seconds);
-            figures.add(shape, count, P99, stack.load(&nodes[0], &line).await?.figures["put p99 ms"]);
+            let load = suite::parse_with(&format!("{line} {}", program.client_flags()), cells[0].front(), None)?;
+            figures.add(shape, count, P99, run_load(load).await?.figures["put p99 ms"]);
         }
     }
     figures.print(&[P99]);

@@ -4,22 +4,18 @@
 //! fanouts, or four that follow one relay. Puts run at a fixed rate. The table shows the leader's CPU time per put and
 //! the bytes that it sent to fanouts.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
 use tailwater_api::etcdserverpb as pb;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::Common;
 use super::cluster::{Cluster, Fanout};
 use super::figures::{Figures, verdict};
 use super::puts::Target;
 use crate::load::{connect, kv};
-use crate::server::Program;
+use crate::server::{Program, Proxy};
 use crate::stalled::millis;
 
 /// The experiment's arguments.
@@ -101,7 +97,7 @@ async fn phase(
     (name, direct, behind): (&'static str, usize, usize),
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
-    let counter = Counter::start(&cluster.members.peers[0]).await?;
+    let counter = Proxy::start(&cluster.members.peers[0]).await?;
     let mut fanouts = Vec::new();
     for _ in 0..direct {
         fanouts.push(Fanout::start(program, std::slice::from_ref(&counter.url), arguments.common.pin, &[]).await?);
@@ -140,63 +136,4 @@ async fn catch_up(fanouts: &[Fanout]) -> anyhow::Result<()> {
         kv(&connect(&fanout.endpoint, 1).await?[0]).range(read).await?;
     }
     Ok(())
-}
-
-/// A TCP proxy that counts the bytes sent by the server.
-struct Counter {
-    url: String,
-    sent: Arc<AtomicU64>,
-    task: tokio::task::AbortHandle,
-}
-
-impl Counter {
-    async fn start(to: &str) -> anyhow::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let url = format!("http://{}", listener.local_addr()?);
-        let to = to.trim_start_matches("http://").to_owned();
-        let sent = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&sent);
-        let task = tokio::spawn(async move {
-            let mut connections = tokio::task::JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(forward(stream, to.clone(), Arc::clone(&counted)));
-            }
-        });
-        Ok(Self { url, sent, task: task.abort_handle() })
-    }
-
-    /// Returns the bytes that the server has sent so far.
-    fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Counter {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-async fn forward(stream: TcpStream, to: String, sent: Arc<AtomicU64>) -> std::io::Result<()> {
-    let onward = TcpStream::connect(to).await?;
-    stream.set_nodelay(true)?;
-    onward.set_nodelay(true)?;
-    let (mut client_reads, mut client_writes) = stream.into_split();
-    let (mut server_reads, mut server_writes) = onward.into_split();
-    let there = async {
-        tokio::io::copy(&mut client_reads, &mut server_writes).await?;
-        server_writes.shutdown().await
-    };
-    let back = async {
-        let mut buffer = vec![0; 64 << 10];
-        loop {
-            let length = server_reads.read(&mut buffer).await?;
-            if length == 0 {
-                return client_writes.shutdown().await;
-            }
-            sent.fetch_add(length as u64, Ordering::Relaxed);
-            client_writes.write_all(&buffer[..length]).await?;
-        }
-    };
-    tokio::try_join!(there, back).map(|_| ())
 }
