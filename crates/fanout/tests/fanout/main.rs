@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod catch_up;
+mod crowd;
 mod etcd_bugs;
 mod lists;
 mod memory;

@@ -16,9 +16,9 @@ use prost::Message;
 use tailwater_api::etcdserverpb::WatchResponse;
 use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchControl, WatchFilter, WatchStream};
 use tailwater_model::{
-    Cursor, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId,
-    HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail,
-    TailConfig, TailError, Term,
+    Cursor, DeleteSummary, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent,
+    HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk,
+    StateQuery, Tail, TailConfig, TailError, Term,
 };
 use tailwater_testkit::{PATIENCE, wait_until};
 
@@ -91,6 +91,8 @@ pub struct World {
     tail: Tail,
     /// If set, the next `follow` reports that the reader has fallen behind the tail.
     pub behind: AtomicBool,
+    /// Whether a transfer includes the delete summary.
+    pub has_summary: AtomicBool,
     /// Number of history reads served.
     pub reads: AtomicUsize,
     /// Number of state reads served at older revisions, and how many of them requested a key count.
@@ -108,7 +110,7 @@ impl World {
         let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 27 }, cursor, vec![]);
         let state = State { revision: 1, position: 1, ..State::default() };
         let (behind, reads, states) = (AtomicBool::new(false), AtomicUsize::new(0), Default::default());
-        Arc::new(Self { state: Mutex::new(state), tail, behind, reads, states })
+        Arc::new(Self { state: Mutex::new(state), tail, behind, has_summary: AtomicBool::new(false), reads, states })
     }
 
     /// Commits one record and returns the resulting revision. Deletes of missing keys are skipped.
@@ -265,6 +267,12 @@ impl History for World {
 impl Source for World {
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         Ok(self.tail.snapshot())
+    }
+
+    fn transfer_deletes(&self) -> Option<DeleteSummary> {
+        let mut summary = DeleteSummary::default();
+        summary.note(&self.state.lock().unwrap().events);
+        self.has_summary.load(Ordering::SeqCst).then_some(summary)
     }
 
     fn transfer_end(&self) -> Revision {

@@ -79,3 +79,12 @@ fn planted_bugs_are_found() {
         run(WorldConfig { bug: Some(bug), seed, operations }, None).unwrap().violation
     });
 }
+
+/// Without a compaction, a wrong proof cancels nothing: the watcher only lacks the events.
+#[test]
+fn a_proof_that_overlooks_a_deleted_key_is_found() {
+    assert_found(&[Bug::DeletesForgotten], stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
+        let found = run(WorldConfig { bug: Some(bug), ..config(seed) }, None).unwrap().violation;
+        found.filter(|violation| violation.to_string().contains("put and deleted again"))
+    });
+}
