@@ -37,7 +37,8 @@ pub(crate) use log_owner::claim as claim_log;
 pub(crate) use log_place::move_to as move_log_to;
 
 const FORMAT: u32 = 1;
-const IDENTITY_FILE: &str = "IDENTITY";
+#[doc(hidden)]
+pub const IDENTITY_FILE: &str = "IDENTITY";
 /// Temporary name for the identity file while it is being written.
 const IDENTITY_STAGED: &str = "IDENTITY.tmp";
 /// Directory for the certificates generated on first start.

@@ -54,7 +54,12 @@ pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Targ
     let listed = listed.map_err(|failure| {
         failure.map(|reason| format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
     })?;
-    let cluster_id = listed.header.unwrap_or_default().cluster_id;
+    let own = listed.header.unwrap_or_default();
+    let is_alone = listed.members.len() == 1;
+    // Two members with default flags have the same IDs, but Tailwater never repeats a term.
+    let is_other = |found: pb::ResponseHeader| {
+        found.cluster_id != own.cluster_id || (is_alone && found.raft_term != own.raft_term)
+    };
     let mut targets = Vec::new();
     for pb::Member { id, name, peer_ur_ls, client_ur_ls, .. } in listed.members {
         if client_ur_ls.is_empty() && !name.is_empty() {
@@ -62,9 +67,11 @@ pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Targ
             targets.push(Target { endpoint, has_client_url: false, member: Some(id) });
         }
         for url in client_ur_ls {
-            let is_wrong = cluster_at(settings, &url).await.is_some_and(|found| found != cluster_id);
+            let is_wrong = timeout(IDENTIFY_MAX, header_at(settings, &url)).await.ok().flatten().is_some_and(is_other);
             if is_wrong {
-                crate::complain(&format!("warning: another cluster answers at {url}, the client URL of member {id:x}"));
+                crate::complain(&format!(
+                    "warning: another cluster answers at {url}, the client URL of member {id:x}; asking that member through --endpoints"
+                ));
             }
             targets.push(Target { has_client_url: !is_wrong, ..at(url, Some(id)) });
         }
@@ -72,12 +79,18 @@ pub(super) async fn targets(call: &Call, settings: &Settings) -> Result<Vec<Targ
     Ok(targets)
 }
 
-/// Asks for the ID of the cluster at `url`, without logging in.
-async fn cluster_at(settings: &Settings, url: &String) -> Option<u64> {
+/// Gets a response header from `url`, without logging in.
+async fn header_at(settings: &Settings, url: &String) -> Option<pb::ResponseHeader> {
     let builder = settings.without_user().builder(std::slice::from_ref(url));
     let client = builder.unseen_retry(Duration::ZERO).build().ok()?;
-    let answer = timeout(IDENTIFY_MAX, client.auth_status(pb::AuthStatusRequest {})).await.ok()?;
-    Some(answer.ok()?.header?.cluster_id)
+    match client.auth_status(pb::AuthStatusRequest {}).await {
+        Err(error) if error.to_string().contains("etcdserver: ") => {
+            // With auth, only the refusal of a watch has a header.
+            let empty = pb::WatchCreateRequest { key: "b".into(), range_end: "a".into(), ..Default::default() };
+            client.watch(empty).next().await.ok()??.header
+        }
+        answer => answer.ok()?.header,
+    }
 }
 
 impl Target {

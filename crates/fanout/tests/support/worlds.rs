@@ -165,7 +165,7 @@ pub fn run_all(seeds: impl Iterator<Item = u64>, attach: impl Fn(u64, &Arc<World
 fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) -> Arc<World> {
     let mut rng = StdRng::seed_from_u64(seed);
     let world = World::new();
-    world.has_summary.store(seed.is_multiple_of(2), std::sync::atomic::Ordering::SeqCst);
+    world.has_summary.store(seed.is_multiple_of(2), Ordering::SeqCst);
     for _ in 0..rng.random_range(0..20) {
         world.commit(&changes(&mut rng));
     }

@@ -51,9 +51,23 @@ impl Answers {
                 return false;
             }
         }
+        if let Some(first) = self.by_id.get(&node.id).filter(|first| is_other_cluster(&first.node, node)) {
+            let Node { name, id, client_urls, .. } = &first.node;
+            self.warnings.insert(format!(
+                "{name}: another cluster with the same IDs answers at its URLs: {WRONG_ADDRESS_REMEDY}"
+            ));
+            self.wrong_urls.extend(client_urls.iter().map(|url| (url.clone(), id.clone())));
+            return false;
+        }
         self.by_id.insert(node.id.clone(), status.clone());
         true
     }
+}
+
+/// Clusters that were founded with the same flags differ only in their history.
+fn is_other_cluster(one: &Node, other: &Node) -> bool {
+    let histories = [&*one.history_id, &*other.history_id];
+    one.peer_urls == other.peer_urls && histories[0] != histories[1] && !histories.contains(&"0")
 }
 
 fn describe(node: &Node) -> String {

@@ -2,7 +2,8 @@
 //!
 //! A member keeps its data beside that folder, so it would go on with its old data. But the folder may also be a
 //! harmless leftover of a move from etcd. So each start records a fingerprint of the folder in the file `ETCD_FOLDER`,
-//! and the next start compares it. The file has one line: `none`, `unreadable`, or a SHA-1 in hex.
+//! and the next start compares it. The file has one line: `none`, `unreadable`, or a SHA-1 in hex. A hash is followed
+//! by the modification times of `IDENTITY` and of the database, in nanoseconds.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -29,7 +30,7 @@ const HASHED_BYTES_MAX: u64 = 1 << 20;
 pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
     let found = fingerprint(data_dir);
     let is_known = || match recorded(data_dir) {
-        Some(known) => known == found,
+        Some(known) => is_same(&known, &found),
         None => !came_after_last_run(data_dir),
     };
     ensure!(found == NONE || is_known(), refusal(data_dir));
@@ -57,13 +58,24 @@ fn recorded(data_dir: &Path) -> Option<String> {
     Some(fs::read_to_string(data_dir.join(RECORD_FILE)).ok()?.strip_suffix('\n')?.to_owned())
 }
 
-/// Depends only on the content, so that a copy of the data directory still starts.
+/// A second restore of one snapshot differs only in the database's time. A copy of the whole directory changes both times
+/// or neither, and must still start.
+fn is_same(known: &str, found: &str) -> bool {
+    let [known, found] = [known, found].map(|line| line.split(' ').collect::<Vec<_>>());
+    known[0] == found[0] && (known.get(1) != found.get(1) || known.get(2) == found.get(2))
+}
+
 fn fingerprint(data_dir: &Path) -> String {
     let hash = || -> io::Result<String> {
         let database = File::open(data_dir.join(ETCD_DATABASE))?;
         let mut bytes = database.metadata()?.len().to_be_bytes().to_vec();
         database.take(HASHED_BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(Sha1::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect())
+        let hash: String = Sha1::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+        let [identity, database] = [IDENTITY_FILE, ETCD_DATABASE].map(|name| {
+            fs::metadata(data_dir.join(name))
+                .map_or("0".to_owned(), |it| format!("{}{:09}", it.mtime(), it.mtime_nsec()))
+        });
+        Ok(format!("{hash} {identity} {database}"))
     };
     hash().unwrap_or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => NONE.to_owned(),
@@ -83,11 +95,15 @@ fn came_after_last_run(data_dir: &Path) -> bool {
 }
 
 fn refusal(data_dir: &Path) -> String {
-    let [path, folder, unused] =
-        [data_dir, &data_dir.join(FOLDER), &data_dir.join("member.unused")].map(quoted_for_shell);
+    let mut unused = data_dir.join("member.unused");
+    while unused.exists() {
+        unused.as_mut_os_string().push(".new");
+    }
+    let [path, folder, unused] = [data_dir, &data_dir.join(FOLDER), &unused].map(quoted_for_shell);
     format!(
-        "{folder} holds etcd data that wasn't there at the last start, and Tailwater doesn't read that folder. To \
-         restore it, stop all members, run `tailwater snapshot restore {path} --data-dir=NEW` on each with its --name, \
+        "{folder} holds etcd data that seems new since the last start, and Tailwater doesn't read that folder. To \
+         restore it in place of the current data, \
+         stop all members, run `tailwater snapshot restore {path} --data-dir=NEW` on each with its --name, \
          --initial-cluster and --initial-advertise-peer-urls, and start them with --data-dir=NEW. To keep the \
          current data, run `mv {folder} {unused}`. See \"A restore with etcdutl\" in docs/operating/backup.md"
     )
@@ -126,8 +142,12 @@ mod tests {
         let home = with_both(FOLDER);
         check(home.path()).unwrap();
         record(home.path());
-        put_folder(home.path(), "old");
         check(home.path()).unwrap();
+        let touch = |name| File::open(home.path().join(name)).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        touch(ETCD_DATABASE);
+        assert!(check(home.path()).is_err(), "the same snapshot was restored again");
+        touch(IDENTITY_FILE);
+        assert!(check(home.path()).is_ok(), "the directory was copied");
         put_folder(home.path(), "new");
         assert!(check(home.path()).is_err());
     }

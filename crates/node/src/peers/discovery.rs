@@ -136,7 +136,7 @@ impl Discovery {
                 match answered {
                     Ok((url, Ok(mut described))) => {
                         if self.upstream.contains(&url) {
-                            self.local_urls.note(&url, &described);
+                            self.local_urls.note(&url, &described, &self.client).await;
                         }
                         self.local_urls.replace_in(&mut described.members);
                         next.extend(seen.add(described));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_transport::{Backoff, LinkConfig, fetch_report};
+use tailwater_transport::{Backoff, DescribeClient, LinkConfig, fetch_report};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
@@ -50,7 +50,8 @@ impl Upstream {
             // To limit DNS lookups, resolve host names only when a waiting message is logged.
             let verdict = self.judge(&answers, |verdict| matches!(verdict, Verdict::Doubtful(_)) && !is_told).await?;
             match verdict {
-                Verdict::Clear(found) => {
+                Verdict::Clear(mut found) => {
+                    self.replace_local_urls(&mut found, &answers).await;
                     tracing::info!(
                         cluster_id = format!("{:x}", found.cluster_id),
                         members = found.members.len(),
@@ -67,6 +68,16 @@ impl Upstream {
             }
             backoff.wait().await;
         }
+    }
+
+    async fn replace_local_urls(&self, found: &mut Found, answers: &[Answer]) {
+        let client = DescribeClient::new(&self.link);
+        for (url, answer) in self.urls.iter().zip(answers) {
+            if let Some(answer) = answer.as_ref().ok().filter(|answer| answer.node.cluster_id == found.cluster_id) {
+                found.local_urls.note(url, answer, &client).await;
+            }
+        }
+        found.local_urls.replace_in(&mut found.members);
     }
 
     /// Returns once the upstreams belong to a different cluster than `found`, for example after a restore with a new

@@ -72,12 +72,23 @@ impl Backup {
         self.archived >= self.revision
     }
 
-    fn may_have_outrun_slow_clock(&self, now_ms: u64) -> bool {
+    fn taken_ms(&self, now_ms: u64) -> u64 {
         // A copy of the file may have any time.
         let written_ms = self.written_ms.filter(|time| (SLOW_CLOCK_START_MS..now_ms).contains(time));
         // File systems and tar round times down.
-        let taken_ms = written_ms.map_or(now_ms, |time| now_ms.min(time + 2000));
-        self.has_cells || self.highest() >= slow_clock(taken_ms)
+        written_ms.map_or(now_ms, |time| now_ms.min(time + 2000))
+    }
+
+    fn may_have_outrun_slow_clock(&self, now_ms: u64) -> bool {
+        self.has_cells || self.highest() >= slow_clock(self.taken_ms(now_ms))
+    }
+
+    /// If a snapshot was ahead of the fast clock, as after `cells assemble`, returns how far that clock has run since.
+    /// Adding that keeps a second restore above the first.
+    fn time_since_lead(&self, now_ms: u64) -> Option<u64> {
+        let was_ahead = !self.has_current_archive() && self.highest() >= fast_clock(self.taken_ms(now_ms));
+        let written_ms = self.written_ms.filter(|time| *time >= SLOW_CLOCK_START_MS).unwrap_or(now_ms);
+        was_ahead.then(|| fast_clock(now_ms.saturating_sub(written_ms)))
     }
 }
 
@@ -127,8 +138,9 @@ fn at(now_ms: u64, backup: &Backup) -> anyhow::Result<Raise> {
         (slow_clock(now_ms), 0)
     };
     // Exceed the clock only if necessary. If this restore gets ahead of it, the next one could get a lower revision.
-    let is_from_clock = clock > highest + lead_min;
-    let revision = if is_from_clock { clock } else { highest + MARGIN };
+    let since_lead = backup.time_since_lead(now_ms);
+    let is_from_clock = clock > highest + lead_min && since_lead.is_none();
+    let revision = if is_from_clock { clock } else { highest + MARGIN + since_lead.unwrap_or(0) };
     ensure!(
         revision <= REVISION_MAX,
         "--bump-revision=auto would result in revision {revision}, which is too close to 2^53; check the system \
@@ -144,14 +156,16 @@ fn advice(now_ms: u64, backup: &Backup, raise: Raise) -> Option<String> {
         None
     } else if !raise.is_from_clock {
         Some(
-            "Warning: the backup's revision is ahead of the clock, so it is only raised by a billion. If clients may \
-             have seen a higher one, restore again with --archive or with an amount."
+            "Warning: the backup's revision is ahead of the clock, so it is only raised by a billion and the file's \
+             age. If clients may have seen a higher one, as after a restore of another copy of this file, restore \
+             again with --archive or with an amount."
                 .into(),
         )
     } else if restored + raise.amount < LONG_REVISION_MIN {
         Some(format!(
             "If this cluster has ever had revisions of 16 digits, as after `auto` in Tailwater 0.3.0, this result is \
-             too low. Then restore every member with `--bump-revision={} --mark-compacted` instead.",
+             too low. Then restore every member with `--bump-revision={} --mark-compacted` instead. If it \
+             was restored from an archive today, restore again with --archive.",
             fast_clock(now_ms) - restored
         ))
     } else if restored < LONG_REVISION_MIN {
@@ -161,7 +175,11 @@ fn advice(now_ms: u64, backup: &Backup, raise: Raise) -> Option<String> {
              have been used already. To avoid that, restore again with --archive or with an amount."
         ))
     } else {
-        None
+        backup.has_cells.then(|| {
+            "If cells were replaced, removed or assembled after this snapshot, this result may be too low. Then restore \
+             again with --archive or with an amount."
+                .into()
+        })
     }
 }
 
@@ -200,6 +218,14 @@ mod tests {
         assert_eq!(raised(NOW_MS + 1, backup(7, FAST + 5)), (FAST + 1000, true));
         assert_eq!(raised(0, backup(FAST, 0)), (FAST + MARGIN, false));
         assert!(at(5 * NOW_MS, &backup(FAST, 0)).is_err() && at(NOW_MS, &backup(7, 1 << 53)).is_err());
+    }
+
+    #[test]
+    fn a_snapshot_that_was_ahead_of_the_fast_clock_gets_a_higher_revision_each_time() {
+        let ahead = Backup { written_ms: Some(NOW_MS), ..backup(FAST + 1000 * MARGIN, 0) };
+        for later in [1, 2, HOUR_MS, YEAR_MS] {
+            assert_eq!(raised(NOW_MS + later, ahead), (FAST + 1001 * MARGIN + 1000 * later, false));
+        }
     }
 
     /// The cluster was restored at `NOW_MS`, backed up an hour later, and lost after a day.

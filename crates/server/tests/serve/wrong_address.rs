@@ -49,15 +49,22 @@ fn a_node_never_forwards_to_itself() {
     }
 }
 
-/// Both members have the same flags, and so the same IDs. 127.0.0.2 stands for the machine of the right one.
+/// Both members have the same flags, and so the same IDs. 127.0.0.2 stands for the machine of the right one, and
+/// another port of 127.0.0.1 for a tunnel to it.
 #[test]
 fn nothing_goes_to_a_cluster_with_the_same_ids_and_urls() {
+    for host in ["127.0.0.2", "127.0.0.1"] {
+        beside_a_twin(host);
+    }
+}
+
+fn beside_a_twin(host: &str) {
     let twin = Server::start(&[]);
     twin.signal("STOP");
     let member = Server::start(&[
         &format!("--advertise-client-urls={}", url(&twin)),
         &format!("--initial-advertise-peer-urls={}", peer(&twin)),
-        &format!("--listen-peer-urls={}", peer(&twin).replace("127.0.0.1", "127.0.0.2")),
+        &format!("--listen-peer-urls=http://{host}:{}", free_port()),
     ]);
     twin.signal("CONT");
     let fanout = follower(&member, &["--roles=fanout"]);
@@ -67,6 +74,12 @@ fn nothing_goes_to_a_cluster_with_the_same_ids_and_urls() {
     gateway.command("put b 1").unwrap();
     assert_eq!([&member, &twin].map(|it| it.command("get a z").unwrap()), ["a\n1\nb\n1\n", ""]);
     assert!(get(fanout.port, "/status").body.contains(&format!("advertises the peer URL {}", peer(&twin))));
+    assert!(member.command("status").unwrap().contains("another cluster with the same IDs"));
+    for line in ["user add root:secret", "auth enable"] {
+        twin.command(line).unwrap();
+    }
+    member.command("defrag --cluster --command-timeout=1m").unwrap();
+    assert_eq!([&member, &twin].map(|it| it.log().contains("finished defragment")), [true, false]);
 }
 
 #[test]

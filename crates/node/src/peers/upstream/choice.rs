@@ -89,18 +89,13 @@ pub(crate) fn judge(urls: &[String], answers: &[Answer], places: &Places) -> Res
     let is_clear = 2 * count > urls.len() || (2 * count == urls.len() && belongs.last() == Some(&true));
 
     let first_peer_urls: BTreeSet<_> = own().flatten().flat_map(|own| own.first_peer_urls.clone()).collect();
-    let mut local_urls = LocalUrls::default();
-    for (url, answer) in described().filter(|(_, answer)| answer.node.cluster_id == cluster_id) {
-        local_urls.note(url, answer);
-    }
-    let mut members =
+    let members =
         own().flatten().map(|own| own.members.clone()).find(|members| !members.is_empty()).unwrap_or_default();
-    local_urls.replace_in(&mut members);
     let found = Found {
         cluster_id,
         urls: by_preference(urls, answers),
         members,
-        local_urls,
+        local_urls: LocalUrls::default(),
         first_peer_urls: first_peer_urls.into_iter().collect(),
         unknown: urls.iter().zip(&belongs).filter(|(_, belongs)| !**belongs).map(|(url, _)| url.clone()).collect(),
         is_complete: answers.iter().all(is_own),

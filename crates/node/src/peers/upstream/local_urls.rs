@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use tailwater_model::Member;
-use tailwater_transport::ClusterReport;
+use tailwater_transport::{ClusterReport, DescribeClient, DescribeFailed};
 
+use super::TIMEOUT;
 use crate::config::authority;
 use crate::problems::{Problems, WRONG_ADDRESS, WRONG_ADDRESS_REMEDY};
 
@@ -19,10 +20,17 @@ pub(crate) struct LocalUrls(BTreeMap<String, String>);
 
 impl LocalUrls {
     /// Records the answer from the upstream at `url`.
-    pub(crate) fn note(&mut self, url: &str, answer: &ClusterReport) {
-        let member = answer.members.iter().find(|member| member.id == answer.node.id && !is_local(url));
-        let local = member.into_iter().flat_map(|member| &member.peer_urls).filter(|advertised| is_local(advertised));
-        self.0.extend(local.map(|advertised| (advertised.clone(), url.to_owned())));
+    pub(crate) async fn note(&mut self, url: &str, answer: &ClusterReport, client: &DescribeClient) {
+        let Some(member) = answer.members.iter().find(|member| member.id == answer.node.id) else { return };
+        for advertised in &member.peer_urls {
+            if advertised == url || !is_local(advertised) || self.0.contains_key(advertised) {
+                continue;
+            }
+            // An upstream on this machine may be the member itself, or a tunnel to another machine.
+            if !is_local(url) || leads_elsewhere(advertised, answer, client).await {
+                self.0.insert(advertised.clone(), url.to_owned());
+            }
+        }
     }
 
     pub(crate) fn replace_in(&self, members: &mut [Member]) {
@@ -38,6 +46,13 @@ impl LocalUrls {
         let summary = format!("a member advertises the peer URL {advertised}, so this node uses --upstream instead");
         tracing::warn!(advertised, upstream, "a member's peer URL only works on its own machine; using --upstream");
         problems.set(WRONG_ADDRESS, &summary, Some(WRONG_ADDRESS_REMEDY.to_owned()));
+    }
+}
+
+async fn leads_elsewhere(url: &str, meant: &ClusterReport, client: &DescribeClient) -> bool {
+    match client.report(url, meant.node.cluster_id, TIMEOUT).await {
+        Ok(found) => (found.node.id, found.node.reached.history) != (meant.node.id, meant.node.reached.history),
+        Err(failed) => !matches!(failed, DescribeFailed::Silent),
     }
 }
 

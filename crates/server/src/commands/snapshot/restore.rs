@@ -16,7 +16,7 @@ use self::online::Download;
 use crate::commands::archive;
 use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
-use crate::commands::print::say;
+use crate::commands::print::{remark, say};
 use crate::commands::snapshot::flags::{Bump, RestoreFlags};
 
 /// Creates the data directory. Each founding member is restored from the same file, unless the revision is raised
@@ -181,6 +181,11 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
 
 /// Opens and checks the file to restore. Also returns its name, for messages.
 pub(in crate::commands) fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<File>, String)> {
+    if path.join(data_dir::IDENTITY_FILE).exists() && path.join(ETCD_DATABASE).exists() {
+        remark(
+            "Warning: this reads etcd's folder `member`. For Tailwater's data beside it, use `tailwater snapshot export`.",
+        );
+    }
     let (path, is_snapshot) = database(path);
     let named = || path.display().to_string();
     let file = File::open(&path).with_context(named)?;
