@@ -216,7 +216,7 @@ impl FanoutNode {
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
         let members =
             maintenance::Members { directory: directory.clone(), fanout: fanout.clone(), link: self.config.link() };
-        gateway.ask_members_with(members.clone().asker());
+        gateway.ask_members_with(members.clone().asker(None));
         relay.tail.maintain_with(members.relay());
         let routes = RouteKeeper {
             router,

@@ -40,12 +40,16 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Returns the handler that sends maintenance tasks from this node's clients to the members.
-    pub(crate) fn asker(self) -> MemberAsker {
+    /// Returns the handler that sends maintenance tasks from this node's clients to the members. A member passes its `own`
+    /// ID and handler, because its peer URL may lead elsewhere.
+    pub(crate) fn asker(self, own: Option<(u64, Maintainer)>) -> MemberAsker {
         Box::new(move |member, task| {
             let cluster_id = self.directory.cluster_id();
-            let asked =
-                self.clone().ask(MaintainRequest { cluster_id, member_id: member.0, task, ..Default::default() });
+            let request = MaintainRequest { cluster_id, member_id: member.0, task, ..Default::default() };
+            let asked = match &own {
+                Some((id, maintain)) if *id == member.0 => maintain(request),
+                _ => Box::pin(self.clone().ask(request)),
+            };
             Box::pin(async { asked.await.map_err(|status| fault(&status)) })
         })
     }

@@ -194,7 +194,8 @@ impl Parts<'_> {
             Gateway::with_plane(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
         gateway.accept_forwarded_names(&config.forwarding_secret);
         let members = maintenance::Members { directory: peer.directory(), fanout: fanout.clone(), link: config.link() };
-        gateway.ask_members_with(members.asker());
+        let own = maintenance::own(consensus.clone(), config.gateway(identity));
+        gateway.ask_members_with(members.asker(Some((identity.member_id, own))));
         (fanout, gateway)
     }
 }
