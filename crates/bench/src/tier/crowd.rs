@@ -36,6 +36,8 @@ const OTHER_FILES: u64 = 5000;
 enum Row {
     /// The agents only connect.
     Handshakes,
+    /// Each agent watches one prefix, the same for all.
+    Connections,
     /// Each agent resumes 12 watches.
     Agents,
     /// Each agent first logs in, as one of ten users.
@@ -58,7 +60,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 250_000, value_parser = clap::value_parser!(u64).range(1..))]
     streams: u64,
     /// The loads.
-    #[arg(long, value_delimiter = ',', default_value = "handshakes,agents,passwords,distant,watches")]
+    #[arg(long, value_delimiter = ',', default_value = "handshakes,connections,agents,passwords,distant,watches")]
     rows: Vec<Row>,
 }
 
@@ -101,7 +103,8 @@ fn print_verdicts(figures: &Figures, rows: &[Row]) {
     for &row in rows {
         let p99 = if row == Row::Distant { 200.0 } else { 100.0 };
         let mut targets = match row {
-            Row::Handshakes => vec![(EACH, 20.0)],
+            Row::Handshakes => vec![],
+            Row::Connections => vec![(EACH, 20.0), (BROADCAST, 1.0)],
             Row::Watches => vec![(MEMORY, 3.0)],
             Row::Agents | Row::Passwords | Row::Distant => {
                 vec![(CPU, 2.0 * get(Row::Handshakes, CPU)), (PUTS, p99), (EVENTS, p99), (BROADCAST, 1.0)]
@@ -124,6 +127,7 @@ async fn start(arguments: &Arguments, program: &Program, row: Row) -> anyhow::Re
     let leader = Connection::open(&members.endpoint, &program.access().tls()).await?;
     let behaviour = match row {
         Row::Handshakes => Behaviour::Connects,
+        Row::Connections => Behaviour::WatchesOne,
         Row::Watches => Behaviour::WatchesMuch,
         _ => {
             Behaviour::Resumes { start: store::fill(&leader, arguments.agents).await?, logs_in: row == Row::Passwords }

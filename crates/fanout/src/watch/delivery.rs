@@ -63,7 +63,8 @@ const ANSWERS_MAX: usize = 16 << 10;
 /// Maximum number of IDs that stay reserved for watchers cancelled by a compaction. Beyond this, the lowest ID is
 /// freed.
 const ENDED_MAX: usize = 16 << 10;
-/// Maximum capacity that an idle stream retains in its response and watch ID queues.
+/// Maximum capacity that an idle stream retains in its queue of responses, and in its other queues.
+const IDLE_ANSWERS_MAX: usize = 4;
 const IDLE_MAX: usize = 16;
 /// Maximum number of scan steps per pull, so that a stream that is far behind doesn't monopolize its thread.
 const STEPS_MAX: usize = 32;
@@ -498,7 +499,7 @@ impl Delivery {
 
     /// Frees the queue capacity left over from a burst of requests or events.
     fn trim(&mut self) {
-        if self.answers.is_empty() && self.answers.capacity() > IDLE_MAX {
+        if self.answers.is_empty() && self.answers.capacity() > IDLE_ANSWERS_MAX {
             self.answers = VecDeque::new();
         }
         if self.ready.is_empty() && self.ready.capacity() > IDLE_MAX {

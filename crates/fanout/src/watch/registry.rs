@@ -53,7 +53,7 @@ pub(crate) struct Registry {
     slots: Vec<Option<SharedGroup>>,
     free: Vec<u32>,
     /// Slot numbers, hashed by the kind and range of their groups.
-    index: HashTable<u32>,
+    index: Index,
     hasher: RandomState,
     /// The number of groups for each prefix length in use.
     prefix_lengths: BTreeMap<usize, usize>,
@@ -63,6 +63,31 @@ pub(crate) struct Registry {
     hits: Vec<usize>,
 }
 
+/// A hash table in 256 parts. Growing one table of millions of groups would stop all events for seconds.
+#[derive(Debug)]
+struct Index(Box<[HashTable<u32>; 256]>);
+
+impl Default for Index {
+    fn default() -> Self {
+        Self(Box::new(std::array::from_fn(|_| HashTable::new())))
+    }
+}
+
+impl Index {
+    /// A table uses the lowest and the highest bits of a hash.
+    fn place(hash: u64) -> usize {
+        hash.to_le_bytes()[5].into()
+    }
+
+    fn part(&self, hash: u64) -> &HashTable<u32> {
+        &self.0[Self::place(hash)]
+    }
+
+    fn part_mut(&mut self, hash: u64) -> &mut HashTable<u32> {
+        &mut self.0[Self::place(hash)]
+    }
+}
+
 impl Registry {
     /// Returns the group for a new watcher, and whether the group is new. A new group already contains the watcher. The
     /// caller must join an existing group after releasing the registry's lock. Pair each call with a
@@ -70,7 +95,7 @@ impl Registry {
     pub(crate) fn acquire(&mut self, key: GroupKey, watch_id: i64, inbox: &Arc<Inbox>) -> (SharedGroup, bool) {
         let hash = self.hash(key.view().kind(), key.view().written());
         let slots = &self.slots;
-        let known = self.index.find(hash, |&at| group(slots, at).key() == key.view());
+        let known = self.index.part(hash).find(hash, |&at| group(slots, at).key() == key.view());
         if let Some(&at) = known {
             let group = group(&self.slots, at).clone();
             group.watchers.fetch_add(1, Ordering::Relaxed);
@@ -88,7 +113,7 @@ impl Registry {
         self.slots[at as usize] = Some(made.clone());
         let slots = &self.slots;
         let hasher = &self.hasher;
-        self.index.insert_unique(hash, at, |&at| hash_of(hasher, group(slots, at)));
+        self.index.part_mut(hash).insert_unique(hash, at, |&at| hash_of(hasher, group(slots, at)));
         let key = made.key();
         let (start, end) = key.ends();
         match key.kind() {
@@ -108,7 +133,7 @@ impl Registry {
         }
         let hash = hash_of(&self.hasher, released);
         let slots = &self.slots;
-        let entry = self.index.find_entry(hash, |&at| group(slots, at).is(released));
+        let entry = self.index.part_mut(hash).find_entry(hash, |&at| group(slots, at).is(released));
         let (at, _) = entry.expect("a group lives as long as its watchers").remove();
         self.slots[at as usize] = None;
         self.free.push(at);
@@ -133,7 +158,7 @@ impl Registry {
 
     /// Number of groups.
     pub(crate) fn groups(&self) -> usize {
-        self.index.len()
+        self.slots.len() - self.free.len()
     }
 
     /// Iterates over all groups in slot order.
@@ -176,7 +201,8 @@ impl Registry {
     }
 
     fn find_written(&self, kind: Kind, written: &[u8], hits: &mut Vec<usize>) {
-        for &at in self.index.iter_hash(self.hash(kind, written)) {
+        let hash = self.hash(kind, written);
+        for &at in self.index.part(hash).iter_hash(hash) {
             let key = group(&self.slots, at).key();
             if key.kind() == kind && key.written() == written {
                 hits.push(at as usize);

@@ -25,6 +25,7 @@ static HANDSHAKES: Semaphore = Semaphore::const_new(4096);
 #[derive(Clone, Copy)]
 pub(super) enum Behaviour {
     Connects,
+    WatchesOne,
     Resumes { start: i64, logs_in: bool },
     WatchesMuch,
 }
@@ -87,6 +88,7 @@ async fn run(url: String, tls: ClientTls, agent: u64, behaviour: Behaviour, repo
     drop(turn);
     let mut streams = match behaviour {
         Behaviour::Connects => Vec::new(),
+        Behaviour::WatchesOne => vec![watch(&connection, vec![prefixed(store::SERVICES.to_owned())]).await?],
         Behaviour::Resumes { start, logs_in: true } => {
             vec![resume(&connection.clone().log_in(&store::user(agent)).await?, agent, start).await?]
         }

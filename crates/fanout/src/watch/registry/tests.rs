@@ -87,7 +87,7 @@ fn an_empty_registry_is_left_when_all_watchers_are_gone() {
         registry.release(group);
     }
     assert_eq!(registry.groups(), 0);
-    assert!(registry.index.is_empty() && registry.prefix_lengths.is_empty());
+    assert!(registry.index.0.iter().all(HashTable::is_empty) && registry.prefix_lengths.is_empty());
     assert_eq!(registry.find(b"a", &mut Vec::new()), 1);
 }
 
