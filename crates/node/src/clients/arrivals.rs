@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 /// Number of turns in a round, for each of the runtime's threads.
 const TURNS_PER_THREAD: usize = 8;
-/// A connection is new for this many turns, which cover a handshake, a login, a list and some watches.
-const TURNS_MAX: u32 = 64;
-/// A connection is new for at most this long after its first turn.
-const NEW_FOR: Duration = Duration::from_secs(5);
+/// A connection is new for this many turns, which cover a handshake, a login, lists and many watches.
+const TURNS_MAX: u32 = 256;
+/// A connection that has had nothing to do for this long is no longer new.
+const IDLE_MAX: Duration = Duration::from_secs(2);
 
 /// The new connections of one listener.
 #[derive(Default)]
@@ -42,8 +42,13 @@ impl Arrivals {
     /// Runs a connection, which takes turns while it is new.
     pub(super) fn admit<F: Future>(&mut self, connection: F) -> impl Future<Output = F::Output> + use<F> {
         self.count += 1;
-        let mut arrival =
-            Arrival { queue: self.queue.clone(), number: self.count, is_queued: false, turns: 0, first_turn: None };
+        let mut arrival = Arrival {
+            queue: self.queue.clone(),
+            number: self.count,
+            is_queued: false,
+            turns: 0,
+            last_turn: Instant::now(),
+        };
         let mut connection = Box::pin(connection);
         poll_fn(move |cx| {
             if arrival.turns < TURNS_MAX {
@@ -60,13 +65,13 @@ struct Arrival {
     /// Whether the connection has joined the queue. It has its turn once it is no longer in there.
     is_queued: bool,
     turns: u32,
-    first_turn: Option<Instant>,
+    last_turn: Instant,
 }
 
 impl Arrival {
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
         // The first turns are for the handshake, however late its client goes on.
-        if self.turns > 2 && self.first_turn.is_some_and(|first| first.elapsed() > NEW_FOR) {
+        if self.turns > 2 && !self.is_queued && self.last_turn.elapsed() > IDLE_MAX {
             self.turns = TURNS_MAX;
             return Poll::Ready(());
         }
@@ -86,7 +91,7 @@ impl Arrival {
             return Poll::Pending;
         }
         self.turns += 1;
-        self.first_turn.get_or_insert_with(Instant::now);
+        self.last_turn = Instant::now();
         Poll::Ready(())
     }
 }

@@ -1,13 +1,14 @@
 //! The clients of a crowd. They stand for other machines, so they run on a thread of their own, at a low priority.
 
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_tls::ClientTls;
-use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::runtime::Builder;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::store;
 use crate::connection::Connection;
@@ -20,7 +21,7 @@ const WATCHES: u64 = 40;
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Limits the handshakes under way. One thread can't finish many more within a server's time limit.
-static HANDSHAKES: Semaphore = Semaphore::const_new(4096);
+static HANDSHAKES: Semaphore = Semaphore::const_new(2048);
 
 #[derive(Clone, Copy)]
 pub(super) enum Behaviour {
@@ -34,21 +35,16 @@ pub(super) enum Behaviour {
 type Reports = mpsc::Sender<anyhow::Result<()>>;
 
 pub(super) struct Agents {
-    runtime: Option<Runtime>,
+    /// The thread ends when the sender is dropped.
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     reports: mpsc::Receiver<anyhow::Result<()>>,
     count: u64,
 }
 
 impl Agents {
     pub(super) fn start(url: &str, tls: &ClientTls, count: u64, behaviour: Behaviour) -> anyhow::Result<Self> {
-        let lower = || _ = rustix::process::nice(10);
-        // Most tasks overflow into the global queue, where they must not starve.
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .global_queue_interval(2)
-            .on_thread_start(lower)
-            .enable_all()
-            .build()?;
+        // This runtime serves any number of tasks in order.
+        let runtime = Builder::new_current_thread().enable_all().build()?;
         let (sender, reports) = mpsc::channel(count.try_into()?);
         let url = url.to_owned();
         let tls = tls.clone();
@@ -61,7 +57,12 @@ impl Agents {
                 });
             }
         });
-        Ok(Self { runtime: Some(runtime), reports, count })
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::spawn(move || {
+            _ = rustix::process::nice(10);
+            _ = runtime.block_on(stopped);
+        });
+        Ok(Self { thread: Some((stop, thread)), reports, count })
     }
 
     /// Waits for a report from each agent.
@@ -77,7 +78,10 @@ impl Agents {
 impl Drop for Agents {
     fn drop(&mut self) {
         // Wait until the sockets are closed, because the next crowd needs their descriptors.
-        tokio::task::block_in_place(|| drop(self.runtime.take()));
+        if let Some((stop, thread)) = self.thread.take() {
+            drop(stop);
+            _ = thread.join();
+        }
     }
 }
 
