@@ -180,21 +180,31 @@ impl Consensus {
     ///
     /// # Errors
     /// `NoLeader` if this member isn't the leader; `BadTransferee` for a learner or a non-member; `Timeout` if the
-    /// target doesn't take over within an election timeout.
+    /// target doesn't take over within one and a half election timeouts.
     pub async fn move_leader(&self, to: MemberId) -> Result<(), ProposeError> {
+        self.hand_over(&[to]).await.map(drop)
+    }
+
+    /// Like [`Consensus::move_leader`], to whichever of `candidates` has the most entries. Returns the new leader.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub async fn hand_over(&self, candidates: &[MemberId]) -> Result<MemberId, ProposeError> {
         if self.status().leader != self.shared.config.member_id {
             return Err(ProposeError::NoLeader);
         }
-        if !self.shared.cell.lock().conf_state.voters.contains(&to.0) {
+        if !candidates.iter().all(|id| self.shared.cell.lock().conf_state.voters.contains(&id.0)) {
             return Err(ProposeError::BadTransferee);
         }
-        self.shared.inbox.lock().move_leader = Some(to);
+        self.shared.inbox.lock().move_leader = Some(candidates.to_vec());
         self.shared.wake();
         let tick = self.shared.config.heartbeat_interval;
-        for _ in 0..self.shared.config.election_ticks {
+        for _ in 0..self.shared.config.election_ticks * 3 / 2 {
             tokio::time::sleep(tick).await;
-            if self.status().leader == to {
-                return Ok(());
+            let leader = self.status().leader;
+            if candidates.contains(&leader) {
+                return Ok(leader);
             }
         }
         Err(ProposeError::Timeout)

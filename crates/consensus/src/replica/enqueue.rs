@@ -66,7 +66,8 @@ pub(crate) fn enqueue(
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
     let is_alone = {
         let mut waiters = shared.waiters.lock();
-        waiters.insert(proposal_id, Waiter { answer, deadline, bytes, flow, work, _reserved: reserved });
+        waiters
+            .insert(proposal_id, Waiter { is_taken: false, answer, deadline, bytes, flow, work, _reserved: reserved });
         waiters.len() == 1
     };
     let mut encoded = Vec::with_capacity(bytes);

@@ -2,6 +2,7 @@
 
 mod buffers;
 mod options;
+mod renewals;
 mod unread;
 
 use std::convert::Infallible;
@@ -23,6 +24,7 @@ use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Serv
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::buffers::{Buffers, Tuned};
 use self::unread::Unread;
@@ -101,10 +103,26 @@ pub(crate) async fn serve(
     let watching = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2));
     let watches = watching.map(|all| all.connection(open_watches.clone()));
     let end_streams = || front.end_streams_of(peer);
-    let end =
-        End { limits, draining, chance, watches: watches.clone(), open_watches: open_watches.clone(), end_streams };
-    let answering =
-        Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity, watches, open_watches };
+    let drain_turn = CancellationToken::new();
+    let end = End {
+        limits,
+        draining,
+        drain_turn: drain_turn.clone(),
+        chance,
+        watches: watches.clone(),
+        open_watches: open_watches.clone(),
+        end_streams,
+    };
+    let answering = Answering {
+        front: Arc::new(front.clone()),
+        surface,
+        peer,
+        is_secure,
+        identity,
+        watches,
+        open_watches,
+        drain_turn,
+    };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
         Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
@@ -141,6 +159,8 @@ struct Answering {
     peer: SocketAddr,
     is_secure: bool,
     identity: PeerIdentity,
+    /// See [`End::drain_turn`].
+    drain_turn: CancellationToken,
     watches: Option<Arc<Watches>>,
     open_watches: Option<OpenWatches>,
 }
@@ -179,6 +199,9 @@ impl Answering {
 
 impl Service<Body> for Answering {
     fn call(&self, request: Request<Incoming>) -> Call<Body> {
+        if request.uri().path() == renewals::PATH {
+            return renewals::serve(request.map(Body::new), &self.drain_turn, |request| self.answer(request));
+        }
         match self.watches.as_ref().filter(|_| request.uri().path() == "/etcdserverpb.Watch/Watch") {
             Some(watches) => watches.clone().serve(request.map(Body::new), |request| self.answer(request)),
             None => self.answer(request.map(Body::new)),
@@ -259,6 +282,8 @@ where
 struct End<F> {
     limits: ConnectionLimits,
     draining: watch::Receiver<Draining>,
+    /// Cancelled when it is this connection's turn to drain.
+    drain_turn: CancellationToken,
     /// A random number per connection, used for jitter.
     chance: u64,
     /// Ends the connection's watches.
@@ -281,6 +306,7 @@ impl<F: FnOnce()> End<F> {
                     ended = connection.as_mut() => return report(ended),
                     () = tokio::time::sleep(part_of(within, self.chance)) => {}
                 }
+                self.drain_turn.cancel();
                 // Remaining clients are disconnected when the server's own grace period ends.
                 Duration::MAX
             }

@@ -134,6 +134,8 @@ impl Host {
     /// Stops accepting connections and drains the existing ones at staggered times. Each connection gets a GOAWAY, and
     /// then its watches end. `end_streams` is called after all connections have been notified.
     pub(crate) fn drain(self, end_streams: impl FnOnce()) {
+        // The kernel goes on accepting connections for as long as any handle of a socket is open.
+        drop((self.client_listeners, self.http_listeners, self.metrics_listeners));
         let count = u32::try_from(self.connections.len()).unwrap_or(u32::MAX);
         // The last quarter is for the calls of the last connections.
         let within = DRAIN_STEP.saturating_mul(count).min(self.drain_grace / 4 * 3);

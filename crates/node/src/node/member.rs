@@ -377,9 +377,12 @@ impl MemberNode {
         let members = self.peer.directory().members();
         let active = self.peer.active();
         let is_successor = |member: &&Member| !member.is_learner && member.id != own && active.contains(&member.id);
-        let Some(successor) = members.iter().find(is_successor) else { return };
-        match self.consensus.move_leader(successor.id).await {
-            Ok(()) => tracing::info!(successor = format!("{:x}", successor.id.0), "handed over leadership"),
+        let candidates: Vec<_> = members.iter().filter(is_successor).map(|member| member.id).collect();
+        if candidates.is_empty() {
+            return;
+        }
+        match self.consensus.hand_over(&candidates).await {
+            Ok(successor) => tracing::info!(successor = format!("{:x}", successor.0), "handed over leadership"),
             Err(error) => tracing::warn!(%error, "failed to transfer leadership before stopping"),
         }
     }

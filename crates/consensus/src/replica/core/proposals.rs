@@ -67,7 +67,7 @@ impl ReplicaCore {
     /// Skips the commit broadcast while commands are queued, because the next append will carry the commit index. Under
     /// load, empty appends and their responses would be half of all messages. Heartbeats carry the index in any case.
     pub(crate) fn spare_commit_messages(&mut self) {
-        let about_to_propose = !self.queue.is_empty() && !self.held_back && self.node.raft.lead_transferee.is_none();
+        let about_to_propose = !self.queue.is_empty() && !self.held_back && !self.is_handing_over();
         self.node.skip_bcast_commit(about_to_propose);
     }
 
@@ -128,8 +128,7 @@ impl ReplicaCore {
             self.costs.release(&mut self.queue);
         }
         let nothing = self.queue.is_empty() && self.changes.is_empty();
-        let handing_over = self.node.raft.lead_transferee.is_some();
-        if nothing || handing_over || self.held_back || !self.serves() || self.persisted < self.batch {
+        if nothing || self.is_handing_over() || self.held_back || !self.serves() || self.persisted < self.batch {
             return;
         }
         self.propose_batch();

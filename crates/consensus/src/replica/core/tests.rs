@@ -13,6 +13,7 @@ use super::proposals::entry_data;
 use super::*;
 
 mod grace;
+mod handover;
 mod log_history;
 mod rivals;
 mod slow_disk;
