@@ -316,6 +316,9 @@ impl Follower {
         let compacted = published.snapshot.compacted;
         let leader = published.snapshot.leader;
         let auth = Arc::clone(&published.snapshot.auth);
+        if leader.is_none() && self.hub.published.load().snapshot.leader.is_some() {
+            *self.hub.leader_lost_at.lock() = Some(self.hub.now());
+        }
         let before = self.hub.published.swap(published);
         if before.snapshot.leader.is_some() != leader.is_some() || !Arc::ptr_eq(&before.snapshot.auth, &auth) {
             self.hub.wakeups.review();

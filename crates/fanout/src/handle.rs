@@ -153,6 +153,13 @@ impl Fanout {
         self.hub.changes.subscribe()
     }
 
+    /// Returns how long ago this fanout last saw its cell lose the leader, if it ever did.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn since_leader_lost(&self) -> Option<Duration> {
+        self.hub.leader_lost_at.lock().map(|lost| self.hub.now().saturating_duration_since(lost))
+    }
+
     /// Ends all open watch streams with UNAVAILABLE, so that clients resume on another node.
     pub fn end_streams(&self) {
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::ELSEWHERE.into()));

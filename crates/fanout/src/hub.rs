@@ -67,6 +67,8 @@ pub(crate) struct Hub {
     pub(crate) is_memory_short: AtomicBool,
     /// See [`crate::Fanout::set_resumes_quiet_watches`].
     pub(crate) resumes_quiet_watches: AtomicBool,
+    /// When the published state last lost its leader. Written by the tail thread, before it publishes that.
+    pub(crate) leader_lost_at: Mutex<Option<Instant>>,
     pub(crate) stopped: AtomicBool,
     /// See [`crate::Fanout::changes`].
     pub(crate) changes: tokio::sync::watch::Sender<()>,
@@ -100,6 +102,7 @@ impl Hub {
             has_read_past: AtomicBool::new(false),
             is_memory_short: AtomicBool::new(false),
             resumes_quiet_watches: AtomicBool::new(true),
+            leader_lost_at: Mutex::default(),
             stopped: AtomicBool::new(false),
             changes: tokio::sync::watch::Sender::new(()),
             clock,

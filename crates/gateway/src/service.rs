@@ -13,6 +13,7 @@ mod election;
 pub(crate) mod gateway;
 pub(crate) mod http;
 mod kv;
+mod leaderless;
 mod lease;
 mod lock;
 pub(crate) mod maintenance;

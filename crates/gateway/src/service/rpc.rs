@@ -111,7 +111,7 @@ impl Gateway {
         let headers = &head.headers;
         let requires_leader = headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true");
         if requires_leader && self.fanout().peek().leader.is_none() {
-            return Err(Fault::NoLeader);
+            Box::pin(self.await_leader()).await?;
         }
         // Use the membership from the tail. Reading the write plane's status would take a lock that its threads need.
         let own = MemberId(self.config().member_id);

@@ -40,8 +40,6 @@ use crate::wire::status::Fault;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-/// A stream that requires a leader ends after this many election timeouts without one. etcd takes between two and three.
-const LEADERLESS_TIMEOUTS_MAX: f32 = 2.5;
 /// Delay between attempts to raise the cell's revision to a progress request's floor.
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -334,7 +332,7 @@ impl WatchCall {
             leader.patience = None;
             return Ok(());
         }
-        let patience = self.gateway.config().election_timeout.mul_f32(LEADERLESS_TIMEOUTS_MAX);
+        let patience = self.gateway.leaderless_patience();
         if leader.patience.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience))).as_mut().poll(cx).is_ready() {
             self.control.end_without_leader();
             return Err(Fault::NoLeader);
