@@ -153,6 +153,14 @@ impl Consensus {
         self.shared.wake();
     }
 
+    /// Reports that all streams from `member` have ended, and that it hasn't come back. If it is the leader, this member
+    /// asks for an election.
+    #[doc(hidden)]
+    pub fn report_disconnected(&self, member: MemberId) {
+        self.shared.inbox.lock().disconnected.insert(member);
+        self.shared.wake();
+    }
+
     /// Installs a copied state that [`Consensus::catch_up_wanted`] asked for. The member switches to the copy, tail
     /// readers restart, and then the raft log is adjusted to match. Durable on return; the directory can be opened
     /// after a crash at any point. Cancel safe: dropping the future doesn't cancel the install.

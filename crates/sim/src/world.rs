@@ -68,6 +68,8 @@ enum Event {
         to: At,
         message: Bytes,
     },
+    /// A member sees another one's streams end.
+    Disconnected(At, MemberId),
     /// A member learns from a refused connection that it was removed.
     Refused(At),
     /// A request reaches the presumed leader.
@@ -440,6 +442,10 @@ impl World {
             Event::GiveUp { client, operation } => self.give_up(client, operation),
             Event::Watcher(watcher) => self.poll_watcher(watcher),
             Event::Whim(watcher) => self.whim(watcher),
+            Event::Disconnected(at, other) => {
+                self.report_disconnected(at, other);
+                Ok(())
+            }
             Event::Fault => {
                 self.fault();
                 Ok(())

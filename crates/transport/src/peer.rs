@@ -18,6 +18,7 @@ mod twin;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -57,6 +58,10 @@ pub trait PeerSink: Send + Sync {
 
     /// Reports that a message to `member` was lost.
     fn report_unreachable(&self, member: MemberId);
+
+    /// See [`Consensus::report_disconnected`].
+    #[doc(hidden)]
+    fn report_disconnected(&self, _member: MemberId) {}
 
     /// Whether `member` was permanently removed from the cell.
     fn is_removed(&self, member: MemberId) -> bool;
@@ -100,6 +105,10 @@ impl PeerSink for Consensus {
 
     fn report_unreachable(&self, member: MemberId) {
         Self::report_unreachable(self, member);
+    }
+
+    fn report_disconnected(&self, member: MemberId) {
+        Self::report_disconnected(self, member);
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
@@ -203,6 +212,7 @@ pub(crate) struct Inner {
     /// The sender and reason for each refusal that has been logged.
     refusals: Mutex<Vec<(u64, String)>>,
     announced: Announced,
+    reports_disconnects: AtomicBool,
     /// See [`Peers::refused_for_twin`].
     twin: watch::Sender<Option<String>>,
     /// See [`Peers::append_bytes_received`].
@@ -222,10 +232,17 @@ impl Peers {
             stopping: watch::channel(false).0,
             refusals: Mutex::default(),
             announced: Announced::default(),
+            reports_disconnects: AtomicBool::new(false),
             twin: watch::channel(None).0,
             appended: Received::default(),
         };
         Self { inner: Arc::new(inner), links: Arc::default() }
+    }
+
+    /// Sets whether the replica hears of members whose streams have ended. `--early-election`.
+    #[doc(hidden)]
+    pub fn set_reports_disconnects(&self, reports: bool) {
+        self.inner.reports_disconnects.store(reports, Ordering::Relaxed);
     }
 
     /// Starts delivering incoming messages to this replica.
@@ -425,6 +442,15 @@ impl Inner {
     fn report_unreachable(&self, member: MemberId) {
         if let Some(sink) = self.sink() {
             sink.report_unreachable(member);
+        }
+    }
+
+    fn report_if_disconnected(&self, member: MemberId) {
+        if self.reports_disconnects.load(Ordering::Relaxed)
+            && !self.announced.senders().contains(&member)
+            && let Some(sink) = self.sink()
+        {
+            sink.report_disconnected(member);
         }
     }
 

@@ -64,6 +64,9 @@ pub struct Flags {
     /// Time without a leader before an election; a plain number is milliseconds
     #[arg(long, default_value = format!("{:?}", defaults::HEARTBEAT_INTERVAL * defaults::ELECTION_TICKS), value_parser = milliseconds)]
     pub(crate) election_timeout: u32,
+    /// Elect a new leader as soon as the connections of the old one have ended; false: wait for --election-timeout, as etcd does
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) early_election: bool,
     /// Let a member with an empty data directory take the place of the dead member that has its name and peer URLs
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) replace_lost_members: bool,

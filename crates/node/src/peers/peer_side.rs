@@ -76,6 +76,7 @@ impl PeerSide {
         directory.hear(MemberId(identity.member_id), &config.peer_urls);
         let peers_config = PeersConfig { link: config.link(), ..PeersConfig::new(MemberId(identity.member_id)) };
         let peers = Peers::new(peers_config, directory, runtime.handle().clone());
+        peers.set_reports_disconnects(config.elects_early);
         let version = config.reported_version.clone();
         let announced = config.announced(MemberId(identity.member_id), identity.cluster_id);
         let standing = Standing {

@@ -1,5 +1,7 @@
 //! Injects and clears faults.
 
+use tailwater_model::MemberId;
+
 use super::{Event, World};
 use crate::member::{At, Thread};
 use crate::node::Place;
@@ -69,8 +71,27 @@ impl World {
                 disk.fail_after(Some(disk.writes() + more));
             }
             16 => self.move_leader(member),
+            17 if self.config.bug.is_none() => self.end_streams_of(self.leading().unwrap_or(member)),
             _ => self.flush(member),
         }
+    }
+
+    /// Tells most of the other members that the streams of `member` have ended. It may be alive.
+    fn end_streams_of(&mut self, member: usize) {
+        for other in (0..self.members.len()).filter(|other| *other != member) {
+            if self.random.chance(800) {
+                let at = At { member: other, run: self.members[other].run };
+                let delay = self.between(1_000, 110_000);
+                self.schedule(delay, Event::Disconnected(at, self.members[member].id));
+            }
+        }
+    }
+
+    pub(super) fn report_disconnected(&mut self, at: At, other: MemberId) {
+        let Some(running) = self.running(at) else { return };
+        running.consensus.report_disconnected(other);
+        self.trace.step(self.now, "disconnected", &[at.member as u64, other.0]);
+        self.wake_soon(at, Thread::Replica);
     }
 
     /// Slows a disk for `lasts` microseconds, during which each sync takes up to `sync` microseconds.
@@ -131,6 +152,9 @@ impl World {
         }
         let cut = self.random.chance(700).then(|| self.random.any()).filter(|_| self.all_have_disks());
         self.crash(member, cut);
+        if self.config.bug.is_none() {
+            self.end_streams_of(member);
+        }
         let often = if self.config.bug == Some(Bug::VoteAfterCutLog) { 1000 } else { 300 };
         let has_lost = cut.is_some() && self.random.chance(often) && self.lose_synced(member);
         if has_lost && self.config.bug == Some(Bug::VoteAfterCutLog) {

@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    fn running(&self, at: At) -> Option<&crate::member::Running> {
+    pub(super) fn running(&self, at: At) -> Option<&crate::member::Running> {
         self.members[at.member].running.as_ref()
     }
 

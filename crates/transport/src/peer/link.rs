@@ -288,6 +288,9 @@ async fn run(link: Arc<LinkShared>, kind: LaneKind) {
                 tokio::time::sleep(DIVERGED_PAUSE).await;
                 continue;
             }
+            if matches!(broken, Broken::Connect(_)) {
+                link.inner.report_if_disconnected(link.to);
+            }
             link.report(kind, &url, &broken, was_up);
         }
         lane.reset();

@@ -20,6 +20,9 @@ use crate::metrics as names;
 
 /// How long to wait for a stream's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member counts as disconnected if it opens no new stream within this time. A live one retries sooner. A dead one's
+/// port may never refuse, because a proxy answers for it or its address is gone.
+const RECONNECT_MAX: Duration = Duration::from_millis(100);
 /// How long an acknowledgement may be delayed so that it covers more batches.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 /// Acknowledge immediately once this many bytes are unacknowledged. Well below the sender's in-flight limit.
@@ -158,6 +161,17 @@ impl Acks {
         self.acknowledged = self.taken;
         self.is_ack_due = false;
         PeerAck { received_bytes: self.taken }
+    }
+}
+
+impl Drop for Acks {
+    fn drop(&mut self) {
+        let inner = self.inner.clone();
+        let from = self.from;
+        self.inner.handle.spawn(async move {
+            tokio::time::sleep(RECONNECT_MAX).await;
+            inner.report_if_disconnected(from);
+        });
     }
 }
 

@@ -119,7 +119,7 @@ impl ReplicaCore {
     ///   starts after that state, but raft's applied index hasn't caught up.
     /// * A sole voter wins immediately, and raft assumes that a new leader's log is fully synced. With other voters,
     ///   the log is synced before the vote requests are sent.
-    fn can_campaign(&self) -> bool {
+    pub(super) fn can_campaign(&self) -> bool {
         if self.divergence.is_quarantined() || self.lacks_known() {
             return false;
         }
