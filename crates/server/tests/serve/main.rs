@@ -22,6 +22,7 @@ mod healing;
 mod http;
 mod idle;
 mod kept;
+mod leaving;
 mod lifecycle;
 mod limits;
 mod lists;

@@ -1,0 +1,67 @@
+//! What clients see when a member stops or dies.
+
+use std::net::TcpStream;
+
+use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::wait_until;
+use tokio_stream::StreamExt as _;
+
+use crate::cluster::{Cluster, kill};
+use crate::support::Server;
+
+/// Returns three members, the leader first.
+fn started(cluster: &mut Cluster, flags: &[&str]) -> [Server; 3] {
+    let mut servers = [0, 1, 2].map(|at| cluster.start(at, flags));
+    for server in &mut servers {
+        server.wait_ready();
+    }
+    let leads = |server: &Server| server.find_metric("etcd_server_is_leader") == Some(1.0);
+    wait_until("a member leads", || servers.iter().any(leads));
+    servers.sort_by_cached_key(|server| !leads(server));
+    servers
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_draining_node_closes_its_port_and_ends_keepalive_streams() {
+    let server = Server::start(&["--drain-grace=10m"]);
+    let mut leases = pb::lease_client::LeaseClient::new(server.channel().await);
+    leases.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    // A stream that hasn't had its first renewal keeps the process running.
+    let _unused = leases.lease_keep_alive(tokio_stream::pending()).await.unwrap();
+    let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 7 }).chain(tokio_stream::pending());
+    let mut answers = leases.lease_keep_alive(requests).await.unwrap().into_inner();
+    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
+    server.signal("TERM");
+    assert_eq!(answers.message().await.unwrap_err().message(), "etcdserver: server stopped");
+    wait_until("the port is closed", || TcpStream::connect(("127.0.0.1", server.port)).is_err());
+}
+
+#[test]
+fn the_end_of_the_leaders_connections_begins_an_election_unless_that_is_turned_off() {
+    for is_early in [true, false] {
+        let mut cluster = Cluster::new();
+        let flags = ["--election-timeout=2000", &format!("--early-election={is_early}")];
+        let [mut leader, others @ ..] = started(&mut cluster, &flags);
+        kill(&mut leader);
+        wait_until("a write succeeds", || others[0].command("put key 1").is_ok());
+        assert_eq!(others.iter().any(|it| it.log().contains("the leader has disconnected")), is_early);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_new_watch_waits_out_an_election() {
+    let mut cluster = Cluster::new();
+    let [mut leader, paused, mut serving] = started(&mut cluster, &["--election-timeout=3000"]);
+    let mut watches = pb::watch_client::WatchClient::new(serving.channel().await);
+    paused.signal("STOP");
+    kill(&mut leader);
+    serving.wait_for("the leader has disconnected");
+    wait_until("there is no leader", || serving.metric("etcd_server_has_leader") == 0.0);
+    let mut request = tonic::Request::new(tokio_stream::pending());
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let resume = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        paused.signal("CONT");
+    };
+    tokio::join!(watches.watch(request), resume).0.unwrap();
+}
