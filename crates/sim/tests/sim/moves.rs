@@ -46,7 +46,7 @@ fn a_rolled_back_cell_serves_no_part_of_a_list() {
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
-        MovesBug::NoFloor => 58,
+        MovesBug::NoFloor => 67,
         MovesBug::CountOnly => 79,
         MovesBug::LowSeal => 16,
         MovesBug::LowBoundary => 2,

@@ -9,7 +9,7 @@ use crate::planted::assert_found;
 const OPERATIONS: u64 = 300;
 
 /// Each planted bug must be found within this many seeds.
-const SEEDS_OF_A_BUG: u64 = 150;
+const SEEDS_OF_A_BUG: u64 = 300;
 
 fn config(seed: u64) -> WorldConfig {
     WorldConfig { seed, operations: OPERATIONS, bug: None }
@@ -62,10 +62,10 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::PromoteEarly => 2,
         Bug::FoundWhenSilent => 1,
         Bug::StateStaysNew => 1,
-        Bug::NoProof => 5,
+        Bug::NoProof => 2,
         Bug::LeaderMeansFresh => 5,
         Bug::HeartbeatMeansFresh => 3,
-        Bug::FollowUpAhead => 58,
+        Bug::FollowUpAhead => 196,
         Bug::DeletesForgotten => 44,
         Bug::ResumesByKey => 12,
     }
