@@ -1,8 +1,9 @@
 //! Makes new connections take turns, so that a crowd of them doesn't delay the clients that are already connected.
 //!
 //! The runtime serves its tasks in order, so an event would wait behind every handshake that is ready. Instead, only a
-//! few new connections run in each *round* of the runtime's tasks. The oldest go first, so that a handshake that has
-//! begun ends in time. A turn is one poll: a connection that waits for its client holds nothing.
+//! few new connections run in each *round* of the runtime's tasks. Handshakes that have begun go first, so that they
+//! end in time, and then the oldest connections. A turn is one poll: a connection that waits for its client holds
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -18,6 +19,8 @@ use tokio::time::Instant;
 const TURNS_PER_THREAD: usize = 8;
 /// A connection is new for this many turns, which cover a handshake, a login, lists and many watches.
 const TURNS_MAX: u32 = 256;
+/// A handshake takes at most this many turns, unless its client sends it in unusually many parts.
+const HANDSHAKE_TURNS: u32 = 6;
 /// A connection that has had nothing to do for this long is no longer new.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 
@@ -30,8 +33,8 @@ pub(super) struct Arrivals {
 
 #[derive(Default)]
 struct Queue {
-    /// The connections that wait for a turn, in the order in which they were accepted.
-    waiting: BTreeMap<u64, Waker>,
+    /// The connections that wait for a turn, by [`Arrival::place`].
+    waiting: BTreeMap<(bool, u64), Waker>,
     /// The turns that are left in this round.
     left: usize,
     /// Whether a task is starting rounds.
@@ -69,6 +72,11 @@ struct Arrival {
 }
 
 impl Arrival {
+    fn place(&self) -> (bool, u64) {
+        let is_in_handshake = (1..HANDSHAKE_TURNS).contains(&self.turns);
+        (!is_in_handshake, self.number)
+    }
+
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
         // The first turns are for the handshake, however late its client goes on.
         if self.turns > 2 && !self.is_queued && self.last_turn.elapsed() > IDLE_MAX {
@@ -77,14 +85,14 @@ impl Arrival {
         }
         let mut queue = self.queue.lock();
         if self.is_queued {
-            self.is_queued = queue.waiting.contains_key(&self.number);
+            self.is_queued = queue.waiting.contains_key(&self.place());
         } else if queue.left > 0 {
             queue.left -= 1;
         } else {
             self.is_queued = true;
         }
         if self.is_queued {
-            queue.waiting.insert(self.number, cx.waker().clone());
+            queue.waiting.insert(self.place(), cx.waker().clone());
             if !std::mem::replace(&mut queue.has_rounds, true) {
                 tokio::spawn(start_rounds(self.queue.clone()));
             }
@@ -142,6 +150,14 @@ mod tests {
             assert!(served.lock().is_sorted());
         });
         connected.await.expect("all are served, in order");
+    }
+
+    #[test]
+    fn a_handshake_goes_before_older_connections_that_are_busy() {
+        let place = |number, turns| {
+            Arrival { queue: Arc::default(), number, is_queued: false, turns, last_turn: Instant::now() }.place()
+        };
+        assert!([place(2, 2), place(3, 1), place(1, 100), place(4, 0)].is_sorted());
     }
 
     #[tokio::test]
