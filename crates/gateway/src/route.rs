@@ -57,6 +57,7 @@ pub(crate) mod fuzzing;
 pub(crate) mod headers;
 mod identify;
 pub(crate) mod member_list;
+mod position_checks;
 mod probe;
 mod replica;
 mod requests;
@@ -64,6 +65,7 @@ mod response;
 mod socket;
 mod unanswered;
 mod unary;
+mod vacancy;
 mod wanted;
 mod watch;
 
@@ -118,6 +120,7 @@ struct Shared {
     /// Whether the list of replicas has been updated at least once.
     is_updated: AtomicBool,
     answered: Answered,
+    vacancy: vacancy::Vacancy,
     highest_term: HighestTerm,
     /// The ID of the last known leader.
     leader: AtomicU64,
@@ -154,6 +157,7 @@ impl Forwarder {
             client_urls: OnceLock::new(),
             here: OnceLock::new(),
             answered: Answered::default(),
+            vacancy: vacancy::Vacancy::default(),
             highest_term: HighestTerm::default(),
             leader: AtomicU64::new(0),
             deposed: Notify::new(),
@@ -237,6 +241,7 @@ impl Forwarder {
             probes.await;
         }
         self.publish(replicas);
+        self.shared.vacancy.on_round(self.has_replica());
     }
 
     /// Checks in the background whether the known replicas can still be reached.

@@ -22,6 +22,7 @@ use super::batcher::{Batcher, Outcome};
 use super::channel::{Memory, Pace, health_check};
 use super::connections::{Connections, Purpose};
 use super::identify::reason;
+use super::position_checks::PositionChecks;
 use super::probe::{Expected, Probe};
 use super::unanswered::Unanswered;
 use super::watch::Groups;
@@ -88,6 +89,7 @@ pub(super) struct Replica {
     active: Arc<AtomicUsize>,
     /// The groups of identical watchers on a remote replica.
     pub(super) groups: Option<Arc<Groups>>,
+    pub(super) position_checks: PositionChecks,
 }
 
 /// A call whose response headers have arrived.
@@ -136,6 +138,7 @@ impl Replica {
             groups: Some(Arc::default()),
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
+            position_checks: PositionChecks::default(),
             unready: Arc::default(),
             is_member: AtomicBool::new(info.is_member),
             is_ready: AtomicBool::new(false),
@@ -167,6 +170,7 @@ impl Replica {
             groups: None,
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
+            position_checks: PositionChecks::default(),
             unready: Arc::default(),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),

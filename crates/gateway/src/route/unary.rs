@@ -68,8 +68,11 @@ impl Forwarder {
         let mut last = None;
         while asked.len() < ATTEMPTS_MAX {
             let deposed = leader.as_ref().map(|_| self.shared.deposed.notified());
-            let chosen = leader.take().or_else(|| self.pick(&wanted.ranges, &asked));
-            let Some(replica) = chosen.or(again.take()) else { break };
+            let mut chosen = leader.take().or_else(|| self.pick(&wanted.ranges, &asked)).or(again.take());
+            if chosen.is_none() {
+                chosen = Box::pin(self.await_replica(&wanted.ranges, &asked)).await;
+            }
+            let Some(replica) = chosen else { break };
             asked.push(replica.id());
             let calling = async {
                 if let Some(kind) = kind

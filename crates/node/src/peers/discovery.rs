@@ -53,7 +53,10 @@ pub(crate) async fn keep(
     let mut was_ready = false;
     let mut stale_rounds = BTreeMap::new();
     loop {
-        rounds.tick().await;
+        tokio::select! {
+            _ = rounds.tick() => {}
+            () = forwarder.awaits_discovery() => tokio::time::sleep(ROUND / 10).await,
+        }
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
             let mut expected = seen.expected(cluster_id);

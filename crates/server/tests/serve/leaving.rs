@@ -65,3 +65,17 @@ async fn a_new_watch_waits_out_an_election() {
     };
     tokio::join!(watches.watch(request), resume).0.unwrap();
 }
+
+#[test]
+fn timed_a_gateway_fails_no_write_if_its_last_fanout_stops_just_after_the_next_has_started() {
+    let member = Server::start(&["--roles=consensus"]);
+    let upstream = member.arguments[4].replace("listen-peer-urls", "upstream");
+    let mut fanout = Server::start_bare(&["--roles=fanout", &upstream]);
+    let gateway = Server::start_bare(&["--roles=gateway", &upstream]);
+    for _ in 0..3 {
+        let mut old = std::mem::replace(&mut fanout, Server::start_bare(&["--roles=fanout", &upstream]));
+        old.signal("TERM");
+        old.wait();
+        gateway.command("put key 1").unwrap();
+    }
+}

@@ -25,6 +25,7 @@ use crate::wire::answers::status_of;
 use crate::wire::call::with_prefix;
 use crate::wire::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};
 use crate::wire::methods::Method;
+use crate::wire::position::Place;
 use crate::wire::status::{Code, Fault};
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
@@ -85,7 +86,11 @@ impl Link {
         let mut again = None;
         let mut last = no_replica();
         while asked.len() < ATTEMPTS_MAX {
-            let Some(replica) = forwarder.pick(&ranges, &asked).or(again.take()) else { break };
+            let mut chosen = forwarder.pick(&ranges, &asked).or(again.take());
+            if chosen.is_none() {
+                chosen = forwarder.await_replica(&ranges, &asked).await;
+            }
+            let Some(replica) = chosen else { break };
             asked.push(replica.id());
             let retry;
             (last, retry) = match Self::open_at(forwarder, replica.clone(), Purpose::Streams, headers).await {
@@ -145,6 +150,13 @@ impl Link {
     /// Waits until the replica reaches the highest position served so far, and returns a new value for `reached`. A
     /// watcher without a start revision must not start before that position.
     pub(super) fn reach(&self, headers: HeaderMap) -> impl Future<Output = Result<u64, Fault>> + use<> {
+        let wanted = self.forwarder.shared.answered.place();
+        let replica = Arc::clone(&self.replica);
+        let check = self.check_position(headers);
+        async move { replica.position_checks.reach(wanted, check).await }
+    }
+
+    fn check_position(&self, headers: HeaderMap) -> impl Future<Output = Result<Place, Fault>> + use<> {
         let forwarder = self.forwarder.clone();
         let replica = Arc::clone(&self.replica);
         // A health check needs no credentials, which matters because a stream may outlive its token.
@@ -157,7 +169,7 @@ impl Link {
             status_of(call.response.headers()).transpose()?;
             let shown = forwarder.shared.answered.remember(call.response.headers_mut());
             // A replica with a different history will never reach this position, so treat it as reached.
-            Ok(shown.map_or(0, |shown| shown.position.0).max(wanted.position.0))
+            Ok(Place { position: shown.unwrap_or(wanted).position.max(wanted.position), ..wanted })
         }
     }
 
