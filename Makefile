@@ -41,7 +41,7 @@ prepare-tests:
 	@scripts/prepare.sh all
 
 build: prepare-release ## Build the server as a release has it, in target/release.
-	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes up to 24 minutes on two cores ...'
+	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes 10 to 20 minutes on two cores ...'
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
