@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn streams_share_a_check_only_if_it_reaches_their_position() {
         let checks = PositionChecks::default();
         let calls = Arc::new(Mutex::new(Vec::new()));
@@ -58,7 +58,7 @@ mod tests {
             let calls = calls.clone();
             checks.reach(place, async move {
                 calls.lock().push(position);
-                tokio::task::yield_now().await;
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
                 Ok(place)
             })
         };
