@@ -31,6 +31,7 @@ mod mirror;
 mod plane;
 mod propose;
 mod rejected;
+mod settling;
 mod tenant_reports;
 mod tenants;
 
@@ -265,6 +266,15 @@ impl Consensus {
     #[must_use]
     pub fn last_sync(&self) -> std::time::Duration {
         std::time::Duration::from_micros(self.shared.sync_micros.load(Ordering::Relaxed))
+    }
+
+    /// Returns how long the raft log's current write and sync have taken so far, in whole ticks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn current_sync(&self) -> std::time::Duration {
+        let Shared { ticks, writing_since, config, .. } = &*self.shared;
+        let ticks = ticks.load(Ordering::Relaxed).saturating_sub(writing_since.load(Ordering::Relaxed));
+        config.heartbeat_interval.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
     /// Returns this member's ID.

@@ -121,6 +121,12 @@ impl Parts {
         self.storing.lock().upkeep.step(PERIOD).map(drop)
     }
 
+    /// Limits the memory for the answers of the latest writes, so that a small world fills it.
+    #[doc(hidden)]
+    pub fn limit_outcomes(&mut self, bytes_max: usize) {
+        self.applier.outcomes.bytes_max = bytes_max;
+    }
+
     /// The quotas and their usage in the applied state.
     pub fn quotas(&self) -> Vec<tailwater_api::tenants::QuotaStatus> {
         self.applier.machine.quotas()

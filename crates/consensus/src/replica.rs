@@ -8,6 +8,7 @@
 //! * `enqueue`: how a command gets to the replica thread. `shared`: the state shared by all threads.
 //! * `quota`: the storage quota and its alarm. `garbage`: when disk space is freed.
 //! * `leader_report`: reports the leader's commit index to lagging members.
+//! * `outcomes`: what became of the latest writes.
 //! * `wall_clock`: wall-clock time, for hints and term numbers.
 //! * `work`: how much work a command may cause.
 
@@ -21,6 +22,7 @@ pub(crate) mod leader_report;
 pub(crate) mod lease_ends;
 pub(crate) mod level;
 pub(crate) mod log;
+pub(crate) mod outcomes;
 pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod queue;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tailwater_api::archive::NotesResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::settling::Settler;
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply};
 use tailwater_model::{LeaseId, Position};
@@ -72,6 +73,10 @@ impl Plane for Mirror {
             | Request::Cells(_)
             | Request::Tenants(_) => shared.consensus.ask_leader(request),
         }
+    }
+
+    fn settler(&self) -> Option<&dyn Settler> {
+        self.shared.consensus.settler().filter(|_| self.is_ordinary())
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

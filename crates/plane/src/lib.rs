@@ -5,11 +5,15 @@
 //! There are two operations. [`Plane::propose`] changes the state through the log, and [`Plane::ask_leader`] sends a
 //! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method.
 //!
-//! This crate holds only the interface. The consensus, transport and mirror crates implement it. The gateway and the
-//! archive use it, so they don't depend on the raft replica.
+//! This crate holds the interface, and in `route` the rules for retries. The consensus, transport and mirror crates
+//! implement the interface. The gateway and the archive use it, so they don't depend on the raft replica.
 
 mod error;
 mod plane;
+#[doc(hidden)]
+pub mod route;
+#[doc(hidden)]
+pub mod settling;
 mod status;
 mod write_plane;
 

@@ -13,16 +13,17 @@ use tailwater_model::{LeaseId, MemberId, Position, Revision, Stages};
 use tailwater_state::{Applied, Right};
 
 use crate::error::ProposeError;
+use crate::settling::Settler;
 use crate::status::{ConsensusStatus, LeaseInfo};
 
 /// A pending response. Dropping it doesn't cancel the request.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ProposeError>> + Send + 'a>>;
 
-/// Access to the leader. No method has a default implementation, so a wrapper can't forget to delegate one.
+/// Access to the leader. A wrapper must delegate every method.
 pub trait Plane: Send + Sync {
     /// Proposes a command, and resolves once the leader has applied it.
     ///
-    /// A command is handed to a leader at most once. After `LeaderChanged`, `Timeout` or `Stopped`, its outcome is
+    /// A command takes effect at most once. After `LeaderChanged`, `Timeout` or `Stopped`, its outcome is
     /// unknown. Any other error means that it had no effect.
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied>;
 
@@ -36,6 +37,12 @@ pub trait Plane: Send + Sync {
     /// If a command would exceed this process's storage quota, returns the alarm to propose in its place. Members may
     /// have different quotas, so each member checks its own clients' commands, even if it isn't the leader.
     fn alarm_instead_of(&self, command: &Command) -> Option<Command>;
+
+    /// Returns `None` if this plane doesn't handle request IDs.
+    #[doc(hidden)]
+    fn settler(&self) -> Option<&dyn Settler> {
+        None
+    }
 }
 
 /// A command to be appended to the log, with its metadata.

@@ -7,14 +7,16 @@ use tailwater_state::Applied;
 
 use super::Consensus;
 use crate::ConsensusStatus;
+use crate::plane::settling::Settler;
 use crate::plane::{Plane, Proposal, Reply, Request, Response, reply};
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        if self.shared.cells.is_unconfirmed() {
-            return Box::pin(self.once_confirmed(self.submit(proposal)));
-        }
-        Box::pin(self.submit(proposal))
+        self.submit_confirmed(None, proposal)
+    }
+
+    fn settler(&self) -> Option<&dyn Settler> {
+        Some(self)
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {

@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
-use tailwater_api::write::{self, Caller, command::Command};
+use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
 use tailwater_model::{Position, Revision};
 use tailwater_state::machine::quota;
 
 use super::Consensus;
-use crate::plane::Proposal;
+use crate::plane::{Proposal, Reply};
 use crate::replica::core::Change;
 use crate::replica::enqueue::{AnswerReceiver, enqueue, timeout_ticks};
 use crate::replica::quota::raise_no_space;
@@ -46,11 +46,19 @@ impl Consensus {
         caller: Option<Caller>,
         command: Command,
     ) -> Result<Applied, ProposeError> {
-        self.submit(Proposal { floor, caller, ..Proposal::internal(command) }).await
+        self.submit(None, Proposal { floor, caller, ..Proposal::internal(command) }).await
+    }
+
+    /// Like [`Consensus::submit`], once a cell that has just started knows that it is still attached.
+    pub(super) fn submit_confirmed<'a>(&'a self, id: Option<RequestId>, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        if self.shared.cells.is_unconfirmed() {
+            return Box::pin(self.once_confirmed(self.submit(id, proposal)));
+        }
+        Box::pin(self.submit(id, proposal))
     }
 
     /// Proposes a borrowed or owned command. An owned command is freed as soon as it is encoded.
-    pub(crate) async fn submit(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+    pub(crate) async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         if let Command::Cells(step) = &*proposal.command {
             Box::pin(self.admit_step(step)).await?;
             Box::pin(self.approach_revision(step)).await?;
@@ -58,7 +66,7 @@ impl Consensus {
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
         }
-        let answer = self.check_and_enqueue(proposal.flow, proposal.floor, proposal.caller, &proposal.command)?;
+        let answer = self.check_and_enqueue(proposal.flow, proposal.floor, proposal.caller, id, &proposal.command)?;
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
         if let (Ok(applied), Some(stages)) = (&answer, proposal.stages) {
@@ -81,6 +89,7 @@ impl Consensus {
         flow: Flow,
         floor: Revision,
         caller: Option<Caller>,
+        id: Option<RequestId>,
         command: &Command,
     ) -> Result<AnswerReceiver, ProposeError> {
         let command = self.complete(command);
@@ -94,7 +103,7 @@ impl Consensus {
             raise_no_space(shared);
             return Err(ApplyError::NoSpace.into());
         }
-        enqueue(shared, flow, floor, caller, &command)
+        enqueue(shared, flow, floor, caller, id, &command)
     }
 
     /// See [`crate::plane::Plane::alarm_instead_of`].

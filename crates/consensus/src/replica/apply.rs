@@ -20,11 +20,13 @@ use tokio::sync::oneshot;
 
 use super::core::Install;
 use super::lease_ends::LeaseEnd;
+use super::outcomes::{Applying, Outcomes};
 use super::queue::Receiver;
 use super::quota::raise_no_space;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
 use super::work::{self, Charge};
+use crate::plane::settling::Settled;
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
 
 /// Maximum total size, in bytes, of the events batched from several entries into one write.
@@ -76,6 +78,7 @@ pub(crate) struct Applier {
     /// Metadata updates to publish at the end of the round.
     facts: Vec<Fact>,
     answers: Vec<Answered>,
+    pub(crate) outcomes: Outcomes,
     /// The costs of this round's commands.
     charges: Vec<Charge>,
     /// Whether commands are timed. A simulation doesn't time them, so that it can be replayed.
@@ -101,6 +104,7 @@ impl Applier {
         log: RaftLogView,
     ) -> Self {
         let mut applier = Self {
+            outcomes: Outcomes::new(machine.state().applied),
             shared,
             machine,
             events,
@@ -183,7 +187,7 @@ impl Applier {
         self.finish()?;
         let questions = std::mem::take(&mut *self.shared.questions.lock());
         for question in questions {
-            question.answer(&self.machine);
+            question.answer(self);
         }
         self.machine.index_step(INDEX_KEYS);
         let took = began.elapsed();
@@ -261,7 +265,7 @@ impl Applier {
     }
 
     fn command(&mut self, position: Position, command: write::Command) -> Result<(), MachineError> {
-        let write::Command { proposal_id, proposer_id, caller, floor, command } = command;
+        let write::Command { proposal_id, proposer_id, caller, floor, request_id, command } = command;
         let own = proposer_id == self.shared.proposer_id;
         let waiter = if own { self.shared.take_waiter(proposal_id) } else { None };
         let merge_wanted = match &command {
@@ -280,7 +284,10 @@ impl Applier {
             self.machine.collect_ended_leases();
             (listener, LeaseEnd::of(command.as_ref(), caller.as_ref()))
         });
-        let applied = match self.machine.raise_to(Revision(floor)) {
+        let raised = self.machine.raise_to(Revision(floor));
+        let applying =
+            request_id.zip(command.as_ref()).map(|(id, it)| Applying::new(id, it, self.machine.state().revision));
+        let applied = match raised {
             Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, is_awaited),
             Err(refused) => Err(refused.into()),
         };
@@ -294,6 +301,9 @@ impl Applier {
             Err(MachineError::Refused(refused)) => Err(refused),
             Err(error) => return Err(error),
         };
+        if let (Some(applying), Ok(answer)) = (&applying, &answer) {
+            self.outcomes.add(applying, answer, cursor(self.machine.state()));
+        }
         if let Some(is_own) = is_alarm_own.filter(|_| answer.is_ok()) {
             self.shared.quota.set_own(&self.events, is_own)?;
         }
@@ -313,6 +323,12 @@ impl Applier {
             None => self.answers.push(answered),
         }
         Ok(())
+    }
+
+    /// See [`Outcomes::settle`].
+    pub(super) fn settle(&self, id: write::RequestId) -> Option<Settled> {
+        let now = cursor(self.machine.state());
+        self.outcomes.settle(id, now, (self.led == Some(now.term)).then_some(self.shared.config.member_id))
     }
 
     /// Records a command's cost: the time elapsed since `began`, if it was timed, and the size of its response.
@@ -348,7 +364,7 @@ impl Applier {
             }
             self.shared.note_mirror(&self.machine);
             self.shared.cells.note(&self.machine);
-            self.shared.shown.store(state.applied.0, Ordering::Release);
+            self.shared.note_shown(state);
             match &self.tail {
                 Some(tail) => tail.publish(vec![Arc::new(Frame {
                     position: state.applied,
@@ -438,10 +454,11 @@ impl Applier {
     /// Restarts the lease timers and the tail from a state machine that was just opened on a new store.
     fn start_over(&mut self) -> Result<(), StorageError> {
         let state = self.machine.state();
+        self.outcomes.skip_to(state.applied);
         self.shared.lessor.lock().replace(self.machine.lease_times());
         self.shared.note_mirror(&self.machine);
         self.shared.cells.note(&self.machine);
-        self.shared.shown.store(state.applied.0, Ordering::Release);
+        self.shared.note_shown(state);
         match &self.tail {
             Some(tail) => {
                 let mut facts = self.machine.facts();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prost::Message as _;
-use tailwater_api::write::{self, Caller, command::Command};
-use tailwater_model::Revision;
+use tailwater_api::write::{self, Caller, RequestId, command::Command};
+use tailwater_model::{Position, Revision, Term};
 use tailwater_model::fair::Flow;
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
@@ -16,9 +16,9 @@ use crate::replica::shared::{Shared, Waiter};
 use crate::replica::work::Work;
 use crate::{Applied, ConsensusConfig, ProposeError};
 
-/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
-/// a generated lease ID.
-const ENVELOPE_BYTES_MAX: usize = 64;
+/// Maximum bytes that a command's envelope adds to a request: proposer, proposal and request IDs, the floor, tags,
+/// lengths and a generated lease ID.
+const ENVELOPE_BYTES_MAX: usize = 88;
 /// Raft copies a command several times. For a command above this size, the caller wakes the replica thread instead of
 /// running the driver itself, so that the copying doesn't block other clients.
 const OWN_TURN_BYTES_MAX: usize = 128 << 10;
@@ -31,6 +31,7 @@ pub(crate) fn enqueue(
     flow: Flow,
     floor: Revision,
     caller: Option<Caller>,
+    id: Option<RequestId>,
     command: &Command,
 ) -> Result<AnswerReceiver, ProposeError> {
     let config = &shared.config;
@@ -46,8 +47,9 @@ pub(crate) fn enqueue(
         config.request_bytes_max
     };
     let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
-    let envelope =
-        write::Command { proposal_id, proposer_id: shared.proposer_id, caller, floor: floor.0, command: None };
+    let request_id = id.map(|RequestId { sender, number, .. }| RequestId { sender, number, ..RequestId::default() });
+    let proposer_id = shared.proposer_id;
+    let envelope = write::Command { proposal_id, proposer_id, caller, floor: floor.0, request_id, command: None };
     let bytes = envelope.encoded_len() + command.encoded_len();
     if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(command) {
         return Err(ProposeError::TooLarge);
@@ -64,10 +66,11 @@ pub(crate) fn enqueue(
     }
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
+    let only_in = id.map(|id| (Term(id.term), Position(id.position)));
     let is_alone = {
         let mut waiters = shared.waiters.lock();
         waiters
-            .insert(proposal_id, Waiter { is_taken: false, answer, deadline, bytes, flow, work, _reserved: reserved });
+            .insert(proposal_id, Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, _reserved: reserved });
         waiters.len() == 1
     };
     let mut encoded = Vec::with_capacity(bytes);

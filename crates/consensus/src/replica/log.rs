@@ -56,6 +56,7 @@ impl LogWriter {
     }
 
     fn round(&mut self, first: LogJob) -> Result<(), String> {
+        self.shared.writing_since.store(self.shared.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
         let mut number = 0;
         let mut messages = Vec::new();
         let mut sync = false;
@@ -86,6 +87,7 @@ impl LogWriter {
             self.shared.sync_micros.store(micros, Ordering::Relaxed);
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
+        self.shared.writing_since.store(u64::MAX, Ordering::Relaxed);
         let is_awaited = number > 0 && self.shared.persisted.raise(number);
         // Votes and acknowledgements can be sent now that the data they depend on is synced.
         send_all(&*self.peers, messages);

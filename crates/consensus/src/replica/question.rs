@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use tailwater_api::cells::{Cell, Word, WordRequest};
 use tailwater_api::mirror::Lease;
-use tailwater_api::write::Caller;
+use tailwater_api::write::{Caller, RequestId};
 use tailwater_model::{LeaseId, Revision};
 use tailwater_state::machine::Machine;
 use tokio::sync::oneshot;
 
+use super::apply::Applier;
+use crate::plane::settling::Settled;
 use crate::{ApplyError, Right};
 
 /// A query, with the channel for its result.
@@ -22,14 +24,18 @@ pub(crate) enum Question {
     Word(WordRequest, oneshot::Sender<Result<(Word, Vec<Cell>), ApplyError>>),
     /// Whether a client may access the keys of all leases.
     CheckLeases(Caller, Right, oneshot::Sender<Result<(), ApplyError>>),
+    /// What became of a command. `None` if it may still be applied.
+    Settle(RequestId, oneshot::Sender<Option<Settled>>),
     /// Any other query. The function sends the result itself.
     Read(Box<dyn FnOnce(&Machine) + Send>),
 }
 
 impl Question {
     /// Sends the answer. It is discarded if the caller has stopped waiting.
-    pub(super) fn answer(self, machine: &Machine) {
+    pub(super) fn answer(self, applier: &Applier) {
+        let machine = &applier.machine;
         match self {
+            Self::Settle(id, reply) => drop(reply.send(applier.settle(id))),
             Self::Read(read) => read(machine),
             // While a range is frozen, its keys may already have another owner, so the client must ask again.
             Self::LeaseKeys(_, reply) if machine.table().is_some_and(|table| table.frozen().is_some()) => {

@@ -22,7 +22,7 @@ use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Found, Upstream};
-use crate::peers::write_route::{RouteKeeper, TierPlane};
+use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, snapshots};
 use crate::problems::Problems;
 use crate::rejected::Known;
@@ -190,6 +190,10 @@ impl FanoutNode {
         let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
         self.config.set_up(&fanout);
         drop(inside);
+        for router in [&router, &clients_router] {
+            let fanout = fanout.clone();
+            router.learn_log_from(move || known_log(&fanout));
+        }
         let write_plane =
             Arc::new(TierPlane { router: clients_router.clone(), fanout: fanout.clone(), remote: remote.clone() });
         let render = Box::new(self.front.render_metrics());

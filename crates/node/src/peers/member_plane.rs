@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::settling::Settler;
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, Consensus, ConsensusStatus, Reply};
 use tailwater_mirror::Mirror;
@@ -40,6 +41,10 @@ impl Plane for MemberPlane {
             Request::Move(_) => self.mirror.ask_leader(request),
             _ => self.next().ask_leader(request),
         }
+    }
+
+    fn settler(&self) -> Option<&dyn Settler> {
+        self.next().settler()
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

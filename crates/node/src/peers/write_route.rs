@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::settling::{KnownLog, Settler};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
@@ -39,6 +40,10 @@ impl Plane for TierPlane {
         self.router.ask_leader(request)
     }
 
+    fn settler(&self) -> Option<&dyn Settler> {
+        self.router.settler()
+    }
+
     fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
         None
     }
@@ -59,6 +64,11 @@ impl Plane for TierPlane {
             format_level: 0,
         }
     }
+}
+
+pub(crate) fn known_log(fanout: &Fanout) -> KnownLog {
+    let snapshot = fanout.peek();
+    KnownLog { history: snapshot.cursor.history, term: snapshot.term, position: snapshot.cursor.position }
 }
 
 /// Keeps the routers' target up to date. While this node follows a member, the target is the leader. While it follows a

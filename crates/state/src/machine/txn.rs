@@ -102,7 +102,7 @@ impl Machine {
     ) -> Result<pb::TxnResponse, StorageError> {
         let mut nested = path.nested.iter();
         let ops = if path.succeeded { txn.success } else { txn.failure };
-        let mut responses = Vec::with_capacity(if waiting { ops.len() } else { 0 });
+        let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
             let response = match op.request {
                 Some(Request::RequestRange(_)) if !waiting => continue,
@@ -129,9 +129,7 @@ impl Machine {
                 // Empty operations are rejected before they are proposed, but are harmless if one gets through.
                 None => None,
             };
-            if waiting {
-                responses.push(pb::ResponseOp { response });
-            }
+            responses.push(pb::ResponseOp { response });
         }
         Ok(pb::TxnResponse { header: None, succeeded: path.succeeded, responses })
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::tail;
 use tailwater_api::write::{self as pb, FailureCode, applied, write_response};
+use tailwater_consensus::plane::route::Outcome;
 use tailwater_consensus::{Answer, Applied, ApplyError, AuthError, LeaseInfo, ProposeError};
 use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, Stage, Stages, StorageError};
 
@@ -33,6 +34,18 @@ pub(super) fn not_leader(leader: MemberId) -> write_response::Response {
 pub(super) fn unknown_request() -> write_response::Response {
     let code = FailureCode::UnknownRequest as i32;
     write_response::Response::Failure(pb::Failure { code, ..Default::default() })
+}
+
+/// Builds the response to a step of a write.
+pub(super) fn encode_outcome(outcome: Outcome<Applied>, stages: &Stages) -> write_response::Response {
+    use write_response::Response;
+    match outcome {
+        Outcome::Answered(applied) => Response::Applied(with_stages(encode_applied(applied), stages)),
+        Outcome::Failed(error) => failure(&error),
+        Outcome::Unsupported => unknown_request(),
+        Outcome::NoEffect => Response::Unanswered(pb::Unanswered { had_no_effect: true }),
+        Outcome::Unknown => Response::Unanswered(pb::Unanswered { had_no_effect: false }),
+    }
 }
 
 /// Encodes an error.

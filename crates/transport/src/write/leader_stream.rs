@@ -35,9 +35,9 @@ use crate::{Greeter, LinkConfig};
 const SMALL_BYTES_MAX: usize = 64 << 10;
 const LARGE_SENT_BYTES_MAX: usize = 8 << 20;
 
-/// The outcome of a request.
+/// How far a request got.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum Delivery {
     /// A response arrived.
     Answered(write_response::Response),
     /// The request was never sent.
@@ -91,7 +91,7 @@ struct Waiting {
 
 /// The reply channel and permit of a sent request.
 struct Sent {
-    reply: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<Delivery>,
     /// The request's size if it is large, or 0 otherwise.
     large_bytes: usize,
     _permit: Permit,
@@ -123,7 +123,7 @@ impl LeaderStream {
         (flow, bytes): (Flow, usize),
         request: write_request::Request,
         permit: Permit,
-    ) -> (u64, oneshot::Receiver<Outcome>) {
+    ) -> (u64, oneshot::Receiver<Delivery>) {
         let (reply, outcome) = oneshot::channel();
         let (id, waker) = {
             let mut state = self.shared.state.lock();
@@ -211,10 +211,10 @@ impl Shared {
         let any_sent = !sent.is_empty();
         // Callers may have given up already.
         for waiting in waiting.into_values() {
-            drop(waiting.sent.reply.send(Outcome::Unsent));
+            drop(waiting.sent.reply.send(Delivery::Unsent));
         }
         for (_, sent) in sent {
-            drop(sent.reply.send(Outcome::Broken));
+            drop(sent.reply.send(Delivery::Broken));
         }
         any_sent
     }
@@ -224,7 +224,7 @@ impl Shared {
         for WriteResponse { request_id, response } in responses {
             let Some(sent) = state.sent.remove(&request_id) else { continue };
             // If this version doesn't recognize the response type, the outcome is unknown.
-            let outcome = response.map_or(Outcome::Broken, Outcome::Answered);
+            let outcome = response.map_or(Delivery::Broken, Delivery::Answered);
             drop(sent.reply.send(outcome));
             state.large_sent_bytes -= sent.large_bytes;
         }

@@ -33,10 +33,10 @@ pub(super) fn encode_request(request: Request) -> WireRequest {
     }
 }
 
-/// Returns `None` for a proposal.
+/// Returns `None` for a step of a write.
 pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
     Some(match request {
-        WireRequest::Propose(_) => return None,
+        WireRequest::Propose(_) | WireRequest::ProposeWithId(_) | WireRequest::Settle(_) => return None,
         WireRequest::Barrier(_) => Request::Barrier,
         WireRequest::KeepAlive(pb::LeaseKeepAlive { id }) => Request::KeepAlive(vec![LeaseId(id)]),
         WireRequest::TimeToLive(pb::LeaseTimeToLive { id, keys }) => Request::TimeToLive { id: LeaseId(id), keys },
@@ -70,10 +70,10 @@ pub(super) fn encode_response(response: Response) -> WireResponse {
     }
 }
 
-/// Returns `None` for a failure, or for the response to a proposal.
+/// Returns `None` for a failure, or for the response to a step of a write.
 pub(super) fn decode_response(response: WireResponse) -> Option<Response> {
     Some(match response {
-        WireResponse::Applied(_) | WireResponse::Failure(_) => return None,
+        WireResponse::Applied(_) | WireResponse::Unanswered(_) | WireResponse::Failure(_) => return None,
         WireResponse::Barrier(passed) => Response::Barrier(Position(passed.position)),
         WireResponse::KeepAlive(renewed) => Response::KeepAlive(vec![renewed.granted_ttl_seconds]),
         WireResponse::TimeToLive(remaining) => Response::TimeToLive(remaining.lease.map(decode_lease)),

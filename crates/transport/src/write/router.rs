@@ -1,36 +1,31 @@
 //! Routes a gateway's write plane requests to the current leader.
 
-use std::borrow::Cow;
+mod attempts;
+mod questions;
+
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::future::ready;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tailwater_api::tenants::leader_request::Request as TenantsRequest;
-use tailwater_api::write::{self as pb, command::Command, write_request, write_response};
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_consensus::plane::settling::{KnownLog, RequestIds, Settled, Settler};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
-use tailwater_model::fair::Flow;
-use tailwater_model::{LeaseId, MemberId, Position, Stages};
+use tailwater_model::{LeaseId, MemberId, Position};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::Instant;
 
 use super::barriers::{Barriers, answer_all};
-use super::codec::{self, Failed};
-use super::leader_stream::{LeaderStream, Outcome, StreamConfig};
+use super::leader_stream::{LeaderStream, StreamConfig};
 use super::leader_watch::LeaderWatch;
-use super::permit::{Permit, Permits};
-use super::requests;
+use super::permit::Permits;
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::{Greeter, LinkConfig};
 
-/// Delay before retrying after a "not leader" response, unless a new leader becomes known first.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-/// How long to wait for a former leader's response once its successor is known. The former leader may be partitioned
-/// and never respond.
-const FAREWELL: Duration = Duration::from_secs(1);
 /// Maximum in-flight lease renewals per client stream. Limited because many streams share
 /// [`RouterConfig::requests_max`].
 const RENEWALS_MAX: usize = 32;
@@ -68,9 +63,9 @@ impl RouterConfig {
 /// leader stays open for as long as that member is the leader. Requests wait while no leader is known. Clones share
 /// state.
 ///
-/// A command reaches a leader at most once. If it was never sent, or was rejected by a non-leader, it had no effect and
-/// is routed again. If a stream breaks, its in-flight commands fail with `LeaderChanged`. Barriers and lease reads are
-/// safe to repeat, so they are retried until they time out.
+/// A command takes effect at most once. If it was never sent, or was rejected by a non-leader, it is routed again. If
+/// its leader is lost, the next leader is asked what became of it, and it fails with `LeaderChanged` only if that one
+/// can't tell. Barriers and lease reads are safe to repeat, so they are retried until they time out.
 #[derive(Clone)]
 pub struct Router {
     inner: Arc<Inner>,
@@ -86,53 +81,12 @@ struct Inner {
     barriers: Barriers,
     /// Round-robin counter that picks a member when no leader is known. Only used without a replica.
     turn: AtomicUsize,
+    ids: RequestIds,
+    /// Only used without a replica.
+    log: OnceLock<Box<dyn Fn() -> KnownLog + Send + Sync>>,
+    /// The last request ID that a member or relay didn't accept.
+    refused_id: Mutex<Option<(RequestId, Instant)>>,
     handle: Handle,
-}
-
-/// Whether a request may reach a leader more than once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Repeat {
-    Never,
-    Harmless,
-}
-
-impl Repeat {
-    fn of(request: &Request) -> Self {
-        match request {
-            Request::MoveLeader(_) => Self::Never,
-            Request::Tenants(request) => match &request.request {
-                // Repeating the request could undo a change that someone else made in the meantime.
-                Some(TenantsRequest::Quotas(quotas)) if quotas.change.is_some() => Self::Never,
-                _ => Self::Harmless,
-            },
-            // Safe to repeat: a job has an ID, and a repair plans its steps from the current state.
-            Request::Move(_) | Request::Cells(_) => Self::Harmless,
-            Request::Barrier
-            | Request::KeepAlive(_)
-            | Request::TimeToLive { .. }
-            | Request::CheckLease(..)
-            | Request::Leases
-            | Request::Journal(_) => Self::Harmless,
-        }
-    }
-}
-
-/// What to do after an attempt.
-enum Next<T> {
-    Done(Result<T, ProposeError>),
-    /// Retry after a pause. The request had no effect or is safe to repeat.
-    Again(ProposeError),
-}
-
-/// A request in both its local and remote forms.
-struct Question<'a, T> {
-    remote: &'a (dyn Fn() -> write_request::Request + Send + Sync),
-    repeat: Repeat,
-    flow: Flow,
-    stages: Option<&'a Stages>,
-    local: &'a (dyn Fn(&'a dyn Plane) -> Reply<'a, T> + Send + Sync),
-    /// Returns `None` for a response of the wrong kind or from a newer version.
-    decode: fn(write_response::Response) -> Option<T>,
 }
 
 impl Router {
@@ -153,6 +107,9 @@ impl Router {
             streams: Mutex::default(),
             barriers: Barriers::default(),
             turn: AtomicUsize::new(0),
+            ids: RequestIds::new(rand::random()),
+            log: OnceLock::new(),
+            refused_id: Mutex::default(),
             handle,
         };
         Self { inner: Arc::new(inner) }
@@ -162,6 +119,12 @@ impl Router {
     #[doc(hidden)]
     pub fn look_after(&self, changes: tokio::sync::watch::Receiver<MemberId>) {
         self.inner.leader.look_after(changes, &self.inner.handle);
+    }
+
+    /// Lets a router without a replica give its writes request IDs. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn learn_log_from(&self, log: impl Fn() -> KnownLog + Send + Sync + 'static) {
+        self.inner.log.get_or_init(|| Box::new(log));
     }
 
     /// Sets the current leader. Used by nodes without a replica, which learn the leader from the tail.
@@ -176,7 +139,7 @@ impl Router {
 
     #[cfg(test)]
     pub(super) fn turns(&self) -> usize {
-        self.inner.turn.load(Ordering::Relaxed)
+        self.inner.turn.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     #[cfg(test)]
@@ -199,6 +162,10 @@ impl Plane for Router {
         }
     }
 
+    fn settler(&self) -> Option<&dyn Settler> {
+        self.inner.replica.as_ref().is_none_or(|replica| replica.settler().is_some()).then_some(&*self.inner)
+    }
+
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
         self.inner.replica.as_ref()?.alarm_instead_of(command)
     }
@@ -211,6 +178,26 @@ impl Plane for Router {
     }
 }
 
+impl Settler for Inner {
+    fn known_log(&self) -> Option<KnownLog> {
+        match &self.replica {
+            Some(replica) => replica.settler()?.known_log(),
+            None => self.log.get().map(|log| log()),
+        }
+    }
+
+    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        match self.replica.as_ref().and_then(|replica| replica.settler()) {
+            Some(settler) => settler.propose_with_id(id, proposal),
+            None => Box::pin(ready(Err(ProposeError::NoLeader))),
+        }
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        Box::pin(async move { self.ask(&id).await })
+    }
+}
+
 impl Inner {
     /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
     /// space.
@@ -220,54 +207,15 @@ impl Inner {
             .as_ref()
             .and_then(|replica| replica.alarm_instead_of(&proposal.command))
             .map(|alarm| Box::new(Proposal::internal(alarm)));
-        let Some(alarm) = alarm else { return self.hand_over(&proposal).await };
-        if let Err(error) = self.hand_over(&alarm).await {
+        let Some(alarm) = alarm else { return self.ask(&proposal).await };
+        if let Err(error) = self.ask(&*alarm).await {
             tracing::warn!(%error, "failed to raise the NOSPACE alarm");
         }
         Err(ApplyError::NoSpace.into())
     }
 
-    /// Sends a command to the leader.
-    async fn hand_over(
-        &self,
-        Proposal { command, caller, floor, flow, stages }: &Proposal<'_>,
-    ) -> Result<Applied, ProposeError> {
-        let question = Question {
-            remote: &|| {
-                let caller = caller.clone();
-                let command = Some(Command::clone(command));
-                write_request::Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
-            },
-            repeat: Repeat::Never,
-            flow: *flow,
-            stages: *stages,
-            local: &|replica| {
-                replica.propose(Proposal {
-                    command: Cow::Borrowed(command),
-                    caller: caller.clone(),
-                    floor: *floor,
-                    flow: *flow,
-                    stages: *stages,
-                })
-            },
-            decode: |response| match response {
-                write_response::Response::Applied(applied) => codec::decode_applied(applied),
-                _ => None,
-            },
-        };
-        self.ask(question).await
-    }
-
     async fn ask_leader(&self, request: Request) -> Result<Response, ProposeError> {
-        let question = Question {
-            remote: &|| requests::encode_request(request.clone()),
-            repeat: Repeat::of(&request),
-            local: &|replica| replica.ask_leader(request.clone()),
-            flow: Flow::URGENT,
-            stages: None,
-            decode: requests::decode_response,
-        };
-        self.ask(question).await
+        self.ask(&request).await
     }
 
     async fn keep_alive(&self, ids: Vec<LeaseId>) -> Result<Response, ProposeError> {
@@ -320,153 +268,6 @@ impl Inner {
     /// Returns the local replica if it is the leader.
     fn leading_replica(&self) -> Option<&Arc<dyn Plane>> {
         self.replica.as_ref().filter(|_| self.leader.now() == self.greeter.member_id())
-    }
-
-    /// Sends a request to the leader, retrying until it gets a response or times out.
-    async fn ask<'a, T>(&'a self, question: Question<'a, T>) -> Result<T, ProposeError> {
-        let deadline = Instant::now() + self.config.request_timeout;
-        let mut permit = None;
-        loop {
-            let known = self.leader.now();
-            let leader = self.choose(known);
-            let next = if leader == MemberId(0) {
-                Next::Again(ProposeError::NoLeader)
-            } else if let Some(replica) = self.replica.as_ref().filter(|_| leader == self.greeter.member_id()) {
-                self.ask_replica(&question, &**replica).await
-            } else {
-                // Boxed, like the pause below, so that this future stays small for requests to the local replica.
-                Box::pin(self.ask_member(&question, (leader, known), &mut permit, deadline)).await
-            };
-            let error = match next {
-                Next::Done(answered) => return answered,
-                Next::Again(error) => error,
-            };
-            if Instant::now() >= deadline {
-                return Err(error);
-            }
-            Box::pin(self.pause(known, deadline)).await;
-        }
-    }
-
-    /// Waits until the known leader changes or it is time to retry.
-    async fn pause(&self, known: MemberId, deadline: Instant) {
-        let end = deadline.min(match known {
-            MemberId(0) if self.replica.is_some() => deadline,
-            _ => Instant::now() + REFUSED_PAUSE,
-        });
-        drop(timeout_at(end, self.leader.changed_from(known)).await);
-    }
-
-    /// Chooses the member to send to. Returns 0 if the request must wait for a leader.
-    fn choose(&self, leader: MemberId) -> MemberId {
-        if leader != MemberId(0) || self.replica.is_some() {
-            return leader;
-        }
-        let members = self.greeter.directory().members();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        members.get(turn % members.len().max(1)).map_or(MemberId(0), |member| member.id)
-    }
-
-    async fn ask_replica<'a, T>(&self, question: &Question<'a, T>, replica: &'a dyn Plane) -> Next<T> {
-        match (question.local)(replica).await {
-            Err(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
-            Err(ProposeError::LeaderChanged) if question.repeat == Repeat::Harmless => {
-                Next::Again(ProposeError::LeaderChanged)
-            }
-            answered => Next::Done(answered),
-        }
-    }
-
-    async fn ask_member<T>(
-        &self,
-        question: &Question<'_, T>,
-        (leader, known): (MemberId, MemberId),
-        permit: &mut Option<Permit>,
-        deadline: Instant,
-    ) -> Next<T> {
-        let request = (question.remote)();
-        let bytes = request.encoded_len();
-        // All attempts share one permit.
-        *permit = permit.take().or_else(|| self.permits.take(question.flow, bytes));
-        let Some(permit) = permit.clone() else { return Next::Done(Err(ProposeError::TooManyRequests)) };
-        let stream = self.stream(leader);
-        let (id, mut outcome) = stream.ask((question.flow, bytes), request, permit);
-        let mut is_sent = false;
-        let mut end = deadline;
-        loop {
-            tokio::select! {
-                outcome = &mut outcome => return self.judge(question, leader, outcome.unwrap_or(Outcome::Broken)),
-                () = self.leader.is_elsewhere(leader, known), if !is_sent => {
-                    if stream.withdraw(id) || question.repeat == Repeat::Harmless {
-                        return Next::Again(ProposeError::LeaderChanged);
-                    }
-                    // The former leader may still report the outcome.
-                    is_sent = true;
-                }
-                () = self.leader.succeeded(leader), if is_sent && end == deadline => {
-                    end = Instant::now() + FAREWELL;
-                }
-                () = sleep_until(end.min(deadline)) => break,
-            }
-        }
-        let is_unsent = stream.withdraw(id);
-        Next::Done(Err(match end != deadline {
-            true => ProposeError::LeaderChanged,
-            false if is_unsent && self.leader.now() == MemberId(0) => ProposeError::NoLeader,
-            false => ProposeError::Timeout,
-        }))
-    }
-
-    fn judge<T>(&self, question: &Question<'_, T>, leader: MemberId, outcome: Outcome) -> Next<T> {
-        let failure = match outcome {
-            Outcome::Unsent => {
-                self.leader.lost(leader);
-                return Next::Again(ProposeError::NoLeader);
-            }
-            Outcome::Broken => {
-                self.leader.lost(leader);
-                return self.unknown(question, ProposeError::LeaderChanged);
-            }
-            Outcome::Answered(write_response::Response::Failure(failure)) => codec::decode_failure(failure),
-            Outcome::Answered(response) => {
-                self.leader.hint(leader);
-                if let (write_response::Response::Applied(applied), Some(stages)) = (&response, question.stages) {
-                    codec::decode_stages(applied, stages);
-                }
-                let answer = (question.decode)(response);
-                return Next::Done(answer.ok_or(ProposeError::LeaderChanged));
-            }
-        };
-        match failure {
-            Failed::NotLeader(other) => {
-                self.leader.hint(other);
-                Next::Again(ProposeError::NoLeader)
-            }
-            Failed::UnknownRequest => {
-                let member = self.greeter.directory().members().into_iter().find(|member| member.id == leader);
-                let name = member.map(|member| member.name).filter(|name| !name.is_empty());
-                let name = name.unwrap_or_else(|| format!("{:x}", leader.0));
-                let text = format!(
-                    "the leader, {name}, runs an earlier release that doesn't support this request; upgrade it"
-                );
-                // This error text is passed to clients unchanged.
-                Next::Done(Err(ApplyError::TableRefused(text).into()))
-            }
-            Failed::Error(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
-            // `Stopped` means that the leader has stopped, not this node.
-            Failed::Error(ProposeError::LeaderChanged | ProposeError::Stopped) => {
-                self.unknown(question, ProposeError::LeaderChanged)
-            }
-            Failed::Error(error) => Next::Done(Err(error)),
-        }
-    }
-
-    /// Handles a request that may or may not have been executed.
-    fn unknown<T>(&self, question: &Question<'_, T>, error: ProposeError) -> Next<T> {
-        match question.repeat {
-            Repeat::Never => Next::Done(Err(error)),
-            Repeat::Harmless => Next::Again(error),
-        }
     }
 
     /// Returns the stream to a leader, and closes idle streams to former leaders.

@@ -13,7 +13,7 @@ use tailwater_api::write::write_plane_server::{WritePlane as WritePlaneRpc, Writ
 use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
-use tailwater_consensus::ProposeError;
+use tailwater_consensus::plane::route::{Outcome, Step};
 use tailwater_consensus::plane::{Plane, Proposal, flow_of};
 use tailwater_model::fair::Flow;
 use tailwater_model::{Revision, Stages};
@@ -205,33 +205,40 @@ impl Stream for Exchange {
 async fn answer(shared: &Shared, request: WriteRequest) -> WriteResponse {
     let leader = shared.replica.status().leader;
     let response = if shared.forwards || leader == shared.greeter.member_id() {
-        ask(&*shared.replica, Flow(request.flow), request.request).await
+        ask(shared, Flow(request.flow), request.request).await
     } else {
         codec::not_leader(leader)
     };
     WriteResponse { request_id: request.request_id, response: Some(response) }
 }
 
-async fn ask(replica: &dyn Plane, flow: Flow, request: Option<write_request::Request>) -> write_response::Response {
+async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request>) -> write_response::Response {
     use write_request::Request;
-    use write_response::Response;
-    let answered: Result<Response, ProposeError> = match request {
-        Some(Request::Propose(pb::Command { command: Some(command), caller, floor, .. })) => {
-            let flow = match &caller {
-                // Older nodes don't send a flow.
-                Some(caller) if flow == Flow::URGENT => flow_of(&command, Flow::new(caller.user.as_bytes(), 1)),
-                _ => flow,
-            };
-            let command = Cow::Owned(command);
-            let floor = Revision(floor);
-            let stages = Stages::default();
-            let applied = replica.propose(Proposal { command, caller, floor, flow, stages: Some(&stages) }).await;
-            applied.map(|applied| Response::Applied(codec::with_stages(codec::encode_applied(applied), &stages)))
+    let replica = &*shared.replica;
+    let (step, command) = match request {
+        Some(Request::Propose(command)) => (Step::Send, command),
+        // A relay's own router makes the request IDs.
+        Some(Request::ProposeWithId(command @ pb::Command { request_id: Some(id), .. })) if !shared.forwards => {
+            (Step::SendWithId(id), command)
         }
-        request => match request.and_then(requests::decode_request) {
-            Some(request) => replica.ask_leader(request).await.map(requests::encode_response),
-            None => return codec::unknown_request(),
-        },
+        Some(Request::Settle(id)) => {
+            let Some(settler) = replica.settler() else { return codec::unknown_request() };
+            let outcome = settler.settle(id).await.map_or_else(Outcome::Failed, Outcome::from);
+            return codec::encode_outcome(outcome, &Stages::default());
+        }
+        request => {
+            let Some(request) = request.and_then(requests::decode_request) else { return codec::unknown_request() };
+            let answered = replica.ask_leader(request).await;
+            return answered.map_or_else(|error| codec::failure(&error), requests::encode_response);
+        }
     };
-    answered.unwrap_or_else(|error| codec::failure(&error))
+    let pb::Command { command: Some(command), caller, floor, .. } = command else { return codec::unknown_request() };
+    let flow = match &caller {
+        // Older nodes don't send a flow.
+        Some(caller) if flow == Flow::URGENT => flow_of(&command, Flow::new(caller.user.as_bytes(), 1)),
+        _ => flow,
+    };
+    let stages = Stages::default();
+    let proposal = Proposal { command: Cow::Owned(command), caller, floor: Revision(floor), flow, stages: Some(&stages) };
+    codec::encode_outcome(step.take_at(replica, proposal).await, &stages)
 }

@@ -1,0 +1,83 @@
+//! Request IDs, by which a later leader tells what became of a write.
+//!
+//! A member that has applied an entry of a later term has applied every entry of term T that will ever be committed. So
+//! a command that can only be proposed in T is then either in that member's past, or has no effect.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_model::{HistoryId, MemberId, Position, Term};
+use tailwater_state::Applied;
+
+use crate::{Proposal, Reply};
+
+/// The part of a write plane that handles request IDs.
+pub trait Settler: Send + Sync {
+    /// Returns what this node knows of the log, or `None` if its own writes need no ID.
+    fn known_log(&self) -> Option<KnownLog>;
+
+    /// Proposes a command on this member, and never passes it on. Fails with `NoLeader`, and without effect, unless all
+    /// that `id` says of the leader and its log is true.
+    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied>;
+
+    /// Asks the leader what became of a command. This changes nothing, and an error says nothing about the command.
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled>;
+}
+
+/// What became of a command.
+#[derive(Debug)]
+pub enum Settled {
+    /// It was applied, with this answer.
+    Applied(Applied),
+    /// It has changed nothing and never will, so it may be sent again.
+    NoEffect,
+    /// It may have been applied.
+    Unknown,
+}
+
+/// What a node knows of the raft log before it sends a write. The leader checks it, so it may be wrong.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KnownLog {
+    /// The log's history.
+    pub history: HistoryId,
+    /// The newest known term.
+    pub term: Term,
+    /// A position that is committed.
+    pub position: Position,
+}
+
+/// Makes one sender's request IDs.
+#[derive(Debug)]
+pub struct RequestIds {
+    sender: u64,
+    next: AtomicU64,
+}
+
+impl RequestIds {
+    /// `sender` must be random.
+    #[must_use]
+    pub fn new(sender: u64) -> Self {
+        Self { sender, next: AtomicU64::new(1) }
+    }
+
+    /// Returns a new ID for an attempt at `leader`.
+    pub fn next(&self, leader: MemberId, log: KnownLog) -> RequestId {
+        RequestId {
+            sender: self.sender,
+            number: self.next.fetch_add(1, Ordering::Relaxed),
+            leader: leader.0,
+            term: log.term.0,
+            history: log.history.0,
+            position: log.position.0,
+        }
+    }
+}
+
+/// Whether commands of this kind get request IDs.
+#[must_use]
+pub fn takes_id(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseGrant(_) | Command::LeaseRevoke(_)
+    )
+}
