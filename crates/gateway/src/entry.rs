@@ -6,9 +6,13 @@ use std::net::SocketAddr;
 use axum::body::Body;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
+use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_fanout::TextMemory;
+use tailwater_plane::route::Step;
 
 use crate::route::{Forwarder, member_list};
+use crate::service::stall::Interrupted;
+use crate::wire::request_id::TAKES_IDS;
 use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
 use crate::wire::forwarded::SIGNATURE;
@@ -51,9 +55,15 @@ impl Gateway {
         let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
         let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
         let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
+        if !is_from_node && head.extensions.get::<Step>().is_some() {
+            return refusal(&Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
+        }
         if method == Method::HealthCheck && headers::has(&head.headers, &node_header::NODE) {
             let mut response = Box::pin(self.call_here(origin, method, &head, Input::Unread(body))).await;
             node_header::tell(response.headers_mut(), self.config().member_id);
+            if self.write_plane().settler().is_some() {
+                response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static("true"));
+            }
             return response;
         }
         if headers::has(&head.headers, &SIGNATURE)
@@ -78,7 +88,16 @@ impl Gateway {
                 self.add_token_for_certificate(&mut head);
                 Box::pin(forwarder.serve(peer, method, head, body)).await
             }
-            (None, _) => return self.call_here(origin, method, &head, Input::Unread(body)).await,
+            (None, _) if self.stall().is_on() && !is_forwarded && !method.is_about_the_node() => {
+                Box::pin(self.forward_in_stall(peer, method, head, body)).await
+            }
+            (None, _) => {
+                let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
+                let Some(Interrupted(message)) = response.extensions_mut().remove().filter(|_| !is_forwarded) else {
+                    return response;
+                };
+                Box::pin(self.forward_in_stall(peer, method, head, call::with_prefix(&message).into())).await
+            }
         };
         self.highest_term().apply(method, response)
     }

@@ -50,7 +50,7 @@ pub use deprecated::{VouchForwarder, Voucher};
 pub use metrics::tell_whether_ready;
 #[doc(hidden)]
 pub use route::ExpectedCell;
-pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
+pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded, is_forwarded_for_client};
 pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use service::auth::{
     AuthConfig, AuthConfigError, AuthDelegate, AuthTeller, JwtConfig, LoginForwarder, TokenConfig,

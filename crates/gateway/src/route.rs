@@ -24,12 +24,13 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use metrics::{Counter, counter, gauge};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tailwater_api::grpc;
 use tailwater_api::tenants::{Activity, NodeActivity};
 use tailwater_fanout::SocketShare;
 use tailwater_model::{ForwardingSecret, KeyRange};
+use tailwater_plane::settling::{KnownLog, RequestIds};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
@@ -59,10 +60,14 @@ mod identify;
 pub(crate) mod member_list;
 mod position_checks;
 mod probe;
+mod renewals;
 mod replica;
 mod requests;
 mod response;
+mod settling;
+mod silence;
 mod socket;
+mod stalled_member;
 mod unanswered;
 mod unary;
 mod vacancy;
@@ -73,18 +78,18 @@ use body::ForwardedBody;
 pub use cells::Cells;
 pub(crate) use cells::WeakCells;
 use channel::Memory;
-use connections::Purpose;
 pub use expected::ExpectedCell;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica};
-use unanswered::Unanswered;
+use unanswered::Retry;
 
 /// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
 /// How long an update waits for its probes, if another replica can serve calls in the meantime.
 const PROBES_WITHIN: Duration = Duration::from_millis(250);
-/// Forwarding adds this many headers: the position, its term, a routing header or signature, and the proxy marker.
-const HEADERS_ADDED: usize = 4;
+/// Forwarding adds this many headers: the position, its term, leave to refuse it, a request ID, a routing header or
+/// signature, and the proxy marker.
+const HEADERS_ADDED: usize = 6;
 /// Headers that apply only to the client's connection.
 const CONNECTION_HEADERS: [&str; 7] =
     ["host", "content-length", "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
@@ -126,6 +131,9 @@ struct Shared {
     leader: AtomicU64,
     /// Interrupts calls that are waiting for an unresponsive leader once a new leader is known.
     deposed: Notify,
+    request_ids: RequestIds,
+    /// What discovery has last seen of the log. Without it, writes get no request IDs.
+    log: Mutex<Option<KnownLog>>,
     serving: signal::Sender<bool>,
     /// Round-robin counter for choosing among equally loaded replicas.
     turn: AtomicUsize,
@@ -161,6 +169,8 @@ impl Forwarder {
             highest_term: HighestTerm::default(),
             leader: AtomicU64::new(0),
             deposed: Notify::new(),
+            request_ids: RequestIds::new(rand::random()),
+            log: Mutex::default(),
             serving: signal::channel(true).0,
             turn: AtomicUsize::new(0),
         };
@@ -196,6 +206,10 @@ impl Forwarder {
     pub fn expect(&self, cell: ExpectedCell) {
         let own_id = self.shared.here.get().map(|here| here.id());
         self.shared.expected.store(Some(Arc::new(ExpectedCell { own_id, ..cell })));
+    }
+
+    fn gateway_here(&self) -> Option<&Gateway> {
+        self.shared.here.get()?.gateway_here()
     }
 
     fn wrong_addresses(&self) -> Vec<String> {
@@ -259,7 +273,8 @@ impl Forwarder {
         let replica_for = |info: &ReplicaInfo| {
             let old = known.remove(&(info.id, info.url.clone(), info.ranges.clone()));
             let Shared { tls, memory, expected, .. } = &*self.shared;
-            let replica = old.or_else(|| Replica::new(info, tls.as_ref(), memory, expected).map(Arc::new));
+            let new = || Replica::new(info, tls.as_ref(), memory, expected).map(Arc::new);
+            let replica = old.or_else(|| new().inspect(|replica| self.watch_for_silence(replica)));
             if replica.is_none() {
                 tracing::warn!(url = info.url, "a replica advertises an unusable URL");
             }
@@ -284,7 +299,7 @@ impl Forwarder {
     /// watches.
     #[doc(hidden)]
     pub fn add_served(&self, id: u64, serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static) {
-        self.add(Replica::served(id, Box::new(serve), None));
+        self.add(Arc::new(Replica::served(id, Box::new(serve), None)));
     }
 
     /// Like [`Forwarder::add_served`], for the simulator. `spawn` runs the tasks of batches and shared watches.
@@ -296,13 +311,14 @@ impl Forwarder {
         serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static,
         spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static,
     ) {
-        let replica = Replica::served(id, Box::new(serve), Some(Box::new(spawn)));
+        let replica = Arc::new(Replica::served(id, Box::new(serve), Some(Box::new(spawn))));
+        self.watch_for_silence(&replica);
         replica.sign_names_with(secret);
         self.add(replica);
     }
 
-    fn add(&self, replica: Replica) {
-        self.shared.replicas.write().push(Arc::new(replica));
+    fn add(&self, replica: Arc<Replica>) {
+        self.shared.replicas.write().push(replica);
         self.shared.is_updated.store(true, Ordering::Relaxed);
     }
 
@@ -408,10 +424,8 @@ impl Forwarder {
 
     async fn forward(&self, method: Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
         headers::check_size(headers)?;
-        if method.kind() == Kind::BidiStream {
-            let replica = self.pick(&[], &[]).ok_or_else(no_replica)?;
-            let call = replica.call(method, Purpose::Streams, self.request(method, headers, body));
-            return Ok(self.deliver(call.await.map_err(Unanswered::fault)?));
+        if method == Method::LeaseKeepAlive {
+            return Box::pin(renewals::open(self, headers, body)).await;
         }
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
         self.forward_unary(method, headers, &message).await
@@ -425,6 +439,36 @@ impl Forwarder {
     ) -> Result<Response<Body>, Fault> {
         let wanted = wanted::ranges(method, message, Decoded::Nothing)?;
         self.forward_message(method, (headers, None), message, &wanted).await
+    }
+
+    /// Calls `open_at` with replicas that cover `ranges`, until one accepts the stream.
+    async fn open_stream<S, F: Future<Output = Result<S, (Fault, Retry)>>>(
+        &self,
+        ranges: &[KeyRange],
+        open_at: impl Fn(Arc<Replica>) -> F,
+    ) -> Result<S, Fault> {
+        let mut asked = Vec::new();
+        let mut again = None;
+        let mut last = no_replica();
+        while asked.len() < ATTEMPTS_MAX {
+            let mut chosen = self.pick(ranges, &asked).or(again.take());
+            if chosen.is_none() {
+                chosen = self.await_replica(ranges, &asked).await;
+            }
+            let Some(replica) = chosen else { break };
+            asked.push(replica.id());
+            let retry;
+            (last, retry) = match open_at(replica.clone()).await {
+                Ok(stream) => return Ok(stream),
+                Err(failed) => failed,
+            };
+            match retry {
+                Retry::Nowhere => break,
+                Retry::Elsewhere | Retry::Later => {}
+                Retry::Anywhere => again = Some(replica),
+            }
+        }
+        Err(last)
     }
 
     /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and range
@@ -451,7 +495,7 @@ impl Forwarder {
 
     fn headers(&self, of_client: &HeaderMap) -> HeaderMap {
         let mut headers = call_headers(of_client);
-        if let Some(place) = self.shared.here.get().and_then(|here| here.place_here()) {
+        if let Some(place) = self.gateway_here().map(Gateway::place) {
             self.shared.answered.shown(place);
         }
         self.shared.answered.ask(&mut headers);
@@ -461,7 +505,11 @@ impl Forwarder {
     /// Prepares a replica's response for the client.
     fn deliver(&self, call: Call) -> Response<Body> {
         let Call { mut response, guard, .. } = call;
-        self.shared.answered.remember(response.headers_mut());
+        let shown = self.shared.answered.remember(response.headers_mut());
+        // A node that holds all keys serves its next calls without this forwarder.
+        if let Some((here, shown)) = self.gateway_here().filter(|here| here.forwarder().is_none()).zip(shown) {
+            here.remember_place(shown);
+        }
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))
     }
 }

@@ -16,4 +16,5 @@ mod memory;
 mod mirroring;
 pub(crate) mod quarantine;
 mod remedy;
+mod stalled_disk;
 mod trim;

@@ -153,6 +153,10 @@ impl Cells {
         Self { shared: Arc::new(shared) }
     }
 
+    pub(super) fn own_forwarder(&self) -> &Forwarder {
+        &self.shared.own.1
+    }
+
     fn weak(&self) -> WeakCells {
         WeakCells(Arc::downgrade(&self.shared))
     }

@@ -186,6 +186,10 @@ impl Connection {
         self.shared.calls.load(Ordering::Relaxed) > 0
     }
 
+    pub(super) fn heard_at(&self) -> Instant {
+        self.shared.wire.heard_at()
+    }
+
     /// Closes the connection within about a second if a proxy has stalled it.
     pub(super) fn check_now(&self) {
         self.shared.urged.notify_one();

@@ -10,6 +10,7 @@ use axum::body::Body;
 use http::{Request, Response, Uri};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::channel::{Connection, Memory, Pace};
 use super::probe::Probe;
@@ -140,6 +141,12 @@ impl Connections {
                 connection.check_now();
             }
         }
+    }
+
+    /// When the last byte arrived on any connection.
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        let pools = self.pools.iter().flatten().filter_map(|pool| pool.try_lock().ok());
+        pools.filter_map(|pool| pool.iter().map(Connection::heard_at).max()).max()
     }
 
     /// Forces later batches onto new connections. A stream that was opened while no calls were getting through may

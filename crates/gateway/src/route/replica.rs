@@ -1,5 +1,6 @@
 //! One replica that calls may be forwarded to.
 
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -12,11 +13,11 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
-use tailwater_fanout::Fanout;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_tls::{ClientTls, Target};
 use tokio::sync::Notify;
-use tokio::sync::futures::OwnedNotified;
+use tokio::sync::futures::{Notified, OwnedNotified};
+use tokio::time::Instant;
 
 use super::batcher::{Batcher, Outcome};
 use super::channel::{Memory, Pace, health_check};
@@ -33,7 +34,8 @@ use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
 use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
 use crate::wire::origin::Origin;
-use crate::wire::position::Place;
+use crate::wire::node_header;
+use crate::wire::request_id::TAKES_IDS;
 use crate::wire::verdict::Verdict;
 
 /// What a gateway knows about a replica.
@@ -83,6 +85,11 @@ pub(super) struct Replica {
     is_member: AtomicBool,
     is_ready: AtomicBool,
     unready: Arc<Notify>,
+    /// See [`super::silence`].
+    is_silent: AtomicBool,
+    silent: Notify,
+    /// Whether the replica has said that it handles request IDs.
+    takes_ids: AtomicBool,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -128,22 +135,14 @@ impl Replica {
         let target = Target::of(&info.url)?;
         let origin: Uri = target.origin().parse().ok()?;
         let probe = Arc::new(Probe::new(info, target, tls.cloned(), expected.clone()));
+        let link = Link::Remote(Arc::new(Connections::new(origin, probe.clone(), memory.clone())));
         Some(Self {
-            id: info.id,
             url: info.url.clone(),
             ranges: info.ranges.clone(),
-            scope: Scope::new(&info.ranges),
-            link: Link::Remote(Arc::new(Connections::new(origin, probe.clone(), memory.clone()))),
             probe: Some(probe),
             groups: Some(Arc::default()),
-            name_key: ArcSwapOption::empty(),
-            too_old: Once::new(),
-            position_checks: PositionChecks::default(),
-            unready: Arc::default(),
             is_member: AtomicBool::new(info.is_member),
-            is_ready: AtomicBool::new(false),
-            streams: AtomicU64::new(0),
-            active: Arc::default(),
+            ..Self::without_url(info.id, Scope::new(&info.ranges), link)
         })
     }
 
@@ -154,9 +153,11 @@ impl Replica {
 
     /// Creates a replica that holds all keys and is reached by calling `serve`.
     pub(super) fn served(id: u64, serve: Serve, spawn: Option<Spawn>) -> Self {
-        let groups = spawn.is_some().then(Arc::default);
+        // The simulator's replicas are members of this release.
+        let is_simulated = spawn.is_some();
+        let groups = is_simulated.then(Arc::default);
         let link = Link::Served { serve: Arc::new(serve), spawn, batcher: Arc::default() };
-        Self { groups, ..Self::without_url(id, Scope::default(), link) }
+        Self { groups, is_member: is_simulated.into(), takes_ids: is_simulated.into(), ..Self::without_url(id, Scope::default(), link) }
     }
 
     fn without_url(id: u64, scope: Scope, link: Link) -> Self {
@@ -172,6 +173,9 @@ impl Replica {
             too_old: Once::new(),
             position_checks: PositionChecks::default(),
             unready: Arc::default(),
+            is_silent: AtomicBool::new(false),
+            silent: Notify::new(),
+            takes_ids: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
             streams: AtomicU64::new(0),
@@ -179,17 +183,10 @@ impl Replica {
         }
     }
 
-    /// Returns the highest position served by this process, or `None` for a remote replica.
-    pub(super) fn place_here(&self) -> Option<Place> {
+    /// Returns the gateway of a replica in this process.
+    pub(super) fn gateway_here(&self) -> Option<&Gateway> {
         match &self.link {
-            Link::Here(gateway) => Some(gateway.place()),
-            Link::Remote(_) | Link::Served { .. } => None,
-        }
-    }
-
-    pub(super) fn fanout_here(&self) -> Option<Fanout> {
-        match &self.link {
-            Link::Here(gateway) => Some(gateway.fanout().clone()),
+            Link::Here(gateway) => Some(gateway),
             Link::Remote(_) | Link::Served { .. } => None,
         }
     }
@@ -201,7 +198,8 @@ impl Replica {
     pub(super) fn sign_names_with(&self, secret: &ForwardingSecret) {
         let old = self.name_key.swap(NameKey::new(secret).map(Arc::new));
         if old.is_some_and(|old| old.secret != *secret) {
-            // The replica has restarted, perhaps with different TLS files.
+            // The replica has restarted, perhaps with different TLS files or as an older release.
+            self.takes_ids.store(false, Ordering::Relaxed);
             if let Some(probe) = &self.probe {
                 probe.make_due();
             }
@@ -237,19 +235,72 @@ impl Replica {
             connections.close_spare();
         }
         if !info.is_ready {
-            self.unready.notify_waiters();
+            self.end_streams();
         }
     }
 
-    /// Resolves when an update of the replica list reports that this replica is not ready. A partitioned replica can't
-    /// detect that by itself.
+    /// Makes the watches and renewals at this replica go on elsewhere.
+    pub(super) fn end_streams(&self) {
+        self.unready.notify_waiters();
+    }
+
+    pub(super) fn set_silent(&self, is_silent: bool) {
+        if !self.is_silent.swap(is_silent, Ordering::Relaxed) && is_silent {
+            tracing::warn!(url = self.url, "a replica has gone silent; moving its calls to other replicas");
+        }
+        if is_silent {
+            self.silent.notify_waiters();
+            self.end_streams();
+        }
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
+    /// Resolves when the replica is found silent while another one is ready.
+    pub(super) fn found_silent(&self) -> Notified<'_> {
+        self.silent.notified()
+    }
+
+    /// Gives up a repeatable call once the replica is found silent.
+    pub(super) async fn unless_silent(
+        &self,
+        call: Pin<&mut impl Future<Output = Result<Call, Unanswered>>>,
+    ) -> Result<Call, Unanswered> {
+        tokio::select! {
+            biased;
+            answer = call => answer,
+            () = self.found_silent() => Err(Unanswered::Unreached),
+        }
+    }
+
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        if let Link::Remote(connections) = &self.link { connections.heard_at() } else { None }
+    }
+
+    pub(super) fn has_calls(&self) -> bool {
+        self.active.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn takes_ids(&self) -> bool {
+        self.takes_ids.load(Ordering::Relaxed)
+    }
+
+    /// Empty means all keys.
+    pub(super) fn ranges(&self) -> &[KeyRange] {
+        &self.ranges
+    }
+
+    /// Resolves when this replica is found silent, or an update of the replica list reports that it is not ready. A
+    /// partitioned replica can't detect that by itself.
     pub(super) fn found_unready(&self) -> OwnedNotified {
         Arc::clone(&self.unready).notified_owned()
     }
 
-    /// Whether a connection to the replica has recently broken or timed out.
+    /// Whether the replica is silent, or a connection to it has recently broken or timed out.
     pub(super) fn is_suspect(&self) -> bool {
-        self.probe().is_some_and(|probe| probe.is_suspect())
+        self.is_silent() || self.probe().is_some_and(|probe| probe.is_suspect())
     }
 
     /// The key that identifies a replica across updates.
@@ -267,7 +318,7 @@ impl Replica {
 
     pub(super) fn is_ready(&self) -> bool {
         match &self.link {
-            Link::Here(gateway) => gateway.unready().is_none(),
+            Link::Here(gateway) => gateway.unready().is_none() && !gateway.stall().is_on(),
             Link::Served { .. } => true,
             Link::Remote(_) => self.is_ready.load(Ordering::Relaxed) && self.probe().is_some_and(|it| it.is_usable()),
         }
@@ -283,16 +334,20 @@ impl Replica {
     }
 
     /// Returns whether the replica reports that it is serving, or why the check failed.
-    async fn check_health(&self) -> Result<bool, String> {
-        let response = match self.send(Method::HealthCheck, Purpose::Batches, health_check()).await {
+    pub(super) async fn check_health(&self) -> Result<bool, String> {
+        let mut request = health_check();
+        node_header::ask(request.headers_mut());
+        let response = match self.send(Method::HealthCheck, Purpose::Batches, request).await {
             Ok(response) => response,
             Err(why) => return Err(reason(&why.fault())),
         };
         if !response.status().is_success() {
             return Err(format!("a proxy answered with HTTP {}", response.status()));
         }
+        let takes_ids = response.headers().contains_key(TAKES_IDS);
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
         let health = health.map_err(|fault| format!("a health check failed with {:?}", fault.status().1))?;
+        self.takes_ids.store(takes_ids, Ordering::Relaxed);
         if let Some(probe) = &self.probe {
             probe.on_answer();
         }

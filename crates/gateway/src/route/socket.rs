@@ -80,6 +80,11 @@ impl Wire {
         }
     }
 
+    /// When the last byte arrived, or the connection was opened.
+    pub(super) fn heard_at(&self) -> Instant {
+        *self.heard_at.lock()
+    }
+
     /// Waits until no data has arrived for the given time.
     pub(super) async fn silent_for(&self, time: Duration) {
         let due = || *self.heard_at.lock() + time;

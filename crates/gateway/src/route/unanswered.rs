@@ -68,7 +68,7 @@ impl Retry {
             Ok(Verdict::Unready | Verdict::AuditFails) | Err(Unanswered::Unsent | Unanswered::NoRoom) => {
                 Self::Elsewhere
             }
-            Err(Unanswered::NotTaken) => Self::Anywhere,
+            Ok(Verdict::Behind | Verdict::NoEffect) | Err(Unanswered::NotTaken) => Self::Anywhere,
             _ if !is_repeatable => Self::Nowhere,
             Ok(verdict) if verdict.is_about_the_replica() => Self::Elsewhere,
             Err(Unanswered::BrokenOff | Unanswered::FailedByProxy(_)) => Self::Elsewhere,

@@ -23,7 +23,7 @@ use crate::wire::status::{Code, Fault};
 impl Gateway {
     /// `Maintenance.Status`. Works even without a leader.
     pub(crate) async fn status(&self, member: Option<MemberId>) -> Result<pb::StatusResponse, Fault> {
-        self.settle(true).await?;
+        self.settle_for_report().await?;
         let status = match member {
             Some(member) => self.ask_member(member, None).await?.status.unwrap_or_default(),
             None => pb::StatusResponse {

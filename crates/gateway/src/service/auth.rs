@@ -14,6 +14,7 @@ use http::{HeaderValue, request};
 use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{AuthFacts, Stages};
+use tailwater_plane::route::Step;
 use tailwater_state::{Auth, AuthError};
 
 use crate::Gateway;
@@ -48,6 +49,8 @@ pub(crate) struct Credentials {
     pub(crate) origin: Origin,
     pub(crate) stages: Stages,
     pub(crate) notes: Option<Arc<AuditNotes>>,
+    /// Set if a gateway has given the write a request ID.
+    pub(crate) step: Option<Box<Step>>,
 }
 
 impl Credentials {
@@ -62,7 +65,7 @@ impl Credentials {
         let token = token_of(&head.headers).cloned();
         let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
         let common_name = peer.and_then(|peer| peer.common_name.clone());
-        Self { token, common_name, origin, stages: Stages::default(), notes: None }
+        Self { token, common_name, origin, stages: Stages::default(), notes: None, step: head.extensions.get().copied().map(Box::new) }
     }
 
     /// The user name from the client's certificate.
@@ -181,10 +184,11 @@ impl Gateway {
         match self.authorize_by(&view, credentials, &check) {
             Err(refused) => {
                 // Without a leader, the result of the local check is final.
-                if Box::pin(self.settle(false)).await.is_err() || self.auth().is_same(&view) {
-                    return Err(refused);
+                match Box::pin(self.settle(false)).await {
+                    Ok(()) if !self.auth().is_same(&view) => self.authorize_settled(credentials, check).await,
+                    Err(fault) if fault == Fault::disk_stalls() => Err(fault),
+                    _ => Err(refused),
                 }
-                self.authorize_settled(credentials, check).await
             }
             Ok(caller) => Ok((caller, view)),
         }

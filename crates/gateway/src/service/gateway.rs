@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use http::HeaderMap;
 use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
@@ -25,9 +26,11 @@ use crate::service::cell::{Closing, Seen};
 use crate::service::lease::RenewalTicks;
 use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
+use crate::service::stall::Stall;
 use crate::service::tenants::Tenants;
 use crate::wire::forwarded::NameKey;
-use crate::wire::position::Place;
+use crate::wire::headers;
+use crate::wire::position::{MAY_REFUSE, Place};
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use answered::Answered;
@@ -92,6 +95,7 @@ struct Shared {
     /// The reason for rejecting calls, or `None` if the node is ready.
     unready: RwLock<Option<&'static str>>,
     draining: AtomicBool,
+    stall: Stall,
     calls: Calls,
     tenants: Tenants,
     render_metrics: Box<dyn Fn() -> String + Send + Sync>,
@@ -144,6 +148,7 @@ impl Gateway {
                 serving,
                 unready: RwLock::default(),
                 draining: AtomicBool::new(false),
+                stall: Stall::default(),
                 calls,
                 tenants: Tenants::default(),
                 render_metrics,
@@ -437,6 +442,10 @@ impl Gateway {
         &self.shared.highest_term
     }
 
+    pub(crate) fn stall(&self) -> &Stall {
+        &self.shared.stall
+    }
+
     pub(crate) fn closing(&self) -> &Closing {
         &self.shared.closing
     }
@@ -446,8 +455,9 @@ impl Gateway {
     }
 
     /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
-    /// wait if that position belongs to another history or was discarded by a rollback.
-    pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
+    /// wait if that position belongs to another history or was discarded by a rollback. `headers` say whether to give
+    /// up when this node makes no progress.
+    pub(crate) async fn reach_place(&self, place: Place, headers: &HeaderMap) -> Result<(), Fault> {
         let here = self.fanout().peek().cursor;
         if here.history != place.history || place.is_given_up(here) || self.is_visible(place.position) {
             return Ok(());
@@ -457,7 +467,22 @@ impl Gateway {
             // replica.
             return Err(Fault::Stopped);
         }
-        self.reach(place.position).await
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                reached = self.reach(place.position) => reached,
+                () = self.stands_still(), if headers::has(headers, &MAY_REFUSE) => Err(Fault::behind()),
+            }
+        })
+        .await
+    }
+
+    /// Records that a client of this node has got another node's answer, which reflects `place`.
+    pub(crate) fn remember_place(&self, place: Place) {
+        let snapshot = self.fanout().peek();
+        if snapshot.cursor.history == place.history {
+            self.shared.answered.shown(snapshot.past, place.position);
+        }
     }
 
     /// Returns the highest position that any response from this gateway has reflected, with its history ID and term.
@@ -473,12 +498,15 @@ impl Gateway {
             return Ok(());
         }
         // Boxed, to keep the future small for calls that don't wait.
-        let reaching =
-            Box::pin(tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position)));
-        match reaching.await {
-            Ok(reached) => Ok(reached?),
-            Err(_) => Err(Fault::Timeout),
-        }
+        Box::pin(async {
+            let reaching = tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position));
+            tokio::select! {
+                biased;
+                reached = reaching => Ok(reached.map_err(|_| Fault::Timeout)??),
+                () = self.stall().wait() => Err(Fault::disk_stalls()),
+            }
+        })
+        .await
     }
 
     /// Whether everything up to `position` is visible on this node.
@@ -516,7 +544,10 @@ impl Gateway {
         if was_alone && answer.as_ref().is_err_and(|fault| *fault == ApplyError::LeaseNotFound.into()) {
             Box::pin(self.check_alone()).await?;
         }
-        answer
+        match answer {
+            Err(Fault::NoLeader) if credentials.step.is_some() => Err(Fault::no_effect()),
+            answer => answer,
+        }
     }
 
     /// Proposes a command that may be refused for a temporary reason: this node may not have seen a change to users or
@@ -543,13 +574,17 @@ impl Gateway {
     }
 
     fn propose_for<'a>(&'a self, by: &'a Credentials, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
-        self.shared.write_plane.propose(Proposal {
+        let proposal = Proposal {
             command: Cow::Borrowed(command),
             flow: flow_of(command, by.flow(&caller.user)),
             stages: Some(&by.stages),
             caller: Some(caller),
             floor: self.seen().get(),
-        })
+        };
+        match &by.step {
+            Some(step) => Box::pin(self.take_step(**step, proposal)),
+            None => self.shared.write_plane.propose(proposal),
+        }
     }
 
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked

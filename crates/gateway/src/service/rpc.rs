@@ -18,6 +18,7 @@ use crate::service::body::{Answer, CallBody};
 use crate::service::lease::KeepAliveCall;
 use crate::service::member_tasks::named_member;
 use crate::service::snapshot::{Asked, SnapshotCall};
+use crate::service::stall::Interrupted;
 use crate::service::tenants::{Observation, Traced};
 use crate::service::watch::WatchCall;
 use crate::wire::call;
@@ -29,7 +30,7 @@ use crate::wire::origin::{JsonCertificate, Origin, Via};
 use crate::wire::position::{POSITION_MIN, Place};
 use crate::wire::routing_header;
 use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::{FOR_AUDIT, UNREADY};
+use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, UNREADY};
 
 impl Gateway {
     /// Serves a call that another node has routed to this one. In a multi-cell cluster, the call has a routing header.
@@ -61,8 +62,11 @@ impl Gateway {
         let mut observation = Observation::start(self.clone(), method, head, origin);
         let is_rescue = || method == Method::Snapshot && Asked::of(&head.headers).is_ok_and(Asked::is_served_unready);
         let unready = self.unready().filter(|_| !method.is_served_unready() && !is_rescue());
+        let is_for_another =
+            self.stall().is_on() && !method.is_about_the_node() && headers::has(&head.headers, &POSITION_MIN);
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
+            (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),
             (Ok(()), Some(reason), _) => Err(Fault::Other(Code::Unavailable, reason.into())),
             (Ok(()), None, Some(limit)) if method.kind() == Kind::Unary => {
                 let answer = self.answer(method, head, input, &mut observation);
@@ -88,11 +92,22 @@ impl Gateway {
             Err(fault) => {
                 let mut response = refusal(&fault);
                 // `UNREADY` allows the call to be retried on another node even if it is a write, so this header is only
-                // set if the call hasn't started.
-                if unready.is_some() {
-                    response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+                // set if the call had no effect.
+                let is_interrupted = fault == Fault::disk_stalls() && method.waits_only_before_effects();
+                let why = if unready.is_some() || is_for_another || is_interrupted {
+                    Some("true")
                 } else if observation.is_refused_for_audit() {
-                    response.headers_mut().insert(UNREADY, HeaderValue::from_static(FOR_AUDIT));
+                    Some(FOR_AUDIT)
+                } else if !method.waits_only_before_effects() {
+                    None
+                } else if fault == Fault::behind() {
+                    Some(BEHIND)
+                } else {
+                    (fault == Fault::no_effect()).then_some(NO_EFFECT)
+                };
+                response.headers_mut().extend(why.map(|why| (UNREADY, HeaderValue::from_static(why))));
+                if is_interrupted && !method.is_about_the_node() && !observation.request().is_empty() {
+                    response.extensions_mut().insert(Interrupted(observation.request().clone()));
                 }
                 observation.end(Some(fault));
                 response
@@ -125,7 +140,7 @@ impl Gateway {
         }
         // The client may have seen a newer state on another replica.
         if let Some(place) = Place::asked(headers) {
-            self.reach_place(place).await?;
+            self.reach_place(place, headers).await?;
         }
         let credentials = &observation.credentials;
         self.learn(credentials).await?;

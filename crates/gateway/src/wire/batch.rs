@@ -15,6 +15,8 @@
 //! | direction | kind | meaning |
 //! |---|---|---|
 //! | request | 0 to 3 | an index into [`METHODS`]; 128 is added for a read |
+//! | request | 64 more | a write with a [request ID](crate::wire::request_id), for the leader itself |
+//! | request | 32 more | the same write again; the replica only finds out what became of that ID |
 //! | answer | 0 | success |
 //! | answer | 1 | the headers hold an error; no message follows |
 //! | answer | 2 | the read's answer is too large, so send it again by itself; no message follows |
@@ -33,6 +35,8 @@ pub use serve::serve_batch;
 pub const PATH: &str = "/tailwater.batch.v1.Batch/Calls";
 pub(crate) const METHODS: [Method; 4] = [Method::Range, Method::Put, Method::Txn, Method::DeleteRange];
 pub(crate) const READ: u8 = 128;
+pub(crate) const WITH_ID: u8 = 64;
+pub(crate) const SETTLE: u8 = 32;
 pub(crate) const SUCCESS: u8 = 0;
 pub(crate) const FAILURE: u8 = 1;
 pub(crate) const TOO_LARGE: u8 = 2;
@@ -46,7 +50,9 @@ pub(crate) const CALLS_MAX: usize = 1024;
 const HEADERS_MAX: usize = MESSAGE_BYTES_MAX / 32;
 
 /// Header names that appear in nearly every call. Any other name needs an allocation.
-static USUAL: [HeaderName; 12] = [
+static USUAL: [HeaderName; 14] = [
+    crate::wire::request_id::REQUEST_ID,
+    crate::wire::position::MAY_REFUSE,
     crate::wire::position::POSITION_MIN,
     crate::wire::position::POSITION,
     crate::wire::position::TERM,

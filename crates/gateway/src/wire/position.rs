@@ -19,6 +19,9 @@ pub(crate) const POSITION: HeaderName = HeaderName::from_static("tailwater-posit
 /// Header that carries [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a
 /// request.
 pub(crate) const TERM: HeaderName = HeaderName::from_static("tailwater-position-term");
+/// Request header: another replica could take the call, so one that makes no progress towards [`POSITION_MIN`] should
+/// refuse it.
+pub(crate) const MAY_REFUSE: HeaderName = HeaderName::from_static("tailwater-may-refuse");
 /// Response header: repeats the requested position if a rollback has discarded it.
 const GIVEN_UP: HeaderName = HeaderName::from_static("tailwater-position-given-up");
 

@@ -289,6 +289,21 @@ impl Fault {
         Self::Other(Code::Unavailable, errors::OTHER_CELL.to_owned())
     }
 
+    /// The error of a replica that makes no progress towards the position that a gateway has asked for.
+    pub(crate) fn behind() -> Self {
+        Self::Other(Code::Unavailable, "tailwater: this replica is behind the gateway".to_owned())
+    }
+
+    /// The error of a member that doesn't wait for its own disk.
+    pub(crate) fn disk_stalls() -> Self {
+        Self::Other(Code::Unavailable, "tailwater: this member's disk has stalled".to_owned())
+    }
+
+    /// The answer to a gateway whose write has had no effect under its request ID.
+    pub(crate) fn no_effect() -> Self {
+        Self::Other(Code::Unavailable, "tailwater: the leader changed, and the write had no effect".to_owned())
+    }
+
     /// Like `malformed`, but with the wording that grpc-go uses for streams.
     #[must_use]
     pub fn malformed_in_stream(error: &prost::DecodeError) -> Self {

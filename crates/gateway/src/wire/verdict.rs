@@ -15,6 +15,10 @@ use crate::wire::status::Code;
 pub(crate) const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
 /// The value of [`UNREADY`] if the node only refuses calls that must be audited.
 pub(crate) const FOR_AUDIT: &str = "audit";
+/// The value of [`UNREADY`] for [`Verdict::Behind`].
+pub(crate) const BEHIND: &str = "behind";
+/// The value of [`UNREADY`] for [`Verdict::NoEffect`].
+pub(crate) const NO_EFFECT: &str = "no-effect";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -26,6 +30,10 @@ pub(crate) enum Verdict {
     Unready,
     /// The node can't write its audit log, but still serves calls that aren't audited. The call had no effect.
     AuditFails,
+    /// The node makes no progress towards the caller's position. The call had no effect.
+    Behind,
+    /// The write with the call's request ID had no effect, and never will.
+    NoEffect,
     /// The node has restarted, and the caller will soon learn its new secret. The call had no effect.
     BadSignature,
     /// The call was routed with a table that differs from the cell's. It had no effect.
@@ -52,9 +60,15 @@ impl Verdict {
             };
         }
         let Some(Err(fault)) = status_of(all) else { return Self::Final };
+        if let Some(why) = headers::find(all, &UNREADY) {
+            return match why.to_str() {
+                Ok(FOR_AUDIT) => Self::AuditFails,
+                Ok(BEHIND) => Self::Behind,
+                Ok(NO_EFFECT) => Self::NoEffect,
+                _ => Self::Unready,
+            };
+        }
         match fault.status() {
-            _ if headers::find(all, &UNREADY).is_some_and(|why| why == FOR_AUDIT) => Self::AuditFails,
-            _ if headers::has(all, &UNREADY) => Self::Unready,
             (Code::Unimplemented, _) => Self::Unimplemented,
             (Code::Unavailable, BAD_SIGNATURE) => Self::BadSignature,
             (Code::Unavailable, OTHER_CELL) => Self::OtherCell,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use tailwater_consensus::plane::settling::KnownLog;
 use tailwater_gateway::{ExpectedCell, Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
 use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
@@ -59,12 +60,14 @@ pub(crate) async fn keep(
         }
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
+            let log = seen.newest.as_ref().and_then(|(_, described)| known_log(described));
             let mut expected = seen.expected(cluster_id);
             on_answer(seen.newest.take().map(|(_, described)| described));
             let replicas = seen.replicas(&mut stale_rounds);
             expected.replicas = replicas.iter().map(|(info, _)| info.clone()).collect();
             forwarder.expect(expected);
             forwarder.probe_and_update(replicas, clients).await;
+            forwarder.set_log(log);
             forwarder.set_leader(leader.map(|leader| leader.0));
         } else {
             on_answer(None);
@@ -228,6 +231,13 @@ impl Seen {
         }
         nodes.into_iter().filter_map(replica).collect()
     }
+}
+
+/// Returns `None` for a cell of one member, which has no successor that could settle its writes.
+fn known_log(described: &ClusterReport) -> Option<KnownLog> {
+    let reached = described.node.reached;
+    let log = KnownLog { history: reached.history, term: described.term, position: reached.position };
+    (described.members.len() > 1).then_some(log)
 }
 
 fn replica(node: NodeReport) -> Option<(ReplicaInfo, ForwardingSecret)> {

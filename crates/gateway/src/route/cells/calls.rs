@@ -31,6 +31,7 @@ use crate::route::{call_headers, headers, wanted, watch};
 use crate::service::auth::Credentials;
 use crate::service::cell::over_two_cells;
 use crate::service::snapshot::{self, Asked};
+use crate::service::stall::Interrupted;
 use crate::service::txn;
 use crate::wire::answers::{Answers, status_of};
 use crate::wire::call::{Decoded, Input, decode, with_prefix};
@@ -111,7 +112,8 @@ impl Routes {
 
     /// Returns this node's replica if it holds all of the given cell's keys.
     fn here(&self, slot: Slot) -> Option<&Gateway> {
-        self.cells.shared.here.as_ref().filter(|gateway| self.own == Some(slot) && gateway.forwarder().is_none())
+        let serves_all = |gateway: &&Gateway| gateway.forwarder().is_none() && !gateway.stall().is_on();
+        self.cells.shared.here.as_ref().filter(|_| self.own == Some(slot)).filter(serves_all)
     }
 }
 
@@ -480,16 +482,14 @@ impl Call<'_> {
     }
 
     /// Like [`Call::send`], but doesn't decode the request again.
-    async fn send_decoded(&self, slot: Slot, request: Decoded) -> Result<Response<Body>, Fault> {
+    async fn send_decoded(&self, slot: Slot, mut request: Decoded) -> Result<Response<Body>, Fault> {
         if let Some(gateway) = self.routes.here(slot) {
-            return Ok(gateway
-                .call_here(
-                    Origin::named(&self.head.headers),
-                    self.method,
-                    self.head,
-                    Input::Read(self.message.clone(), request),
-                )
-                .await);
+            let input = Input::Read(self.message.clone(), request);
+            let response = gateway.call_here(Origin::named(&self.head.headers), self.method, self.head, input).await;
+            if response.extensions().get::<Interrupted>().is_none() {
+                return Ok(response);
+            }
+            request = Decoded::Nothing;
         }
         let wanted = wanted::ranges(self.method, self.message, request)?;
         self.client()?.send(slot, self.method, self.message, &wanted).await
@@ -514,7 +514,7 @@ impl Call<'_> {
         }
         let shared = &self.routes.cells.shared;
         let body = Body::from(with_prefix(self.message));
-        if let Some(gateway) = &shared.here {
+        if let Some(gateway) = shared.here.as_ref().filter(|here| self.method.is_about_the_node() || !here.stall().is_on()) {
             return Ok(gateway
                 .call_here(Origin::named(&self.head.headers), self.method, self.head, Input::Unread(body))
                 .await);

@@ -1,6 +1,6 @@
 //! One watch stream to one replica.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -20,7 +20,7 @@ use crate::route::connections::Purpose;
 use crate::route::replica::{ActiveCall, Replica};
 use crate::route::requests::{RequestSender, channel};
 use crate::route::unanswered::{Retry, Unanswered};
-use crate::route::{ATTEMPTS_MAX, Forwarder, no_replica};
+use crate::route::Forwarder;
 use crate::wire::answers::status_of;
 use crate::wire::call::with_prefix;
 use crate::wire::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};
@@ -81,29 +81,7 @@ impl From<RequestUnion> for Request {
 impl Link {
     /// Opens a stream to a replica that covers `range`.
     pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, range: KeyRange) -> Result<Self, Fault> {
-        let ranges = [range];
-        let mut asked = Vec::new();
-        let mut again = None;
-        let mut last = no_replica();
-        while asked.len() < ATTEMPTS_MAX {
-            let mut chosen = forwarder.pick(&ranges, &asked).or(again.take());
-            if chosen.is_none() {
-                chosen = forwarder.await_replica(&ranges, &asked).await;
-            }
-            let Some(replica) = chosen else { break };
-            asked.push(replica.id());
-            let retry;
-            (last, retry) = match Self::open_at(forwarder, replica.clone(), Purpose::Streams, headers).await {
-                Ok(link) => return Ok(link),
-                Err(failed) => failed,
-            };
-            match retry {
-                Retry::Nowhere => break,
-                Retry::Elsewhere | Retry::Later => {}
-                Retry::Anywhere => again = Some(replica),
-            }
-        }
-        Err(last)
+        forwarder.open_stream(&[range], |replica| Self::open_at(forwarder, replica, Purpose::Streams, headers)).await
     }
 
     pub(super) async fn open_at(
@@ -115,7 +93,7 @@ impl Link {
         let (requests, body) = channel();
         let request = forwarder.request(Method::Watch, headers, Body::new(body));
         // Opening a stream has no effect until a request is sent, so it is always safe to retry.
-        let call = replica.call(Method::Watch, purpose, request).await;
+        let call = replica.unless_silent(pin!(replica.call(Method::Watch, purpose, request))).await;
         let mut call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
         if let Some(status) = status_of(call.response.headers()) {
             return Err((status.err().unwrap_or_else(lost), Retry::after(Ok(call.verdict), true)));

@@ -11,9 +11,11 @@ use http::{HeaderMap, Method, Request, Response, Uri, Version};
 use http_body::Body as _;
 use http_body::Frame;
 use tailwater_api::grpc::{self, RequestStream};
+use tailwater_plane::route::Step;
 
-use super::{CALLS_MAX, FAILURE, MESSAGE_BYTES_MAX, METHODS, READ, SUCCESS, TOO_LARGE, parse_head, put_head};
+use super::{CALLS_MAX, FAILURE, MESSAGE_BYTES_MAX, METHODS, READ, SETTLE, SUCCESS, TOO_LARGE, WITH_ID, parse_head, put_head};
 use crate::wire::call::{Answering, mark_as_grpc, with_prefix};
+use crate::wire::request_id;
 use crate::wire::status::{Code, Fault};
 
 /// Responses are batched into chunks of about this size.
@@ -92,7 +94,15 @@ impl Batch {
     fn begin(&self, head: &Bytes, message: &Bytes) -> Option<Running> {
         let (id, kind, headers) = parse_head(head)?;
         let mut request = Request::new(Body::from(with_prefix(message)));
-        *request.uri_mut() = self.uris.get(usize::from(kind & !READ))?.clone();
+        let index = match kind & (READ | WITH_ID | SETTLE) {
+            flag @ (WITH_ID | SETTLE) => {
+                let id = request_id::find(&headers)?;
+                request.extensions_mut().insert(if flag == SETTLE { Step::Settle(id) } else { Step::SendWithId(id) });
+                kind & !flag
+            }
+            _ => kind & !READ,
+        };
+        *request.uri_mut() = self.uris.get(usize::from(index))?.clone();
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = headers;

@@ -127,6 +127,16 @@ impl Method {
         }
     }
 
+    /// Whether the answer is about the node that gets the call, so that a member never forwards it.
+    pub(crate) fn is_about_the_node(self) -> bool {
+        self.is_served_unready() || matches!(self, Defragment | Hash | HashKv | Snapshot | MoveLeader)
+    }
+
+    /// Whether a call that has failed while it waited for this node's state is known to have had no effect.
+    pub(crate) fn waits_only_before_effects(self) -> bool {
+        self.is_repeatable() || matches!(self, Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
+    }
+
     /// Whether a gateway prefers to send all calls to this method directly to the leader. The leader has to answer them
     /// anyway, and an older fanout would refuse them.
     pub(crate) fn is_for_leader(self) -> bool {

@@ -23,6 +23,8 @@ use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
 use crate::node::memory;
 use crate::node::{archiving, freshness, member_readiness, mirroring, remedy};
+use crate::node::stalled_disk::StalledDisk;
+use crate::peers::upstream::Upstream;
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
@@ -124,7 +126,16 @@ impl MemberNode {
         let readiness = member_readiness::watch(consensus.clone(), peer.age(&consensus), tail, read.clone(), told);
         tasks.push(AbortOnDropHandle::new(host.control.spawn(readiness)));
         let archiving = archiving::start(config, &shared.problems, write_plane.clone(), Arc::new(source.clone()))?;
-        if let Some((fanout, _)) = &read {
+        if let Some((fanout, gateway)) = &read {
+            let stalled_disk = StalledDisk {
+                consensus: consensus.clone(),
+                age: peer.age(&consensus),
+                gateway: gateway.clone(),
+                directory: peer.directory(),
+                upstream: Upstream::new(config),
+                clients: host.clients.handle().clone(),
+            };
+            tasks.push(AbortOnDropHandle::new(host.control.spawn(stalled_disk.run())));
             let watching = memory::watch(fanout.clone(), config.soft_memory_bytes);
             tasks.push(AbortOnDropHandle::new(host.control.spawn(watching)));
         }

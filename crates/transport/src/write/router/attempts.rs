@@ -22,7 +22,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// How long a former leader has for its response once a successor is known, if the successor can't tell the outcome.
 const FAREWELL: Duration = Duration::from_secs(1);
 /// A member that has refused a request ID gets none for this long, or until the next term.
-const WITHOUT_IDS_FOR: Duration = Duration::from_secs(1);
+const WITHOUT_IDS_FOR: Duration = Duration::from_secs(60);
 
 /// One request, across its attempts.
 struct Attempts {

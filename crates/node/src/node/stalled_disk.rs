@@ -1,0 +1,91 @@
+//! Decides when a member forwards its clients' calls, because its disk has stalled.
+//!
+//! A leader never does: it hands over instead. So calls can't circle when all disks are slow.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tailwater_consensus::Consensus;
+use tailwater_gateway::Gateway;
+use tailwater_transport::Directory;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use crate::node::freshness::MemberAge;
+use crate::peers::discovery;
+use crate::peers::upstream::Upstream;
+
+/// A disk has stalled once a sync has taken this long.
+const SYNC_MAX: Duration = Duration::from_secs(1);
+/// The member serves again once its data and its syncs have been younger than `LAG_MAX` for `WELL_FOR`. Each switch
+/// makes the watchers resume, so it must not happen after every sync.
+const LAG_MAX: Duration = Duration::from_millis(500);
+const WELL_FOR: Duration = Duration::from_secs(2);
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct StalledDisk {
+    pub(super) consensus: Consensus,
+    pub(super) age: MemberAge,
+    pub(super) gateway: Gateway,
+    pub(super) directory: Arc<Directory>,
+    pub(super) upstream: Upstream,
+    pub(super) clients: Handle,
+}
+
+impl StalledDisk {
+    /// Runs until dropped.
+    pub(super) async fn run(mut self) {
+        let Some(forwarder) = self.gateway.stall_forwarder() else { return };
+        let slow_sync = self.check_at_each_tick();
+        loop {
+            slow_sync.notified().await;
+            let (report, _) = self.age.for_clients();
+            if self.consensus.current_sync() < SYNC_MAX || report.position >= report.committed || self.leads() {
+                continue;
+            }
+            self.upstream.urls = self.directory.members().into_iter().flat_map(|member| member.peer_urls).collect();
+            let cell = (&self.upstream, self.directory.cluster_id());
+            tokio::select! {
+                () = discovery::keep(&forwarder, cell, &self.clients, |_| {}, |_| {}) => {}
+                () = self.forward_until_well() => {}
+            }
+            forwarder.update(Vec::new());
+        }
+    }
+
+    fn check_at_each_tick(&self) -> Arc<Notify> {
+        let slow_sync = Arc::new(Notify::new());
+        let (consensus, notified) = (self.consensus.clone(), slow_sync.clone());
+        self.consensus.observe_ticks(move || {
+            if consensus.current_sync() >= SYNC_MAX {
+                notified.notify_one();
+            }
+        });
+        slow_sync
+    }
+
+    async fn forward_until_well(&self) {
+        let mut unwell_at = Instant::now();
+        let mut forwarded = false;
+        let mut is_stalled = true;
+        while is_stalled {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            let (report, _) = self.age.for_clients();
+            let lags = report.position < report.committed && report.age.is_none_or(|age| age > LAG_MAX);
+            if lags || self.consensus.current_sync() > LAG_MAX {
+                unwell_at = Instant::now();
+            }
+            is_stalled = unwell_at.elapsed() < WELL_FOR && !self.leads() && self.consensus.rival().is_none();
+            let forwards = self.gateway.set_stalled(is_stalled);
+            match (std::mem::replace(&mut forwarded, forwards), forwards) {
+                (false, true) => tracing::warn!("this member's disk has stalled; forwarding its clients' calls"),
+                (true, false) => tracing::info!("this member no longer forwards its clients' calls"),
+                _ => {}
+            }
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.consensus.status().leader == self.consensus.member_id()
+    }
+}
