@@ -1,6 +1,7 @@
 //! Serves one client connection, from its first byte until it closes.
 
 mod buffers;
+mod gateway_watches;
 mod options;
 mod renewals;
 mod unread;
@@ -19,14 +20,16 @@ use http::{HeaderValue, Request};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
-use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity};
+use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use self::buffers::{Buffers, Tuned};
+use self::gateway_watches::GatewayWatches;
 use self::unread::Unread;
 use crate::clients::front::Front;
 use crate::clients::watching::{Watches, Watching};
@@ -71,7 +74,7 @@ pub(crate) async fn serve(
     front: Front,
     surface: Surface,
     limits: ConnectionLimits,
-    mut draining: watch::Receiver<Draining>,
+    (mut draining, tracker): (watch::Receiver<Draining>, TaskTracker),
     (door, stream, peer): (Door, impl Arrival, SocketAddr),
 ) {
     let buffers = Buffers::new(&SockRef::from(&stream), front.share_for_socket());
@@ -104,7 +107,9 @@ pub(crate) async fn serve(
     let watches = watching.map(|all| all.connection(open_watches.clone()));
     let end_streams = || front.end_streams_of(peer);
     let drain_turn = CancellationToken::new();
+    let of_gateway = Arc::new(GatewayWatches::new(draining.clone(), tracker));
     let end = End {
+        of_gateway: of_gateway.clone(),
         limits,
         draining,
         drain_turn: drain_turn.clone(),
@@ -122,6 +127,7 @@ pub(crate) async fn serve(
         watches,
         open_watches,
         drain_turn,
+        of_gateway,
     };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
@@ -161,6 +167,7 @@ struct Answering {
     identity: PeerIdentity,
     /// See [`End::drain_turn`].
     drain_turn: CancellationToken,
+    of_gateway: Arc<GatewayWatches>,
     watches: Option<Arc<Watches>>,
     open_watches: Option<OpenWatches>,
 }
@@ -202,10 +209,15 @@ impl Service<Body> for Answering {
         if request.uri().path() == renewals::PATH {
             return renewals::serve(request.map(Body::new), &self.drain_turn, |request| self.answer(request));
         }
-        match self.watches.as_ref().filter(|_| request.uri().path() == "/etcdserverpb.Watch/Watch") {
+        if request.uri().path() != "/etcdserverpb.Watch/Watch" {
+            return self.answer(request.map(Body::new));
+        }
+        let is_of_gateway = is_forwarded_for_client(request.headers());
+        let answer = match &self.watches {
             Some(watches) => watches.clone().serve(request.map(Body::new), |request| self.answer(request)),
             None => self.answer(request.map(Body::new)),
-        }
+        };
+        if is_of_gateway { self.of_gateway.spread(answer) } else { answer }
     }
 }
 
@@ -284,6 +296,7 @@ struct End<F> {
     draining: watch::Receiver<Draining>,
     /// Cancelled when it is this connection's turn to drain.
     drain_turn: CancellationToken,
+    of_gateway: Arc<GatewayWatches>,
     /// A random number per connection, used for jitter.
     chance: u64,
     /// Ends the connection's watches.
@@ -301,10 +314,18 @@ impl<F: FnOnce()> End<F> {
             Some(()) = rebalanced => Duration::MAX,
             ended = connection.as_mut() => return report(ended),
             within = drained(&mut self.draining) => {
-                // Add jitter so that clients don't all reconnect at the same moment.
+                let turn = if self.of_gateway.has_any() {
+                    // Its streams end one by one, and must resume on another node.
+                    connection.as_mut().graceful_shutdown();
+                    self.drain_turn.cancel();
+                    within
+                } else {
+                    // Add jitter so that clients don't all reconnect at the same moment.
+                    part_of(within, self.chance)
+                };
                 tokio::select! {
                     ended = connection.as_mut() => return report(ended),
-                    () = tokio::time::sleep(part_of(within, self.chance)) => {}
+                    () = tokio::time::sleep(turn) => {}
                 }
                 self.drain_turn.cancel();
                 // Remaining clients are disconnected when the server's own grace period ends.

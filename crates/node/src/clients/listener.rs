@@ -165,7 +165,7 @@ impl Connections {
         surface: Surface,
         entering: (Door, S, SocketAddr),
     ) -> impl Future<Output = ()> + use<S> {
-        serve(self.front.clone(), surface, self.limits, self.draining.clone(), entering)
+        serve(self.front.clone(), surface, self.limits, (self.draining.clone(), self.tracker.clone()), entering)
     }
 }
 
