@@ -92,9 +92,9 @@ acceptance: prepare-tests ## Every suite with the full counts and fresh seeds; h
 lint: prepare-lint ## Formatting, lints, documentation and the rules for dependencies, warnings denied.
 	@$(ROCKSDB) scripts/lint.sh
 
-sim: prepare ## Simulated clusters: SEED=7 replays one with a trace, SEEDS=1..1000 runs a range, MIRROR=1, CELLS=1, CELLS=accidents, CELLS=moves, ARCHIVE=1, ARCHIVE=accidents, SPACE=1 or TENANT=1 picks another world.
+sim: prepare ## Simulated clusters: SEED=7 replays one with a trace, SEEDS=1..1000 runs a range, MIRROR=1, CELLS=1, CELLS=accidents, CELLS=moves, ARCHIVE=1, ARCHIVE=accidents, SPACE=1, TENANT=1 or FAILOVER=1 picks another world.
 	$(ROCKSDB) cargo run -q $(if $(DEBUG),,--release) -p tailwater-sim -- $(or $(SEED),$(SEEDS),1..101) $(if $(OPERATIONS),--operations $(OPERATIONS)) \
-	  $(if $(MIRROR),--mirror) $(if $(CELLS),--cells$(addprefix -,$(filter accidents moves,$(CELLS)))) $(if $(ARCHIVE),--archive$(if $(filter accidents,$(ARCHIVE)),-accidents)) $(if $(SPACE),--space) $(if $(TENANT),--tenant) $(if $(BUG),--bug $(BUG)) $(if $(SEED),--trace)
+	  $(if $(MIRROR),--mirror) $(if $(CELLS),--cells$(addprefix -,$(filter accidents moves,$(CELLS)))) $(if $(ARCHIVE),--archive$(if $(filter accidents,$(ARCHIVE)),-accidents)) $(if $(SPACE),--space) $(if $(TENANT),--tenant) $(if $(FAILOVER),--failover) $(if $(BUG),--bug $(BUG)) $(if $(SEED),--trace)
 
 fuzz: prepare ## Every decoder under libFuzzer: SECONDS=60 for each of them, TARGETS='json rows' for some.
 	@scripts/fuzz.sh $(or $(SECONDS),60) $(TARGETS)

@@ -11,7 +11,7 @@
 //! Tailwater's results by etcd's, and compares these ratios with targets. CPU time is read from /proc for the server
 //! process and its threads (`meter`), so it does not depend on how busy the machine is. `stalled`, `lagging` and `tier`
 //! are experiments with several phases; `tier` also starts fanout processes.
-#![cfg_attr(not(feature = "suite"), allow(dead_code, unused_imports, reason = "the suite uses more of the workloads"))]
+#![cfg_attr(not(feature = "suite"), allow(dead_code, reason = "the suite uses more of the workloads"))]
 
 mod connection;
 mod drive;

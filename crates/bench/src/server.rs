@@ -17,7 +17,9 @@ use tailwater_api::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-pub(crate) use program::{BEFORE, ECHO, Program};
+#[cfg(feature = "suite")]
+pub(crate) use program::BEFORE;
+pub(crate) use program::{ECHO, Program};
 pub(crate) use proxy::Proxy;
 pub(crate) use usage::{Usage, field, settle, usage_of, usage_of_all};
 

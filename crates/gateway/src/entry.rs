@@ -12,13 +12,13 @@ use tailwater_plane::route::Step;
 
 use crate::route::{Forwarder, member_list};
 use crate::service::stall::Interrupted;
-use crate::wire::request_id::TAKES_IDS;
 use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
 use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::Method;
 use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
 use crate::wire::position::POSITION_MIN;
+use crate::wire::request_id::TAKES_IDS;
 use crate::wire::routing_header::ROUTING_HEADER;
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::UNREADY;

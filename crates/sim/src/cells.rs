@@ -34,6 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tailwater_consensus::plane::settling::RequestIds;
 use tokio::time::{Instant, sleep};
 
 pub use self::bugs::CellsBug;
@@ -110,6 +111,7 @@ struct World {
     /// Data from earlier home states, kept for a planted bug.
     memory: Mutex<bugs::Memory>,
     links: links::Links,
+    request_ids: RequestIds,
     /// The newest token, once auth is enabled.
     token: Mutex<Option<String>>,
     oracle: Mutex<Oracle>,
@@ -152,6 +154,7 @@ fn run_world<R>(seed: u64, kind: Kind, sink: Option<Sink>, report: fn(&World) ->
             away: Mutex::default(),
             memory: Mutex::default(),
             links: links::Links::default(),
+            request_ids: RequestIds::new(1),
             token: Mutex::default(),
             oracle: Mutex::new(Oracle::new(layout)),
         });

@@ -9,12 +9,12 @@
 //!
 //! These parts run production code: raft-rs and the replica's core, the first-start logic, healing, the comparison of
 //! members' log histories, the raft log (its format and recovery), the state machine, the event log with RocksDB, the
-//! tail, the fanout (store, registry and delivery), and the gateways' handle to the write plane. Their threads are not
+//! tail, the fanout (store, registry and delivery), the router's core and the write plane. Their threads are not
 //! started. Instead, the world runs one *turn* of a thread at a time through [`tailwater_consensus::Parts`] and
 //! [`tailwater_fanout::FanoutParts`]. Tokio timers use a clock that the world advances.
 //!
 //! These parts are simulated: the network ([`tailwater_consensus::PeerTransport`]), the raft log's disk (an in-memory
-//! directory that loses or tears unsynced writes), OS scheduling, clocks, and the gateway's routing. A crash drops a
+//! directory that loses or tears unsynced writes), OS scheduling, clocks, and the router's streams. A crash drops a
 //! member without flushing. RocksDB runs without a write-ahead log, so its state reverts to the last flush.
 //!
 //! # Running it
@@ -24,11 +24,13 @@
 //! another kind of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one
 //! endpoint (`CELLS=1`), and [`run_cell_moves`] moves key ranges between them (`CELLS=moves`). [`run_archive`] archives
 //! a cell and restores it (`ARCHIVE=1`). [`run_space`] fills a storage quota and then frees up space (`SPACE=1`).
-//! [`run_tenant`] simulates a tenant that tries to exceed its prefix quota (`TENANT=1`).
+//! [`run_tenant`] simulates a tenant that tries to exceed its prefix quota (`TENANT=1`). [`run_failover`] settles the
+//! writes of lost leaders (`FAILOVER=1`).
 
 mod archive;
 mod cells;
 mod executor;
+mod failover;
 mod link;
 mod member;
 mod mirror;
@@ -48,6 +50,7 @@ mod world;
 
 pub use archive::{ArchiveReport, run_archive, run_archive_accidents};
 pub use cells::{CellsBug, CellsReport, MovesBug, MovesReport, run_cell_accidents, run_cell_moves, run_cells};
+pub use failover::{FailoverBug, FailoverReport, run_failover};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use space::{SpaceReport, run_space};

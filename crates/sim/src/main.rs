@@ -8,9 +8,9 @@ use tailwater_sim::{
     ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror, run_space,
 };
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
-use tailwater_sim::{MovesBug, TenantBug, run_cell_moves, run_tenant};
+use tailwater_sim::{FailoverBug, MovesBug, TenantBug, run_cell_moves, run_failover, run_tenant};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --cells-moves | --archive | --archive-accidents | --space | --tenant] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --cells-moves | --archive | --archive-accidents | --space | --tenant | --failover] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -24,6 +24,7 @@ enum Kind {
     ArchiveAccidents,
     Space,
     Tenant,
+    Failover,
 }
 
 struct Arguments {
@@ -72,6 +73,7 @@ fn arguments() -> Option<Arguments> {
             "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
             "--space" => arguments.kind = Kind::Space,
             "--tenant" => arguments.kind = Kind::Tenant,
+            "--failover" => arguments.kind = Kind::Failover,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
@@ -83,6 +85,7 @@ fn arguments() -> Option<Arguments> {
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
         Kind::CellMoves => arguments.bug(MovesBug::ALL).is_some(),
         Kind::Tenant => arguments.bug(TenantBug::ALL).is_some(),
+        Kind::Failover => arguments.bug(FailoverBug::ALL).is_some(),
         Kind::Archive | Kind::ArchiveAccidents | Kind::Space => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
@@ -169,6 +172,16 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }
+    if arguments.kind == Kind::Failover {
+        let report = run_failover(seed, arguments.bug(FailoverBug::ALL).copied(), sink)?;
+        let counts = vec![
+            (report.writes, "writes"),
+            (report.settled, "settled as applied"),
+            (report.sent_again, "sent again"),
+            (report.unknown, "unknown"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
     if arguments.kind == Kind::Mirror {
         let report = run_mirror(seed, arguments.bug(MirrorBug::ALL), sink)?;
         let MirrorReport { answered, attempts, moves, returns, copies, .. } = report;
@@ -245,6 +258,7 @@ fn main() -> ExitCode {
                 Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
                 Kind::Space => "SPACE=1".to_owned(),
                 Kind::Tenant => "TENANT=1".to_owned(),
+                Kind::Failover => "FAILOVER=1".to_owned(),
             };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {

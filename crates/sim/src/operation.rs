@@ -5,6 +5,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::quotas_request::Change;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::first_start::Standing;
+use tailwater_consensus::plane::route::{Outcome, Step};
 use tailwater_consensus::{Applied, Claim, ClaimError, ProposeError};
 use tailwater_model::{KeyRange, LeaseId, MemberId, Position, Revision};
 
@@ -68,6 +69,8 @@ pub(crate) struct Operation {
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Propose(Command),
+    /// A step of a client's write, with its number.
+    Step(u64, Step, Command),
     Quota(Box<Change>),
     Barrier,
     KeepAlive(LeaseId),
@@ -80,6 +83,7 @@ pub(crate) enum Ask {
 #[derive(Debug)]
 pub(crate) enum Reply {
     Proposed(Result<Applied, ProposeError>),
+    Step(u64, Outcome<Applied>),
     Barrier(Result<Position, ProposeError>),
     KeepAlive(Result<Option<i64>, ProposeError>),
     MoveLeader,

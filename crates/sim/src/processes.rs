@@ -77,6 +77,10 @@ impl Processes {
         self.away.borrow_mut()[member].1 = Instant::now() + time;
     }
 
+    pub(crate) fn is_cut(&self, member: usize) -> bool {
+        Instant::now() < self.away.borrow()[member].1
+    }
+
     /// Runs a task in a member's process, until the process crashes.
     pub(crate) fn spawn(&self, member: usize, task: impl Future<Output = ()> + 'static) {
         self.tasks.borrow_mut().push((member, Box::pin(task)));

@@ -15,6 +15,7 @@ mod quiet;
 pub(crate) mod quotas;
 mod reads;
 mod replace;
+mod routes;
 mod setback;
 mod settle;
 mod sick;
@@ -44,6 +45,7 @@ use crate::violation::{Checked, Guarantee, Violation, broken};
 use admin::Admin;
 use bad_links::BadLinks;
 use clients::Client;
+pub(crate) use clients::has_no_effect;
 pub(crate) use copy::Copy;
 use faults::Lift;
 pub(crate) use first_start::Asking;
@@ -85,6 +87,8 @@ enum Event {
         operation: u64,
         reply: Box<Reply>,
     },
+    /// A router looks at the write with this operation ID.
+    Route(u64),
     /// A client's think time ends.
     Client(usize),
     /// A client's operation times out.
@@ -246,6 +250,7 @@ pub(crate) struct World {
     /// The standalone fanouts.
     nodes: Vec<Node>,
     clients: Vec<Client>,
+    routes: routes::Routes,
     watchers: Vec<Watcher>,
     admin: Admin,
     oracle: Oracle,
@@ -321,6 +326,7 @@ impl World {
             members,
             nodes,
             clients,
+            routes: routes::Routes::default(),
             watchers,
             admin: Admin::new(plan.members),
             oracle: Oracle::default(),
@@ -438,6 +444,7 @@ impl World {
                 Ok(())
             }
             Event::Response { gateway, operation, reply } => self.response(gateway, operation, *reply),
+            Event::Route(operation) => self.look_at_route(operation),
             Event::Client(client) => self.client(client),
             Event::GiveUp { client, operation } => self.give_up(client, operation),
             Event::Watcher(watcher) => self.poll_watcher(watcher),

@@ -121,7 +121,8 @@ fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
 /// skipping it, so members can't diverge.
 pub fn decode(command: &Bytes) -> Result<write::Command, DecodeError> {
     write::Command::decode(command.clone()).or_else(|error| {
-        let EncodedTxn { proposal_id, proposer_id, caller, floor, request_id, txn } = EncodedTxn::decode(command.clone())?;
+        let EncodedTxn { proposal_id, proposer_id, caller, floor, request_id, txn } =
+            EncodedTxn::decode(command.clone())?;
         let txn = pb::TxnRequest::decode(txn.ok_or(error)?)?;
         Ok(write::Command { proposal_id, proposer_id, caller, floor, request_id, command: Some(Command::Txn(txn)) })
     })

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
-use tailwater_model::{Position, Revision, Term};
 use tailwater_model::fair::Flow;
+use tailwater_model::{Position, Revision, Term};
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
 use tokio::sync::oneshot;
@@ -69,8 +69,10 @@ pub(crate) fn enqueue(
     let only_in = id.map(|id| (Term(id.term), Position(id.position)));
     let is_alone = {
         let mut waiters = shared.waiters.lock();
-        waiters
-            .insert(proposal_id, Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, _reserved: reserved });
+        waiters.insert(
+            proposal_id,
+            Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, _reserved: reserved },
+        );
         waiters.len() == 1
     };
     let mut encoded = Vec::with_capacity(bytes);

@@ -35,7 +35,10 @@ struct Write {
 /// An answer. The two usual ones need no allocation.
 enum Kept {
     Put(i64),
-    TxnWithOnePut { succeeded: bool, revision: i64 },
+    TxnWithOnePut {
+        succeeded: bool,
+        revision: i64,
+    },
     Other(Box<Answer>),
     /// The answer has stored values, which followers don't read.
     Missing,

@@ -98,7 +98,9 @@ impl Quota {
 
 /// Proposes this member's NOSPACE alarm without waiting for the result.
 pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
-    if let Err(error) = enqueue(shared, Flow::URGENT, Revision(0), None, None, &shared.quota.alarm(AlarmAction::Activate)) {
+    if let Err(error) =
+        enqueue(shared, Flow::URGENT, Revision(0), None, None, &shared.quota.alarm(AlarmAction::Activate))
+    {
         tracing::warn!(%error, "failed to raise the NOSPACE alarm");
     }
 }

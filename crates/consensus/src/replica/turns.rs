@@ -31,7 +31,7 @@ type TickObserver = Box<dyn FnMut() + Send>;
 pub(crate) struct Turns {
     /// Held for a whole turn. Only the replica thread waits for it.
     running: Mutex<Option<Running>>,
-    observer: Mutex<Option<TickObserver>>,
+    observers: Mutex<Vec<TickObserver>>,
 }
 
 struct Running {
@@ -71,8 +71,8 @@ pub(crate) fn run(mut driver: Driver, wake: &Parker) -> Result<(), String> {
         shared.or_fail("replica", || running.turn(now, is_tick));
         deadline = if now < running.gather_until { running.gather_until.min(next_tick) } else { next_tick };
         drop(held);
-        if is_tick && let Some(observe) = &mut *shared.turns.observer.lock() {
-            observe();
+        if is_tick {
+            shared.turns.observers.lock().iter_mut().for_each(|observe| observe());
         }
     }
 }
@@ -120,9 +120,9 @@ impl Shared {
 
     /// Replaces the function that runs after each tick.
     pub(crate) fn observe_ticks(&self, observe: TickObserver) {
-        let mut observer = self.turns.observer.lock();
+        let mut observers = self.turns.observers.lock();
         if !self.stopping() {
-            *observer = Some(observe);
+            observers.push(observe);
         }
     }
 }
@@ -131,6 +131,6 @@ impl Drop for Ending {
     fn drop(&mut self) {
         let running = self.0.turns.running.lock().take();
         drop(running);
-        self.0.turns.observer.lock().take();
+        self.0.turns.observers.lock().clear();
     }
 }

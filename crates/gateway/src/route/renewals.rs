@@ -90,7 +90,9 @@ impl Renewals {
                 upstream.requests.send(self.unanswered.make_contiguous().concat().into());
                 self.upstream = Some(upstream);
             }
-            match poll_fn(|cx| if self.pass_requests(cx) { Poll::Ready(None) } else { self.poll_answers(cx).map(Some) }).await {
+            match poll_fn(|cx| if self.pass_requests(cx) { Poll::Ready(None) } else { self.poll_answers(cx).map(Some) })
+                .await
+            {
                 None => {}
                 Some(Ok(answers)) => return Ok(Some(answers)),
                 Some(Err(fault)) => {
@@ -146,7 +148,9 @@ impl Renewals {
                 // An end is reported again by the next poll.
                 _ if !answers.is_empty() => return Poll::Ready(Ok(answers.into())),
                 Poll::Ready(end) => return Poll::Ready(Err(end.err().unwrap_or(Fault::Stopped))),
-                Poll::Pending => return upstream.unready.as_mut().poll(cx).map(|()| Err(Unanswered::Unreached.fault())),
+                Poll::Pending => {
+                    return upstream.unready.as_mut().poll(cx).map(|()| Err(Unanswered::Unreached.fault()));
+                }
             }
         }
     }
@@ -157,7 +161,8 @@ impl Upstream {
         let open_at = |replica: Arc<Replica>| async move {
             let (requests, body) = channel();
             let request = forwarder.request(Method::LeaseKeepAlive, headers, Body::new(body));
-            let call = replica.unless_silent(pin!(replica.call(Method::LeaseKeepAlive, Purpose::Streams, request))).await;
+            let call =
+                replica.unless_silent(pin!(replica.call(Method::LeaseKeepAlive, Purpose::Streams, request))).await;
             let call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
             let retry = Retry::after(Ok(call.verdict), true);
             let answers = Answers::of(forwarder.deliver(call)).map_err(|fault| (fault, retry))?;

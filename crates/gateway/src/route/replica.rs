@@ -33,8 +33,8 @@ use crate::wire::call::{Answering, timeout};
 use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
 use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
-use crate::wire::origin::Origin;
 use crate::wire::node_header;
+use crate::wire::origin::Origin;
 use crate::wire::request_id::TAKES_IDS;
 use crate::wire::verdict::Verdict;
 
@@ -157,7 +157,12 @@ impl Replica {
         let is_simulated = spawn.is_some();
         let groups = is_simulated.then(Arc::default);
         let link = Link::Served { serve: Arc::new(serve), spawn, batcher: Arc::default() };
-        Self { groups, is_member: is_simulated.into(), takes_ids: is_simulated.into(), ..Self::without_url(id, Scope::default(), link) }
+        Self {
+            groups,
+            is_member: is_simulated.into(),
+            takes_ids: is_simulated.into(),
+            ..Self::without_url(id, Scope::default(), link)
+        }
     }
 
     fn without_url(id: u64, scope: Scope, link: Link) -> Self {

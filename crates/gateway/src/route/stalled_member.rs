@@ -42,7 +42,13 @@ impl Gateway {
         forwards
     }
 
-    pub(crate) async fn forward_in_stall(&self, peer: SocketAddr, method: Method, head: Parts, body: Body) -> Response<Body> {
+    pub(crate) async fn forward_in_stall(
+        &self,
+        peer: SocketAddr,
+        method: Method,
+        head: Parts,
+        body: Body,
+    ) -> Response<Body> {
         match self.stall_forwarder() {
             Some(forwarder) => forwarder.serve(peer, method, head, body).await,
             None => refusal(&Fault::disk_stalls()),

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use super::connections::Purpose;
+use super::unanswered::Unanswered;
 use super::*;
 
 fn info(id: u64, ranges: &[(&'static str, &'static str)]) -> ReplicaInfo {

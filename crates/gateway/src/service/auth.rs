@@ -65,7 +65,14 @@ impl Credentials {
         let token = token_of(&head.headers).cloned();
         let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
         let common_name = peer.and_then(|peer| peer.common_name.clone());
-        Self { token, common_name, origin, stages: Stages::default(), notes: None, step: head.extensions.get().copied().map(Box::new) }
+        Self {
+            token,
+            common_name,
+            origin,
+            stages: Stages::default(),
+            notes: None,
+            step: head.extensions.get().copied().map(Box::new),
+        }
     }
 
     /// The user name from the client's certificate.

@@ -285,7 +285,11 @@ async fn unhealthy(gateway: &Gateway, query: &Query) -> Option<String> {
 
 /// Tests whether reads work by reading one local key without its value.
 async fn read_one(gateway: &Gateway, serializable: bool) -> Result<(), Fault> {
-    if serializable { gateway.settle_for_report().await? } else { gateway.settle(false).await? }
+    if serializable {
+        gateway.settle_for_report().await?
+    } else {
+        gateway.settle(false).await?
+    }
     let Some(range) = gateway.fanout().scope().spans().first().cloned() else { return Ok(()) };
     gateway.fanout().range(RangeQuery { range, ..one_key(false) }).await?;
     Ok(())

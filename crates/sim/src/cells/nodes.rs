@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tailwater_consensus::plane::settling::Settler as _;
 use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
 use tailwater_eventlog::LocalSource;
@@ -261,6 +262,19 @@ fn connect(world: &Arc<World>, node: usize, forwarder: &Forwarder, cell: usize) 
         let serve = move |request| world().forward(member, request);
         let spawn = move |task| same_world().spawn_in(node, task);
         forwarder.add_simulated(member as u64 + 1, &secret_of(member), serve, spawn);
+    }
+    if world.members(cell).len() > 1 {
+        world.spawn_in(node, discover_leader(world.clone(), forwarder.clone(), cell));
+    }
+}
+
+/// Tells a forwarder what the members know, one after the other. Some of them may be out of date.
+async fn discover_leader(world: Arc<World>, forwarder: Forwarder, cell: usize) {
+    for member in world.members(cell).into_iter().cycle() {
+        sleep(TABLE_INTERVAL).await;
+        let Some(consensus) = world.nodes.lock()[member].consensus.clone() else { continue };
+        forwarder.set_log(consensus.known_log());
+        forwarder.set_leader(Some(consensus.status().leader.0).filter(|leader| *leader != 0));
     }
 }
 

@@ -2,11 +2,16 @@
 
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use futures_util::future::{BoxFuture, FutureExt as _};
 use tailwater_api::cells::{Cell, leader_request};
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_consensus::plane::route::{Next, Outcome, Repeat, Route, Step};
+use tailwater_consensus::plane::settling::{KnownLog, Settled, Settler};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, Consensus, ConsensusStatus, ProposeError, Reply};
+use tailwater_model::Term;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -54,29 +59,65 @@ impl SimPlane {
         (!leaders.is_empty()).then(|| leaders.swap_remove(world.index(leaders.len())))
     }
 
-    /// Runs `request` in the leader's process. The request is only retried if it had no effect.
+    /// Takes the steps of a [`Route`], each in the process of a leader.
     fn ask<T: Send + 'static>(
         &self,
-        request: impl for<'a> Fn(&'a dyn Plane) -> Reply<'a, T> + Clone + Send + Sync + 'static,
+        repeat: Repeat,
+        take: impl for<'a> Fn(&'a Consensus, Step) -> BoxFuture<'a, Outcome<T>> + Clone + Send + Sync + 'static,
     ) -> Reply<'_, T> {
         let asking = async move {
+            let mut route = Route::new(repeat);
             loop {
                 let world = self.world();
                 world.delay().await;
                 if let Some((leader, consensus)) = self.any_leader() {
-                    let (reply, answer) = oneshot::channel();
-                    let request = request.clone();
-                    world.spawn_in(leader, async move { drop(reply.send(request(&consensus).await)) });
-                    let answer = answer.await.unwrap_or(Err(ProposeError::LeaderChanged));
+                    let step = route.step(|| Some(world.request_ids.next(consensus.member_id(), self.known_log()?)));
+                    let term = consensus.status().term;
+                    let (reply, outcome) = oneshot::channel();
+                    let take = take.clone();
+                    world.spawn_in(leader, async move { drop(reply.send(take(&consensus, step).await)) });
+                    let outcome = tokio::select! {
+                        biased;
+                        outcome = outcome => outcome.ok(),
+                        () = self.successor_after(term), if step != Step::Send => None,
+                    };
                     world.delay().await;
-                    if !matches!(answer, Err(ProposeError::NoLeader)) {
-                        return answer;
+                    match route.on_outcome(outcome.unwrap_or(Outcome::Failed(ProposeError::LeaderChanged))) {
+                        Next::Done(result) => return result,
+                        Next::Unknown => return Err(ProposeError::LeaderChanged),
+                        Next::Now => continue,
+                        Next::Later => {}
                     }
                 }
                 sleep(world.millis(20, 80)).await;
             }
         };
         Box::pin(async { timeout(REQUEST_TIMEOUT, asking).await.unwrap_or(Err(ProposeError::Timeout)) })
+    }
+
+    async fn successor_after(&self, term: Term) {
+        while self.known_log().is_none_or(|log| log.term <= term) {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Returns the sending member, if it is in the cell that it asks.
+    fn own(&self) -> Option<Consensus> {
+        self.world().nodes.lock()[self.from].consensus.clone().filter(|_| self.urls.is_none())
+    }
+}
+
+impl Settler for SimPlane {
+    fn known_log(&self) -> Option<KnownLog> {
+        self.own()?.known_log()
+    }
+
+    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        Box::pin(async move { self.own().ok_or(ProposeError::NoLeader)?.propose_with_id(id, proposal).await })
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.ask(Repeat::Harmless, move |leader, _| leader.settle(id).map(Outcome::from).boxed())
     }
 }
 
@@ -85,15 +126,13 @@ impl Plane for SimPlane {
         let Proposal { command, caller, floor, flow, .. } = proposal;
         let mut command = command.into_owned();
         self.world().spoil_repair(&mut command);
-        self.ask(move |leader| {
-            leader.propose(Proposal {
-                command: Cow::Owned(command.clone()),
-                caller: caller.clone(),
-                floor,
-                flow,
-                stages: None,
-            })
-        })
+        let repeat = Repeat::of(&command);
+        let proposal = Proposal { command: Cow::Owned(command), caller, floor, flow, stages: None };
+        self.ask(repeat, move |leader, step| step.take_at(leader, proposal.clone()).boxed())
+    }
+
+    fn settler(&self) -> Option<&dyn Settler> {
+        Some(self)
     }
 
     fn ask_leader(&self, mut request: Request) -> Reply<'_, Response> {
@@ -108,7 +147,10 @@ impl Plane for SimPlane {
                 self.world().disturb(self, request).await;
             }
             let asked = request.clone();
-            let mut response = self.ask(move |leader| leader.ask_leader(asked.clone())).await?;
+            // Callers must also cope with a lost answer, so nothing is repeated for them.
+            let asking =
+                self.ask(Repeat::Never, move |leader, _| leader.ask_leader(asked.clone()).map(Outcome::from).boxed());
+            let mut response = asking.await?;
             if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
                 if let Some(word) = &mut answer.word {
                     self.world().spoil_word(request, word);

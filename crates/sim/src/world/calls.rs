@@ -1,14 +1,15 @@
 //! Routes requests from a gateway to the leader, and responses back.
 //!
 //! As in production, each gateway runs next to a member. A request goes to the local replica if that replica is the
-//! leader or doesn't know of one. Otherwise it crosses the network to the known leader. Requests are not retried, so
-//! the client times out if one is lost.
+//! leader or doesn't know of one. Otherwise it crosses the network to the known leader. Only `routes` retries; any
+//! other request times out if it is lost.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use protobuf::Message as _;
 use tailwater_consensus::Consensus;
+use tailwater_consensus::plane::Plane;
 use tailwater_model::MemberId;
 
 use super::{Event, World, quotas};
@@ -20,7 +21,12 @@ use crate::violation::Checked;
 
 async fn serve(consensus: Consensus, operation: u64, ask: Ask) -> Reply {
     match ask {
-        Ask::Propose(command) => Reply::Proposed(quotas::propose(&consensus, operation, command).await),
+        Ask::Propose(command) => {
+            Reply::Proposed(Plane::propose(&consensus, quotas::proposal(operation, command)).await)
+        }
+        Ask::Step(number, step, command) => {
+            Reply::Step(number, step.take_at(&consensus, quotas::proposal(operation, command)).await)
+        }
         Ask::Quota(change) => Reply::Quota(quotas::change(&consensus, *change).await),
         Ask::Barrier => Reply::Barrier(consensus.barrier().await),
         Ask::KeepAlive(lease) => Reply::KeepAlive(consensus.lease_keep_alive(lease).await),

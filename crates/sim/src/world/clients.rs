@@ -10,7 +10,7 @@ use super::admin::ADMIN;
 use super::nodes::NODE_READS;
 use super::{Event, World};
 use crate::member::At;
-use crate::operation::{Kind, Operation, Reply};
+use crate::operation::{Ask, Kind, Operation, Reply};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, check};
 
@@ -144,7 +144,11 @@ impl World {
             }
             Some(ask) => {
                 self.clients[index].state = State::Asking { operation, gateway, ticks };
-                self.send_request(gateway, id, ask)
+                match ask {
+                    // Worlds with planted bugs send each write once, so that their seeds still expose those bugs.
+                    Ask::Propose(command) if self.config.bug.is_none() => self.route(gateway, id, command),
+                    ask => self.send_request(gateway, id, ask),
+                }
             }
             None => {
                 self.clients[index].state = State::Reading { operation, gateway, position: Position(0) };
@@ -263,6 +267,9 @@ impl World {
         if !self.is_running(gateway) {
             return Ok(());
         }
+        if let Reply::Step(number, outcome) = reply {
+            return self.step_ended(operation, number, outcome);
+        }
         if operation >= NODE_READS {
             return self.node_barrier(operation, &reply);
         }
@@ -310,6 +317,7 @@ impl World {
             Reply::Barrier(Err(_))
             | Reply::KeepAlive(Err(_))
             | Reply::MoveLeader
+            | Reply::Step(..)
             | Reply::Quota(Ok(()) | Err(_))
             | Reply::Claim(..) => self.finish(index, false),
         }
@@ -383,7 +391,7 @@ impl World {
 }
 
 /// Whether the error guarantees that the command was not applied and never will be.
-fn has_no_effect(error: &ProposeError) -> bool {
+pub(crate) fn has_no_effect(error: &ProposeError) -> bool {
     match error {
         ProposeError::Refused(_)
         | ProposeError::TooLarge

@@ -9,7 +9,7 @@ use tailwater_api::tenants::quotas_request::Change;
 use tailwater_api::tenants::{Amounts, Counting, LeaderRequest, Quota, QuotasRequest, leader_request};
 use tailwater_api::write::{AuthEnable, Caller, command::Command};
 use tailwater_consensus::plane::{Plane, Proposal, Request, flow_of};
-use tailwater_consensus::{ANY_USER, Applied, Consensus, ProposeError, ROOT};
+use tailwater_consensus::{ANY_USER, Consensus, ProposeError, ROOT};
 use tailwater_eventlog::LocalSource;
 use tailwater_model::fair::Flow;
 use tailwater_model::{Event, EventKind, History as _, HistoryError, HistoryPoint, KeyRange, Revision};
@@ -28,13 +28,13 @@ const LEASE_BYTES: usize = 25;
 pub(crate) const CEILINGS_LEVEL: u32 = 9;
 const PUT_EXTRA_BYTES: u64 = 48;
 
-/// Proposes a command, spreading the proposals over several flows (client connections). Lease grants alternate between
+/// Makes a proposal, spreading the proposals over several flows (client connections). Lease grants alternate between
 /// two owners.
-pub(super) async fn propose(leader: &Consensus, operation: u64, command: Command) -> Result<Applied, ProposeError> {
+pub(super) fn proposal(operation: u64, command: Command) -> Proposal<'static> {
     let user = format!("u{}", operation % 2);
     let flow = flow_of(&command, Flow::new(user.as_bytes(), (operation % 3) as u32));
     let caller = matches!(command, Command::LeaseGrant(_)).then_some(Caller { user, auth_revision: u64::MAX });
-    Plane::propose(leader, Proposal { flow, caller, ..Proposal::internal(command) }).await
+    Proposal { flow, caller, ..Proposal::internal(command) }
 }
 
 pub(crate) async fn change(leader: &Consensus, change: Change) -> Result<(), ProposeError> {

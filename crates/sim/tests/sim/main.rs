@@ -3,6 +3,7 @@
 
 mod archives;
 mod cells;
+mod failover;
 mod mirrors;
 mod moves;
 mod planted;

@@ -10,7 +10,14 @@ use crate::machine::fuzzing::nested_txn;
 
 fn command(levels: usize) -> write::Command {
     let caller = Some(Caller { user: "somebody".into(), auth_revision: 3 });
-    write::Command { proposal_id: 1, proposer_id: 2, caller, floor: 3, command: Some(Command::Txn(nested_txn(levels))) }
+    write::Command {
+        request_id: None,
+        proposal_id: 1,
+        proposer_id: 2,
+        caller,
+        floor: 3,
+        command: Some(Command::Txn(nested_txn(levels))),
+    }
 }
 
 fn entry(data: Vec<u8>) -> Entry {
@@ -85,7 +92,8 @@ fn the_first_key_is_found_without_decoding() {
     let compare = vec![pb::Compare { key: "key".into(), target: 2, ..Default::default() }];
     for command in [Command::Put(put), Command::Txn(pb::TxnRequest { compare, ..Default::default() })] {
         let (caller, command) = (Some(Caller::default()), Some(command));
-        let encoded = write::Command { proposal_id: 1, proposer_id: 2, caller, floor: 3, command }.encode_to_vec();
+        let encoded = write::Command { request_id: None, proposal_id: 1, proposer_id: 2, caller, floor: 3, command }
+            .encode_to_vec();
         assert_eq!(first_key(&encoded), Some(&b"key"[..]));
         assert!((0..encoded.len()).all(|len| first_key(&encoded[..len]).is_none()));
     }

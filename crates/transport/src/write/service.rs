@@ -239,6 +239,7 @@ async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request
         _ => flow,
     };
     let stages = Stages::default();
-    let proposal = Proposal { command: Cow::Owned(command), caller, floor: Revision(floor), flow, stages: Some(&stages) };
+    let proposal =
+        Proposal { command: Cow::Owned(command), caller, floor: Revision(floor), flow, stages: Some(&stages) };
     codec::encode_outcome(step.take_at(replica, proposal).await, &stages)
 }

@@ -514,7 +514,9 @@ impl Call<'_> {
         }
         let shared = &self.routes.cells.shared;
         let body = Body::from(with_prefix(self.message));
-        if let Some(gateway) = shared.here.as_ref().filter(|here| self.method.is_about_the_node() || !here.stall().is_on()) {
+        if let Some(gateway) =
+            shared.here.as_ref().filter(|here| self.method.is_about_the_node() || !here.stall().is_on())
+        {
             return Ok(gateway
                 .call_here(Origin::named(&self.head.headers), self.method, self.head, Input::Unread(body))
                 .await);

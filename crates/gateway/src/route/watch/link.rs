@@ -15,12 +15,12 @@ use tailwater_api::grpc::FrameDecoder;
 use tailwater_model::{HistoryId, KeyRange, Slot};
 use tokio::sync::futures::OwnedNotified;
 
+use crate::route::Forwarder;
 use crate::route::cells::Client;
 use crate::route::connections::Purpose;
 use crate::route::replica::{ActiveCall, Replica};
 use crate::route::requests::{RequestSender, channel};
 use crate::route::unanswered::{Retry, Unanswered};
-use crate::route::Forwarder;
 use crate::wire::answers::status_of;
 use crate::wire::call::with_prefix;
 use crate::wire::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};

@@ -13,7 +13,9 @@ use http_body::Frame;
 use tailwater_api::grpc::{self, RequestStream};
 use tailwater_plane::route::Step;
 
-use super::{CALLS_MAX, FAILURE, MESSAGE_BYTES_MAX, METHODS, READ, SETTLE, SUCCESS, TOO_LARGE, WITH_ID, parse_head, put_head};
+use super::{
+    CALLS_MAX, FAILURE, MESSAGE_BYTES_MAX, METHODS, READ, SETTLE, SUCCESS, TOO_LARGE, WITH_ID, parse_head, put_head,
+};
 use crate::wire::call::{Answering, mark_as_grpc, with_prefix};
 use crate::wire::request_id;
 use crate::wire::status::{Code, Fault};

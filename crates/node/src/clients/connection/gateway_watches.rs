@@ -46,7 +46,11 @@ impl GatewayWatches {
         });
         Box::pin(async move {
             let response = answer.await;
-            if response.headers().contains_key(grpc::STATUS) { response } else { response.map(|body| until(body, turn)) }
+            if response.headers().contains_key(grpc::STATUS) {
+                response
+            } else {
+                response.map(|body| until(body, turn))
+            }
         })
     }
 }

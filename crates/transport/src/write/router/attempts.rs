@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tailwater_api::write::{FailureCode, RequestId, write_response};
+use tailwater_api::write::{RequestId, write_response};
 use tailwater_consensus::plane::route::{Next, Outcome, Route, Step};
 use tailwater_consensus::plane::settling::Settler as _;
 use tailwater_consensus::{ApplyError, ProposeError};
@@ -157,15 +157,21 @@ impl Inner {
         match delivery {
             Delivery::Unsent | Delivery::Broken => self.leader.lost(asked),
             Delivery::Answered(write_response::Response::Failure(failure)) => {
-                if failure.code() == FailureCode::NotLeader {
-                    self.leader.hint(MemberId(failure.leader));
+                if let Failed::NotLeader(other) = codec::decode_failure(failure.clone()) {
+                    self.leader.hint(other);
                 }
             }
             Delivery::Answered(_) => self.leader.hint(asked),
         }
     }
 
-    fn outcome<Q: Question>(&self, question: &Q, step: Step, leader: MemberId, delivery: Delivery) -> Outcome<Q::Answer> {
+    fn outcome<Q: Question>(
+        &self,
+        question: &Q,
+        step: Step,
+        leader: MemberId,
+        delivery: Delivery,
+    ) -> Outcome<Q::Answer> {
         let failure = match delivery {
             Delivery::Unsent => Failed::Error(ProposeError::NoLeader),
             Delivery::Broken => Failed::Error(ProposeError::LeaderChanged),

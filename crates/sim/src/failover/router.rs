@@ -1,0 +1,144 @@
+//! Runs the router's core on a node outside the cell. Bugs are planted where a step reaches its member.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_consensus::plane::Proposal;
+use tailwater_consensus::plane::route::{Next, Outcome, Repeat, Route, Step};
+use tailwater_consensus::plane::settling::{KnownLog, Settler as _};
+use tailwater_consensus::{Applied, Consensus, ProposeError};
+use tailwater_model::MemberId;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{DELAY_MS_MAX, FailoverBug, World};
+use crate::processes::MEMBERS;
+
+const TIMEOUT: Duration = Duration::from_secs(7);
+const LOOK: Duration = Duration::from_millis(50);
+const FAREWELL: Duration = Duration::from_millis(300);
+
+impl World {
+    pub(super) async fn route(self: &Rc<Self>, key: &Bytes, command: Command) -> Result<Applied, ProposeError> {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut route = Route::new(Repeat::of(&command));
+        let mut former = None;
+        while Instant::now() < deadline {
+            let Some(((leader, _), (_, log))) = self.any_view().zip(self.any_view()) else {
+                sleep(LOOK).await;
+                continue;
+            };
+            let step = route.step(|| Some(self.ids.next(leader, log)));
+            let mut answer = self.send(leader, step, key.clone(), command.clone());
+            let outcome = tokio::select! {
+                biased;
+                outcome = &mut answer => outcome.ok(),
+                _ = timeout_at(deadline, self.lose(leader)) => None,
+            };
+            if route.has_effects() {
+                former = Some(answer).filter(|answer| !answer.is_terminated());
+            }
+            self.stage.trace(|| format!("write {key:?}: {step:?} at {leader:?}: {outcome:?}"));
+            let outcome = outcome.unwrap_or(Outcome::Failed(ProposeError::LeaderChanged));
+            self.count(step, &outcome);
+            let mut next = route.on_outcome(outcome);
+            if let Some(former) = former.take_if(|_| matches!(next, Next::Unknown))
+                && let Ok(Ok(outcome)) = timeout(FAREWELL, former).await
+            {
+                next = route.on_late_outcome(outcome);
+            }
+            match next {
+                Next::Done(result) => return result,
+                Next::Unknown => return Err(ProposeError::LeaderChanged),
+                Next::Now => {}
+                Next::Later => sleep(LOOK).await,
+            }
+        }
+        Err(route.give_up())
+    }
+
+    fn count(&self, step: Step, outcome: &Outcome<Applied>) {
+        let mut report = self.report.borrow_mut();
+        match outcome {
+            Outcome::Answered(_) if matches!(step, Step::Settle(_)) => report.settled += 1,
+            Outcome::NoEffect => report.sent_again += 1,
+            Outcome::Unknown => report.unknown += 1,
+            _ => {}
+        }
+    }
+
+    /// Returns the leader and the log, as some member knows them. Only in the storm may it be one that is cut off.
+    fn any_view(&self) -> Option<(MemberId, KnownLog)> {
+        let member = self.stage.index(MEMBERS);
+        let replica = self.replica(member).filter(|_| !self.processes.is_cut(member) || self.in_storm(300))?;
+        Some((replica.status().leader, replica.known_log()?)).filter(|(leader, _)| *leader != MemberId(0))
+    }
+
+    /// Resolves when a successor is known, or the stream breaks.
+    async fn lose(&self, leader: MemberId) {
+        loop {
+            sleep(LOOK).await;
+            if self.in_storm(100) || self.any_view().is_some_and(|(other, _)| other != leader) {
+                return;
+            }
+        }
+    }
+
+    fn send(
+        self: &Rc<Self>,
+        to: MemberId,
+        step: Step,
+        key: Bytes,
+        command: Command,
+    ) -> oneshot::Receiver<Outcome<Applied>> {
+        let member = usize::try_from(to.0).expect("a small ID") - 1;
+        let (reply, answer) = oneshot::channel();
+        let Some(replica) = self.replica(member) else {
+            drop(reply.send(Outcome::Failed(ProposeError::NoLeader)));
+            return answer;
+        };
+        let world = Rc::clone(self);
+        self.processes.spawn(member, async move {
+            world.travel(member).await;
+            let outcome = world.take(&replica, step, command).await;
+            if let (Step::Send | Step::SendWithId(_), Outcome::Answered(applied)) = (step, &outcome) {
+                world.applied.borrow_mut().insert(key, applied.answer.clone());
+            }
+            world.travel(member).await;
+            drop(reply.send(outcome));
+        });
+        answer
+    }
+
+    /// A connection delivers what it holds once a cut has ended.
+    async fn travel(&self, member: usize) {
+        sleep(self.stage.millis(0, if self.in_storm(80) { DELAY_MS_MAX } else { 10 })).await;
+        while self.processes.is_cut(member) {
+            sleep(LOOK).await;
+        }
+    }
+
+    async fn take(&self, replica: &Consensus, step: Step, command: Command) -> Outcome<Applied> {
+        let log = replica.known_log().unwrap_or_default();
+        let step = match (self.bug, step) {
+            (Some(FailoverBug::TermUnchecked), Step::SendWithId(id)) if id.term < log.term.0 => {
+                Step::SendWithId(RequestId { term: log.term.0, ..id })
+            }
+            (Some(FailoverBug::DropsIds), Step::SendWithId(_)) => Step::Send,
+            (Some(FailoverBug::RestoreUnnoticed), Step::Settle(id)) => {
+                Step::Settle(RequestId { history: log.history.0, ..id })
+            }
+            _ => step,
+        };
+        let outcome = step.take_at(replica, Proposal::internal(command)).await;
+        let (Step::Settle(id), Outcome::Unknown) = (step, &outcome) else { return outcome };
+        let lies = match self.bug {
+            Some(FailoverBug::SettledEarly) => id.term == log.term.0,
+            Some(FailoverBug::ClaimsComplete) => id.term < log.term.0 && id.history == log.history.0,
+            _ => false,
+        };
+        if lies { Outcome::NoEffect } else { outcome }
+    }
+}

@@ -1,0 +1,34 @@
+//! Runs worlds that keep losing their leader.
+
+use tailwater_sim::{FailoverBug, Guarantee, run_failover};
+use tailwater_testkit::seed;
+
+use crate::planted::assert_found;
+
+#[test]
+fn one_lost_leader_fails_no_write_and_none_runs_twice() {
+    let (mut settled, mut sent_again) = (0, 0);
+    for seed in [1, 2, 3, seed()] {
+        let report = run_failover(seed, None, None).unwrap();
+        assert_eq!(report.violation, None, "make sim SEED={seed} FAILOVER=1");
+        settled += report.settled;
+        sent_again += report.sent_again;
+    }
+    assert!(settled > 0 && sent_again > 0);
+}
+
+#[test]
+fn a_seed_gives_the_same_world_again() {
+    assert_eq!(run_failover(4, None, None).unwrap(), run_failover(4, None, None).unwrap());
+}
+
+fn stored_seed(_: FailoverBug) -> u64 {
+    1
+}
+
+#[test]
+fn each_planted_bug_makes_a_write_run_twice() {
+    assert_found(FailoverBug::ALL, stored_seed, 100, |bug, seed| {
+        run_failover(seed, Some(bug), None).unwrap().violation.filter(|it| it.guarantee == Guarantee::AtMostOnce)
+    });
+}
