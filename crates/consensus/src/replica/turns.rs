@@ -118,7 +118,7 @@ impl Shared {
         }
     }
 
-    /// Replaces the function that runs after each tick.
+    /// Adds a function that runs after each tick.
     pub(crate) fn observe_ticks(&self, observe: TickObserver) {
         let mut observers = self.turns.observers.lock();
         if !self.stopping() {

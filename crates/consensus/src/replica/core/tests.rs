@@ -490,3 +490,23 @@ fn a_recovering_member_does_not_vote() {
     cell.ticks(100);
     assert!(cell.leader().is_some());
 }
+
+#[test]
+fn late_answers_to_many_heartbeats_repeat_an_append_only_a_few_times() {
+    use raft::eraftpb::MessageType::{MsgAppend, MsgHeartbeatResponse};
+    let mut cell = Cell::new();
+    cell.node(2).connected = false;
+    cell.node(1).core.report_unreachable(MemberId(2));
+    cell.node(1).propose(b"missed");
+    cell.settle();
+    let mut answer = Message { from: 2, to: 1, term: cell.node(1).core.standing().term.0, ..Default::default() };
+    answer.set_msg_type(MsgHeartbeatResponse);
+    for _ in 0..500 {
+        cell.node(1).core.step(answer.clone());
+    }
+    let appends = cell.node(1).work().iter().filter(|message| message.msg_type() == MsgAppend).count();
+    assert_eq!(appends, probes::REPEATS_PER_TICK_MAX);
+    cell.node(2).connected = true;
+    cell.ticks(2);
+    assert_eq!(cell.node(2).applied, [data(b"missed")]);
+}
