@@ -14,6 +14,7 @@ mod freshness;
 mod fuzz;
 mod gateway;
 mod informer;
+mod losses;
 mod manual;
 mod mirror;
 mod odd;

@@ -8,6 +8,7 @@
 
 mod cells;
 mod gateways;
+mod leaders;
 mod load;
 mod quotas;
 mod tables;

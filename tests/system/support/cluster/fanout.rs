@@ -84,7 +84,8 @@ impl Cluster {
         let of = |other: &usize| self.members.get(*other).map(|member| member.proxy.url());
         let upstream: Option<Vec<String>> = fanout.upstream.iter().map(of).collect();
         let upstream = upstream.context("a fanout follows slots that are there")?;
-        let mut arguments = vec!["--roles=fanout,gateway".to_owned(), format!("--upstream={}", upstream.join(","))];
+        let mut arguments = vec!["--roles=fanout,gateway".to_owned()];
+        arguments.extend((!upstream.is_empty()).then(|| format!("--upstream={}", upstream.join(","))));
         if fanout.relay {
             arguments.push(format!("--listen-peer-urls=http://{}", member.peer));
             arguments.push(format!("--initial-advertise-peer-urls={}", member.proxy.url()));
