@@ -106,6 +106,13 @@ impl Barriers {
         }
     }
 
+    /// Fails the confirmed reads, so that they ask the next leader.
+    pub(super) fn abandon_confirmed(&mut self) {
+        for (_, reads) in self.confirmed.drain(..) {
+            send_all(reads, || Err(ProposeError::LeaderChanged));
+        }
+    }
+
     /// Fails all unconfirmed reads.
     pub(super) fn abandon(&mut self) {
         let (in_flight, _) = self.in_flight.take().unwrap_or_default();

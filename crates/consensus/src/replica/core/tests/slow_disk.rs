@@ -203,3 +203,14 @@ fn a_member_that_hears_of_a_commit_only_by_heartbeats_ends_its_recovery() {
     assert_eq!(slow.cell.nodes[2].core.missing(), None);
     assert_eq!(slow.cell.nodes[2].applied, slow.cell.nodes[0].applied);
 }
+
+#[test]
+fn a_former_leader_whose_disk_hangs_lets_its_confirmed_reads_go() {
+    let mut slow = Slow::new();
+    slow.hangs_at = |append| !append.entries.is_empty();
+    slow.cell.node(1).propose(b"committed by the others");
+    slow.ticks(2);
+    let mut read = slow.cell.node(1).barrier();
+    slow.ticks(40);
+    assert!(matches!(read.try_recv(), Ok(Err(ProposeError::LeaderChanged))));
+}
