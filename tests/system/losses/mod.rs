@@ -62,6 +62,23 @@ async fn a_leader_whose_disk_stalls_fails_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resets_of_one_followers_link_depose_nobody() {
+    let mut cluster = start(3, &["--election-timeout=3000"]).await;
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    let term = async || Client::new(cluster.url(follower)).get("k").await.unwrap().header.unwrap().raft_term;
+    let before = term().await;
+    for _ in 0..5 {
+        cluster.links().set(leader, follower, Link::Cut);
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        until("the follower suspects", async || cluster.log(follower).contains("the leader has disconnected")).await;
+        cluster.links().open_all();
+        assert_eq!(term().await, before);
+    }
+    cluster.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_forwards_its_calls_while_its_disk_stalls() {
     let mut cluster = start(3, &["--stuck-timeout=4s"]).await;
     let follower = (cluster.leader().await.unwrap() + 1) % 3;

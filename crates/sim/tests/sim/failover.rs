@@ -22,8 +22,13 @@ fn a_seed_gives_the_same_world_again() {
     assert_eq!(run_failover(4, None, None).unwrap(), run_failover(4, None, None).unwrap());
 }
 
-fn stored_seed(_: FailoverBug) -> u64 {
-    1
+fn stored_seed(bug: FailoverBug) -> u64 {
+    match bug {
+        FailoverBug::TermUnchecked => 3,
+        FailoverBug::SettledEarly => 3,
+        FailoverBug::RestoreUnnoticed => 7,
+        _ => 1,
+    }
 }
 
 #[test]

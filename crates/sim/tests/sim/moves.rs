@@ -46,16 +46,16 @@ fn a_rolled_back_cell_serves_no_part_of_a_list() {
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
-        MovesBug::NoFloor => 67,
-        MovesBug::CountOnly => 79,
-        MovesBug::LowSeal => 16,
+        MovesBug::NoFloor => 37,
+        MovesBug::CountOnly => 37,
+        MovesBug::LowSeal => 10,
         MovesBug::LowBoundary => 2,
-        MovesBug::EarlyDigest => 2,
+        MovesBug::EarlyDigest => 4,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
-        MovesBug::LateTable => 77,
-        MovesBug::CountOfCells => 241,
-        MovesBug::LostSwitch => 6,
+        MovesBug::LateTable => 10,
+        MovesBug::CountOfCells => 50,
+        MovesBug::LostSwitch => 12,
     }
 }
 

@@ -46,7 +46,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::StaleRead => 2,
         Bug::ProgressTooEarly => 3,
         Bug::ProgressTooLow => 1,
-        Bug::ProposedTwice => 1,
+        Bug::ProposedTwice => 3,
         Bug::ResumesBehind => 1,
         Bug::StateBeforeNumbers => 1,
         Bug::FrameLost => 1,
