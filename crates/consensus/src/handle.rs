@@ -274,6 +274,8 @@ impl Consensus {
     pub fn current_sync(&self) -> std::time::Duration {
         let Shared { ticks, writing_since, config, .. } = &*self.shared;
         let ticks = ticks.load(Ordering::Relaxed).saturating_sub(writing_since.load(Ordering::Relaxed));
+        // The first tick may have come right after the start.
+        let ticks = ticks.saturating_sub(1);
         config.heartbeat_interval.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 

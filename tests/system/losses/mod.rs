@@ -7,7 +7,7 @@ pub(crate) mod writers;
 use futures_util::future::{join_all, select_all};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::{eventually, until};
-use tailwater_tests::cluster::{Cluster, Fanout, Link, Setup, Sickness};
+use tailwater_tests::cluster::{Cluster, Fanout, Link, Setup, Sickness, connect};
 use tailwater_tests::{Kind, metric};
 use writers::Writers;
 
@@ -97,6 +97,17 @@ async fn a_member_forwards_its_calls_while_its_disk_stalls() {
     let written = Client::new(cluster.url((follower + 1) % 3)).put("other", 1).await.unwrap();
     assert_eq!(client.get("other").await.unwrap().kvs[0].mod_revision, written);
     put_and_see().await;
+    assert!(cluster.log(follower).contains("this member's disk has stalled"));
+    client.put("in the snapshot", 1).await.unwrap();
+    let channel = connect(cluster.url(follower)).unwrap();
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel);
+    let mut pieces = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let mut snapshot = Vec::new();
+    while let Some(piece) = pieces.message().await.unwrap() {
+        snapshot.extend(piece.blob);
+    }
+    assert!(String::from_utf8_lossy(&snapshot).contains("in the snapshot"));
+    assert!(maintenance.defragment(pb::DefragmentRequest {}).await.unwrap_err().message().starts_with("tailwater:"));
     until("the member reports its stall", async || cluster.log(follower).contains("this node is stuck")).await;
     put_and_see().await;
 

@@ -86,7 +86,8 @@ impl Renewals {
                 return end.map(|()| None);
             }
             if self.upstream.is_none() && !self.unanswered.is_empty() {
-                let upstream = Box::pin(Upstream::open(&self.forwarder, &self.headers)).await?;
+                let upstream = Box::pin(Upstream::open(&self.forwarder, &self.headers)).await;
+                let upstream = upstream.map_err(|fault| self.forwarder.explain(fault))?;
                 upstream.requests.send(self.unanswered.make_contiguous().concat().into());
                 self.upstream = Some(upstream);
             }

@@ -62,8 +62,10 @@ impl Gateway {
         let mut observation = Observation::start(self.clone(), method, head, origin);
         let is_rescue = || method == Method::Snapshot && Asked::of(&head.headers).is_ok_and(Asked::is_served_unready);
         let unready = self.unready().filter(|_| !method.is_served_unready() && !is_rescue());
-        let is_for_another =
-            self.stall().is_on() && !method.is_about_the_node() && headers::has(&head.headers, &POSITION_MIN);
+        // During a stall this node's users and roles are older than its answers, so it refuses calls about itself too.
+        let is_for_another = self.stall().is_on()
+            && !method.is_served_unready()
+            && (method.is_about_the_node() || headers::has(&head.headers, &POSITION_MIN));
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
             (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),

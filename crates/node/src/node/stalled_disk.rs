@@ -1,6 +1,6 @@
-//! Decides when a member forwards its clients' calls, because its disk has stalled.
+//! Reports that a member's disk has stalled, and decides when the member forwards its clients' calls.
 //!
-//! A leader never does: it hands over instead. So calls can't circle when all disks are slow.
+//! A leader never forwards: it hands over instead. So calls can't circle when all disks are slow.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::node::freshness::MemberAge;
 use crate::peers::discovery;
 use crate::peers::upstream::Upstream;
+use crate::problems::Problems;
 
 /// A disk has stalled once a sync has taken this long.
 const SYNC_MAX: Duration = Duration::from_secs(1);
@@ -22,6 +23,8 @@ const SYNC_MAX: Duration = Duration::from_secs(1);
 const LAG_MAX: Duration = Duration::from_millis(500);
 const WELL_FOR: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const STALLED: &str = "this member's disk has stalled";
+const REMEDY: &str = "see \"A slow disk\" in docs/operating/runbook.md";
 
 pub(super) struct StalledDisk {
     pub(super) consensus: Consensus,
@@ -36,7 +39,7 @@ impl StalledDisk {
     /// Runs until dropped.
     pub(super) async fn run(mut self) {
         let Some(forwarder) = self.gateway.stall_forwarder() else { return };
-        let slow_sync = self.check_at_each_tick();
+        let slow_sync = check_at_each_tick(&self.consensus);
         loop {
             slow_sync.notified().await;
             let (report, _) = self.age.for_clients();
@@ -53,17 +56,6 @@ impl StalledDisk {
         }
     }
 
-    fn check_at_each_tick(&self) -> Arc<Notify> {
-        let slow_sync = Arc::new(Notify::new());
-        let (consensus, notified) = (self.consensus.clone(), slow_sync.clone());
-        self.consensus.observe_ticks(move || {
-            if consensus.current_sync() >= SYNC_MAX {
-                notified.notify_one();
-            }
-        });
-        slow_sync
-    }
-
     async fn forward_until_well(&self) {
         let mut unwell_at = Instant::now();
         let mut forwarded = false;
@@ -78,7 +70,7 @@ impl StalledDisk {
             is_stalled = unwell_at.elapsed() < WELL_FOR && !self.leads() && self.consensus.rival().is_none();
             let forwards = self.gateway.set_stalled(is_stalled);
             match (std::mem::replace(&mut forwarded, forwards), forwards) {
-                (false, true) => tracing::warn!("this member's disk has stalled; forwarding its clients' calls"),
+                (false, true) => tracing::warn!("this member forwards its clients' calls until its disk has caught up"),
                 (true, false) => tracing::info!("this member no longer forwards its clients' calls"),
                 _ => {}
             }
@@ -88,4 +80,28 @@ impl StalledDisk {
     fn leads(&self) -> bool {
         self.consensus.status().leader == self.consensus.member_id()
     }
+}
+
+/// Shows each stall in the log and in `tailwater status`. Runs until dropped.
+pub(super) async fn report(consensus: Consensus, problems: Problems) {
+    let slow_sync = check_at_each_tick(&consensus);
+    loop {
+        slow_sync.notified().await;
+        tracing::warn!(remedy = REMEDY, "{STALLED}");
+        problems.set("disk-stalled", STALLED, Some(REMEDY.to_owned()));
+        while tokio::time::timeout(WELL_FOR, slow_sync.notified()).await.is_ok() {}
+        problems.set("disk-stalled", STALLED, None);
+    }
+}
+
+/// Returns a `Notify` that fires at each tick while a sync takes too long.
+fn check_at_each_tick(consensus: &Consensus) -> Arc<Notify> {
+    let slow_sync = Arc::new(Notify::new());
+    let (replica, notified) = (consensus.clone(), slow_sync.clone());
+    consensus.observe_ticks(move || {
+        if replica.current_sync() >= SYNC_MAX {
+            notified.notify_one();
+        }
+    });
+    slow_sync
 }

@@ -129,7 +129,7 @@ impl Method {
 
     /// Whether the answer is about the node that gets the call, so that a member never forwards it.
     pub(crate) fn is_about_the_node(self) -> bool {
-        self.is_served_unready() || matches!(self, Defragment | Hash | HashKv | Snapshot | MoveLeader)
+        self.is_served_unready() || matches!(self, Defragment | Hash | HashKv | MoveLeader)
     }
 
     /// Whether a call that has failed while it waited for this node's state is known to have had no effect.

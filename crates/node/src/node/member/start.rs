@@ -22,7 +22,7 @@ use crate::data_dir::{DataDir, Identity, Locked, etcd_folder, kept, log_label};
 use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
 use crate::node::memory;
-use crate::node::stalled_disk::StalledDisk;
+use crate::node::stalled_disk::{self, StalledDisk};
 use crate::node::{archiving, freshness, member_readiness, mirroring, remedy};
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
@@ -76,6 +76,9 @@ impl MemberNode {
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
         peer.serve(&consensus, &own_plane, peer_listeners)?;
         let mut tasks = vec![
+            AbortOnDropHandle::new(
+                host.control.spawn(stalled_disk::report(consensus.clone(), shared.problems.clone())),
+            ),
             AbortOnDropHandle::new(host.control.spawn(peer.watch_rejected(&consensus))),
             AbortOnDropHandle::new(host.control.spawn(kept::report(config.data_dir.clone(), shared.problems.clone()))),
         ];
