@@ -41,6 +41,15 @@ struct Queue {
     has_rounds: bool,
 }
 
+impl Queue {
+    /// Removes the connections of the next round. The oldest one beyond its handshake is always among them, because it
+    /// may have connected just before the crowd.
+    fn take(&mut self, turns: usize) -> Vec<((bool, u64), Waker)> {
+        let oldest = self.waiting.extract_if((true, 0).., |_, _| true).next();
+        oldest.into_iter().chain(std::iter::from_fn(|| self.waiting.pop_first())).take(turns).collect()
+    }
+}
+
 impl Arrivals {
     /// Runs a connection, which takes turns while it is new.
     pub(super) fn admit<F: Future>(&mut self, connection: F) -> impl Future<Output = F::Output> + use<F> {
@@ -111,7 +120,7 @@ async fn start_rounds(queue: Arc<Mutex<Queue>>) {
         // Lets the runtime check its sockets, and run the tasks that are ready.
         tokio::task::yield_now().await;
         let mut queue = queue.lock();
-        let chosen: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_first()).take(turns).collect();
+        let chosen = queue.take(turns);
         let has_more = !queue.waiting.is_empty();
         queue.left = turns - chosen.len();
         queue.has_rounds = has_more;
@@ -158,6 +167,14 @@ mod tests {
             Arrival { queue: Arc::default(), number, is_queued: false, turns, last_turn: Instant::now() }.place()
         };
         assert!([place(2, 2), place(3, 1), place(1, 100), place(4, 0)].is_sorted());
+    }
+
+    #[test]
+    fn a_client_from_just_before_the_crowd_does_not_wait_for_all_handshakes() {
+        let waiting = (1..1000).map(|number| ((number == 1, number), Waker::noop().clone())).collect();
+        let mut queue = Queue { waiting, ..Queue::default() };
+        let numbers: Vec<_> = queue.take(3).into_iter().map(|((_, number), _)| number).collect();
+        assert_eq!(numbers, [1, 2, 3]);
     }
 
     #[tokio::test]
