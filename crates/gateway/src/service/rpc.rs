@@ -62,10 +62,11 @@ impl Gateway {
         let mut observation = Observation::start(self.clone(), method, head, origin);
         let is_rescue = || method == Method::Snapshot && Asked::of(&head.headers).is_ok_and(Asked::is_served_unready);
         let unready = self.unready().filter(|_| !method.is_served_unready() && !is_rescue());
-        // During a stall this node's users and roles are older than its answers, so it refuses calls about itself too.
+        // A call about this node isn't forwarded, and must not be checked against roles that are older than its answers.
+        let is_outdated = || method.is_about_the_node() && !self.is_visible(self.answered());
         let is_for_another = self.stall().is_on()
             && !method.is_served_unready()
-            && (method.is_about_the_node() || headers::has(&head.headers, &POSITION_MIN));
+            && (headers::has(&head.headers, &POSITION_MIN) || is_outdated());
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
             (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),
