@@ -369,9 +369,11 @@ func testInformer(t *testing.T, s *store, api *apiServer, widgets schema.GroupVe
 	time.Sleep(2 * time.Second)
 	l.stop(t)
 	i.awaitEqual(t, s.versions(t, prefix(widgets)))
-	if missing := i.unseen(l.acknowledged); len(missing) > 0 {
-		t.Fatalf("the informer saw %d of %d writes not, the first is %v", len(missing), len(l.acknowledged), missing[0])
-	}
+	// Handlers are called after the informer's store has changed.
+	eventually(t, 30*time.Second, func() (string, bool) {
+		missing := i.unseen(l.acknowledged)
+		return fmt.Sprintf("the informer's handlers see every write; %d are missing", len(missing)), len(missing) == 0
+	})
 	equal(t, "lists of the informer", i.lists.Load(), 1)
 	equal(t, "errors", l.inDoubt.Load(), 0)
 	check(t, api.in(widgets).DeleteCollection(within(t), meta.DeleteOptions{}, meta.ListOptions{}))

@@ -32,12 +32,23 @@ pub(super) fn start(world: &Arc<World>) {
 
 /// Checks that no watcher has missed an event.
 pub(super) async fn settle(world: &World) {
-    sleep(SETTLE_FOR).await;
-    let oracle = world.oracle.lock();
-    let mut current = oracle.watched.iter().filter(|watched| watched.is_current);
-    let stuck = current.find(|watched| oracle.events(&watched.groups, watched.to, i64::MAX).next().is_some());
-    let stuck = stuck.map(|watched| (watched.groups.clone(), watched.to));
-    drop(oracle);
+    let stuck_up_to = |last: i64| {
+        let oracle = world.oracle.lock();
+        let mut current = oracle.watched.iter().filter(|watched| watched.is_current);
+        let stuck = current.find(|watched| oracle.events(&watched.groups, watched.to, last).next().is_some());
+        stuck.map(|watched| (watched.groups.clone(), watched.to))
+    };
+    let newest = || world.oracle.lock().events(&(0..=layout::GROUPS - 1), 0, i64::MAX).last().map_or(0, revision_of);
+    let mut stuck = None;
+    // A lease may expire at the end of the wait. Its deletes get the same time to arrive.
+    for _ in 0..2 {
+        let last = newest();
+        sleep(SETTLE_FOR).await;
+        stuck = stuck_up_to(last);
+        if stuck.is_some() || stuck_up_to(i64::MAX).is_none() {
+            break;
+        }
+    }
     world.judge(check(stuck.is_none(), Guarantee::Live, || format!("a watcher is missing the last events: {stuck:?}")));
 }
 

@@ -43,6 +43,12 @@ fn a_rolled_back_cell_serves_no_part_of_a_list() {
     assert_eq!(run_cell_moves(500_430, None, None).unwrap().cells.violation, None);
 }
 
+/// Events that were 3 ms from their watcher when the world ended were taken for lost.
+#[test]
+fn the_last_events_get_time_to_arrive() {
+    assert_eq!(run_cell_moves(27_040_106, None, None).unwrap().cells.violation, None);
+}
+
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
