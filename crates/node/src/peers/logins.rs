@@ -24,8 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_millis(700);
 /// Logins wait in one of this many queues, by the user's name, so that one user's crowd doesn't delay the others.
 const QUEUES: u8 = 64;
-/// Maximum number of checks in flight for each queue.
-const CHECKS_MAX: usize = 64;
+/// Each queue may have this many checks in flight, and all queues share some more. A member handles them on the thread
+/// that carries raft's messages, so a larger burst would delay writes.
+const OWN_CHECKS: usize = 2;
+const SHARED_CHECKS: usize = 32;
 
 /// The auth state of a member, with or without a read plane.
 pub(crate) fn of_member(source: LocalSource) -> AuthTeller {
@@ -73,13 +75,15 @@ pub(crate) struct Forwarder {
     shared: Mutex<Arc<OnceCell<LoginLink>>>,
     /// The last queue is for tokens.
     queues: Vec<Semaphore>,
+    shared_checks: Semaphore,
     hasher: RandomState,
 }
 
 impl Forwarder {
     pub(crate) fn new(directory: Arc<Directory>, link: LinkConfig) -> Arc<Self> {
-        let queues = (0..=QUEUES).map(|_| Semaphore::new(CHECKS_MAX)).collect();
-        Arc::new(Self { directory, link, shared: Mutex::default(), queues, hasher: RandomState::new() })
+        let queues = (0..=QUEUES).map(|_| Semaphore::new(OWN_CHECKS)).collect();
+        let shared_checks = Semaphore::new(SHARED_CHECKS);
+        Arc::new(Self { directory, link, shared: Mutex::default(), queues, shared_checks, hasher: RandomState::new() })
     }
 
     /// # Errors
@@ -93,7 +97,11 @@ impl Forwarder {
             Shown::Password { name, .. } => self.hasher.hash_one(name).to_le_bytes()[0] % QUEUES,
             Shown::Token(_) => QUEUES,
         };
-        let _turn = self.queues[usize::from(queue)].acquire().await;
+        let _turn = tokio::select! {
+            biased;
+            turn = self.queues[usize::from(queue)].acquire() => turn,
+            turn = self.shared_checks.acquire() => turn,
+        };
         if let Ok(answer) = Box::pin(self.ask_shared(&seen, shown.clone())).await {
             return Ok(answer);
         }
