@@ -32,6 +32,7 @@ mod plane;
 mod propose;
 mod rejected;
 mod settling;
+mod space;
 mod tenant_reports;
 mod tenants;
 
@@ -322,6 +323,7 @@ impl Consensus {
             // The raft log still has the unflushed changes.
             tracing::error!(%error, "failed to flush the state at shutdown");
         }
+        self.shared.reclaimer.stop(&self.events);
         self.shared.end.send_if_modified(|end| end.is_none() && end.replace(None).is_none());
     }
 }

@@ -6,7 +6,7 @@
 //!   waits for the replica thread.
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
 //! * `enqueue`: how a command gets to the replica thread. `shared`: the state shared by all threads.
-//! * `quota`: the storage quota and its alarm. `garbage`: when disk space is freed.
+//! * `quota`: the storage quota and its alarm. `garbage`: when disk space is freed. `merge_rate`: how fast.
 //! * `leader_report`: reports the leader's commit index to lagging members.
 //! * `outcomes`: what became of the latest writes.
 //! * `wall_clock`: wall-clock time, for hints and term numbers.
@@ -22,6 +22,7 @@ pub(crate) mod leader_report;
 pub(crate) mod lease_ends;
 pub(crate) mod level;
 pub(crate) mod log;
+pub(crate) mod merge_rate;
 pub(crate) mod outcomes;
 pub(crate) mod progress;
 pub(crate) mod question;

@@ -37,6 +37,7 @@ use crate::{Event, HistoryId, KeyIndex, KeyRange, LiveChunk, Position, Revision,
 mod backup;
 mod base;
 mod copy;
+mod deleted_files;
 mod deletes;
 mod engine;
 mod files;
@@ -49,9 +50,11 @@ mod generations;
 mod hash;
 mod hold;
 mod live;
+mod local_rows;
 mod merge;
 mod open;
 mod open_files;
+mod pace;
 mod rebuild;
 mod scan;
 mod space;
@@ -76,9 +79,6 @@ pub(crate) use sparse::Places;
 pub use staging::{CopyStep, Staged, Staging};
 pub(crate) use transfer::LiveRevisions;
 
-/// Merging into the base should pause once this many bytes in the `base` column family are waiting for RocksDB to merge
-/// their files.
-const UNMERGED_BYTES_MAX: u64 = 512 << 20;
 /// Bytes reserved in a write batch for a row's key, metadata, checksum and lengths.
 const ROW_EXTRA_BYTES: usize = 48;
 
@@ -212,7 +212,9 @@ impl EventLog {
         }
         let numbers = format::sealed(format::NUMBERS_KEY, format::encode_numbers(&batch.log_state));
         rows.put_cf(engine.family(Family::State), format::NUMBERS_KEY, numbers);
+        let growth = space::state_growth(engine, &batch.state)?;
         engine.write(rows)?;
+        current.sizes.grow_state(growth);
         metrics::counter!(crate::metrics::ROWS_WRITTEN).increment(batch.events.len() as u64);
         *current.last_record.lock() = last_record;
         let mut state = current.state.lock();
@@ -249,6 +251,18 @@ impl EventLog {
         let log = self.current.load();
         let omitted = unread_bytes_min.map(|min| live::Omitted::of(&log, min));
         live::read(&log, range, resume_after, .., bytes_max, omitted)
+    }
+
+    /// Like [`EventLog::live`], but omits all values of at least `bytes_min` bytes.
+    pub(crate) fn live_keys(
+        &self,
+        range: &KeyRange,
+        resume_after: Option<&Bytes>,
+        bytes_max: usize,
+        bytes_min: usize,
+    ) -> Result<LiveChunk, StorageError> {
+        let omitted = live::Omitted { bytes_min, changed_until: Revision(i64::MAX) };
+        live::read(&self.current.load(), range, resume_after, .., bytes_max, Some(omitted))
     }
 
     /// Returns a value from the state machine's own state.
@@ -303,15 +317,29 @@ impl EventLog {
     /// # Errors
     /// Fails if a storage error occurs or a row is corrupt.
     pub fn merge_step(&self, events_max: usize) -> Result<MergeProgress, StorageError> {
-        merge::step(&self.current(), &self.home.holds, events_max)
+        let current = self.current();
+        merge::step(&current, &mut current.merging.lock(), &self.home.holds, events_max)
+    }
+
+    /// Like [`EventLog::merge_step`], but returns [`MergeProgress::Held`] instead of waiting for a hash, or of adding to
+    /// RocksDB's backlog.
+    ///
+    /// # Errors
+    /// See [`EventLog::merge_step`].
+    #[doc(hidden)]
+    pub fn try_merge_step(&self, events_max: usize) -> Result<MergeProgress, StorageError> {
+        let current = self.current();
+        match current.merging.try_lock().filter(|_| !current.engine.is_base_behind()) {
+            Some(mut merging) => merge::step(&current, &mut merging, &self.home.holds, events_max),
+            None => Ok(MergeProgress::Held),
+        }
     }
 
     /// Whether merging into the base should pause because RocksDB is behind on merging the base's files. The threshold
-    /// is far below the point where RocksDB slows down every write (`soft_pending_compaction_bytes_limit`, 64 GiB). A
-    /// larger backlog also makes each file merge read more.
+    /// is far below the point where RocksDB slows down every write.
     #[must_use]
     pub fn is_merging_behind(&self) -> bool {
-        self.current.load().engine.unmerged_bytes(Family::Base) >= UNMERGED_BYTES_MAX
+        self.current.load().engine.is_base_behind()
     }
 
     /// Makes everything written so far durable. Returns the applied position that is now durable; the raft log may be
@@ -325,6 +353,7 @@ impl EventLog {
         // Read the counters first, so that the flush covers at least this state.
         let flushed = current.state();
         let begin = Instant::now();
+        local_rows::write_allowance(&current, flushed.applied)?;
         current.engine.flush()?;
         let took = begin.elapsed();
         metrics::histogram!(crate::metrics::FLUSH_SECONDS).record(took);

@@ -18,6 +18,9 @@ pub const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
 /// Gauge, bytes: the state's files and memtables, including garbage.
 pub(crate) const DISK_BYTES: &str = "tailwater_eventlog_disk_bytes";
 
+/// Counter: RocksDB's flushes and file merges that have failed.
+pub(crate) const BACKGROUND_ERRORS: &str = "tailwater_eventlog_background_errors_total";
+
 /// Histogram, seconds: duration of a memtable flush, including the sync.
 pub const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
 
@@ -27,7 +30,7 @@ pub const SAVE_SECONDS: &str = "etcd_debugging_snap_save_total_duration_seconds"
 
 /// Registers all metrics at startup, because a rate query misses any increase before a metric's first sample.
 pub(crate) fn register() {
-    for name in [ROWS_WRITTEN, ROWS_FOLDED, ROWS_DROPPED] {
+    for name in [ROWS_WRITTEN, ROWS_FOLDED, ROWS_DROPPED, BACKGROUND_ERRORS] {
         metrics::counter!(name).increment(0);
     }
     for name in [TAIL_HOT_BYTES, FOLD_LAG_REVISIONS, DISK_BYTES] {

@@ -278,6 +278,16 @@ impl Source for LocalSource {
         Ok(self.log.live(range, resume_after, bytes_max, Some(unread_bytes_min))?)
     }
 
+    fn transfer_keys(
+        &self,
+        range: &KeyRange,
+        resume_after: Option<&Bytes>,
+        bytes_max: usize,
+        unread_bytes_min: usize,
+    ) -> Result<LiveChunk, SourceError> {
+        Ok(self.log.live_keys(range, resume_after, bytes_max, unread_bytes_min)?)
+    }
+
     fn transfer_stored(
         &self,
         range: &KeyRange,

@@ -197,7 +197,7 @@ impl Follower {
                     return Ok(());
                 };
                 let rows = |source: &dyn Source| match self.hub.config.unread_value_bytes_min {
-                    Some(min) => source.transfer_leaving_values(range, after.as_ref(), BATCH_BYTES_MAX, min),
+                    Some(min) => source.transfer_keys(range, after.as_ref(), BATCH_BYTES_MAX, min),
                     None => source.transfer(range, after.as_ref(), BATCH_BYTES_MAX),
                 };
                 let Some(rows) = self.ask(timeout, rows)? else { return Ok(()) };

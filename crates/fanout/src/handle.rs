@@ -21,6 +21,8 @@ use crate::{
     TextMemory, WatchControl, WatchStream, metrics,
 };
 
+mod values;
+
 /// Number of threads that read history for streams that have fallen behind the window.
 const HISTORY_THREADS: usize = 2;
 
@@ -266,7 +268,7 @@ impl Fanout {
     }
 
     /// Tells the fanout whether its process is low on memory. While it is, values read from the source aren't kept, and
-    /// unread values of changed keys are dropped too. Has no effect unless [`FanoutConfig::unread_value_bytes_min`] is
+    /// all values are dropped when they leave the window. Has no effect unless [`FanoutConfig::unread_value_bytes_min`] is
     /// set.
     pub fn set_memory_short(&self, is_short: bool) {
         self.hub.is_memory_short.store(is_short, Ordering::Relaxed);

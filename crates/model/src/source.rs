@@ -87,6 +87,21 @@ pub trait Source: History {
         self.transfer(range, resume_after, bytes_max)
     }
 
+    /// Like [`Source::transfer_leaving_values`], but may also omit values that are likely to be needed.
+    ///
+    /// # Errors
+    /// See [`SourceError`].
+    #[doc(hidden)]
+    fn transfer_keys(
+        &self,
+        range: &KeyRange,
+        resume_after: Option<&Bytes>,
+        bytes_max: usize,
+        unread_bytes_min: usize,
+    ) -> Result<LiveChunk, SourceError> {
+        self.transfer_leaving_values(range, resume_after, bytes_max, unread_bytes_min)
+    }
+
     /// Like [`Source::transfer`], but returns the keys in whichever order is fastest to read. Keys that have changed
     /// since `begun` may be missing, because the tail delivers them. Returns `None` if this source can only read in key
     /// order.

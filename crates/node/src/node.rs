@@ -16,5 +16,6 @@ mod memory;
 mod mirroring;
 pub(crate) mod quarantine;
 mod remedy;
+mod space;
 mod stalled_disk;
 mod trim;

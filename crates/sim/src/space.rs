@@ -2,7 +2,7 @@
 //!
 //! A client writes through random members until it gets NOSPACE, then deletes keys and compacts. An operator raises and
 //! disarms alarms by hand, sometimes using the members' IDs. Members crash or are cut off. Each member clears its own
-//! alarm, as in production.
+//! alarm, as in production. Kubernetes' compactor passes the members' alarms, but no others.
 //!
 //! At each position, the members must agree on the alarms and on the number of bytes used. A manually raised alarm must
 //! remain, and an alarm that a member has cleared must not be raised again until the store has grown. At the end, none
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Answer, Applied, Consensus};
@@ -94,7 +94,7 @@ pub fn run_space(seed: u64, sink: Option<Sink>) -> std::io::Result<SpaceReport> 
 
 async fn play(world: &Rc<World>) -> Checked {
     let acts = async {
-        join3(world.storm(), world.write(), world.operate()).await;
+        join4(world.storm(), world.write(), world.operate(), world.compact_like_kubernetes()).await;
         // The last fault may still be active after the fault phase ends.
         while !world.free(true).await {
             sleep(LOOK).await;
@@ -125,6 +125,7 @@ impl Hooks for Rc<World> {
     fn on_ready(&self, member: usize, running: &Running) {
         let world = Rc::clone(self);
         let consensus = running.consensus.clone();
+        consensus.exempt_compactor();
         self.processes.spawn(member, async move {
             let note = |over| world.attempted.borrow_mut().insert(consensus.member_id().0, over);
             note(Some(Instant::now()));
@@ -188,16 +189,34 @@ impl World {
         let stage = &self.stage;
         while self.is_stormy.get() {
             sleep(stage.millis(1, 20)).await;
-            // Random values don't compress, so compression can't reduce the size that the store counts.
-            let value = (0..stage.index(VALUE_BYTES_MAX / 8)).flat_map(|_| stage.random.lock().any().to_le_bytes());
+            let value = vec![0; stage.index(VALUE_BYTES_MAX)].into();
             let key = format!("k/{}", stage.index(KEYS)).into();
-            let value = value.collect();
             let put = Command::Put(pb::PutRequest { key, value, ..Default::default() });
             let alarm = self.consensus(stage.index(MEMBERS)).and_then(|member| member.alarm_instead_of(&put));
             let is_put = alarm.is_none();
             let is_written = self.propose(is_put, alarm.unwrap_or(put)).await.is_some() && is_put;
             if !is_written && stage.chance(150) {
                 self.free(stage.chance(300)).await;
+            }
+        }
+    }
+
+    /// Sends the txn that comes before each of Kubernetes' compactions, whenever a member sees an alarm.
+    async fn compact_like_kubernetes(&self) {
+        let put = pb::PutRequest { key: "compact_rev_key".into(), value: "1".into(), ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
+        let txn = Command::Txn(pb::TxnRequest { success, ..Default::default() });
+        while self.is_stormy.get() {
+            sleep(self.stage.millis(20, 200)).await;
+            if self.seen.borrow().values().next_back().is_none_or(|(alarms, _)| alarms.is_empty()) {
+                continue;
+            }
+            let by_hand = || (self.by_hand.borrow().clone(), self.report.borrow().by_hand);
+            let before = by_hand();
+            let Some(applied) = self.propose(true, txn.clone()).await else { continue };
+            self.stage.trace(|| format!("the compactor's txn passed at {}", applied.position));
+            if !before.0.is_empty() && before == by_hand() {
+                self.violate("the compactor passed an alarm that was raised by hand".to_owned());
             }
         }
     }

@@ -11,6 +11,7 @@ mod gateways;
 mod leaders;
 mod load;
 mod quotas;
+mod space;
 mod tables;
 mod watches;
 

@@ -14,7 +14,7 @@ fn set_quota(cluster: &Cluster, slot: usize, prefix: &str) -> anyhow::Result<()>
 }
 
 /// Returns whether the quota allows a put. It is repeated after any other error.
-async fn fits(cluster: &Cluster, key: &str, value_bytes: usize) -> anyhow::Result<bool> {
+pub(super) async fn fits(cluster: &Cluster, key: &str, value_bytes: usize) -> anyhow::Result<bool> {
     let put = pb::PutRequest { key: key.to_owned().into(), value: vec![0; value_bytes].into(), ..Default::default() };
     let begin = Instant::now();
     loop {
@@ -27,7 +27,7 @@ async fn fits(cluster: &Cluster, key: &str, value_bytes: usize) -> anyhow::Resul
     }
 }
 
-async fn assert_equal_hashes(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) async fn assert_equal_hashes(cluster: &Cluster) -> anyhow::Result<()> {
     let mut hashes = Vec::new();
     for slot in 0..3 {
         // A linearizable read makes the member apply all writes first.

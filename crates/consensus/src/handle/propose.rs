@@ -3,18 +3,17 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
-use tailwater_model::{Position, Revision};
+use tailwater_model::{MemberId, Revision};
 use tailwater_state::machine::quota;
 
 use super::Consensus;
+use super::space::changes_alarms;
 use crate::plane::{Proposal, Reply};
 use crate::replica::core::Change;
-use crate::replica::enqueue::{AnswerReceiver, enqueue, timeout_ticks};
+use crate::replica::enqueue::{AnswerReceiver, enqueue};
 use crate::replica::quota::raise_no_space;
-use crate::replica::shared::Shared;
 use crate::{Applied, ApplyError, ProposeError, reconfig_check};
 
 impl Consensus {
@@ -66,7 +65,13 @@ impl Consensus {
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
         }
-        let answer = self.check_and_enqueue(proposal.flow, proposal.floor, proposal.caller, id, &proposal.command)?;
+        let is_exempt = self.is_exempt(&proposal.command);
+        let needs_turn = (is_exempt || changes_alarms(&proposal)) && !self.shared.quota.automatic().is_empty();
+        let _turn = if needs_turn { Some(Box::pin(self.shared.quota.alarm_turn.lock()).await) } else { None };
+        let passed = if is_exempt && needs_turn { Box::pin(self.passable_alarms()).await } else { Vec::new() };
+        let exemption = is_exempt.then_some(passed);
+        let Proposal { flow, floor, caller, .. } = proposal;
+        let answer = self.check_and_enqueue(flow, floor, caller, id, &proposal.command, exemption)?;
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
         if let (Ok(applied), Some(stages)) = (&answer, proposal.stages) {
@@ -91,6 +96,7 @@ impl Consensus {
         caller: Option<Caller>,
         id: Option<RequestId>,
         command: &Command,
+        exemption: Option<Vec<MemberId>>,
     ) -> Result<AnswerReceiver, ProposeError> {
         let command = self.complete(command);
         let shared = &self.shared;
@@ -103,37 +109,7 @@ impl Consensus {
             raise_no_space(shared);
             return Err(ApplyError::NoSpace.into());
         }
-        enqueue(shared, flow, floor, caller, id, &command)
-    }
-
-    /// See [`crate::plane::Plane::alarm_instead_of`].
-    #[must_use]
-    pub fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
-        let own = &self.shared.quota;
-        let cost = quota::cost(command);
-        (cost > 0 && own.refuses(&self.events, cost)).then(|| own.alarm(AlarmAction::Activate))
-    }
-
-    /// Whether this member raised NOSPACE itself, and now has enough free space to clear it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_end_alarm(&self) -> bool {
-        self.shared.quota.may_end_alarm(&self.events) && self.shared.mirror.borrow().state.takes_writes()
-    }
-
-    /// Returns the command that clears this member's alarm, if that is still allowed after `confirmed` is applied.
-    /// `confirmed` must come from a new barrier, because an operator may have raised the alarm again while this member
-    /// was offline.
-    #[doc(hidden)]
-    pub async fn end_of_alarm(&self, confirmed: Position) -> Option<Command> {
-        let Shared { config, applied, quota, .. } = &*self.shared;
-        for _ in 0..timeout_ticks(config) {
-            if applied.get() >= confirmed.0 {
-                return self.may_end_alarm().then(|| quota.alarm(AlarmAction::Deactivate));
-            }
-            tokio::time::sleep(config.heartbeat_interval).await;
-        }
-        None
+        enqueue(shared, flow, floor, caller, id, &command, exemption)
     }
 
     /// Fills in values that must be chosen once, so that all members apply the same command.

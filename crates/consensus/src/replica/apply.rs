@@ -272,8 +272,8 @@ impl Applier {
             Some(Command::Compact(request)) if request.physical => Some(Revision(request.revision.saturating_sub(1))),
             _ => None,
         };
-        let is_alarm_own = match &command {
-            Some(Command::Alarm(request)) => self.shared.quota.owner_after(&self.machine, caller.as_ref(), request),
+        let automatic_alarms = match &command {
+            Some(Command::Alarm(request)) => self.shared.quota.automatic_after(&self.machine, caller.as_ref(), request),
             _ => None,
         };
         let cost = command.as_ref().map_or(0, quota::cost);
@@ -304,8 +304,8 @@ impl Applier {
         if let (Some(applying), Ok(answer)) = (&applying, &answer) {
             self.outcomes.add(applying, answer, cursor(self.machine.state()));
         }
-        if let Some(is_own) = is_alarm_own.filter(|_| answer.is_ok()) {
-            self.shared.quota.set_own(&self.events, is_own)?;
+        if let Some(members) = automatic_alarms.filter(|_| answer.is_ok()) {
+            self.shared.quota.set_automatic(&self.events, members)?;
         }
         let Some(waiter) = waiter else { return Ok(()) };
         if !waiter.work.is_plain() {
@@ -313,7 +313,7 @@ impl Applier {
         }
         // All members must apply the same commands, but their disk usage differs. So a command that exceeds this
         // member's quota is still applied, and only its response reports the error.
-        if cost > 0 && answer.is_ok() && self.shared.quota.refuses(&self.events, 0) {
+        if cost > 0 && answer.is_ok() && !waiter.is_exempt && self.shared.quota.refuses(&self.events, 0) {
             raise_no_space(&self.shared);
             answer = Err(ApplyError::NoSpace);
         }
@@ -470,7 +470,7 @@ impl Applier {
             None => self.make_tail(),
         }
         self.shared.upkeep.want_merge();
-        self.shared.quota.load(&self.events, &self.machine)
+        self.shared.quota.load(&self.events, &self.machine, true)
     }
 
     /// Responds to the physical compactions that have finished merging into the base. Later compactions may still be
@@ -482,6 +482,7 @@ impl Applier {
         {
             answer_waiter(waiter, position, answer);
         }
+        self.shared.upkeep.is_merge_awaited.store(!self.physical.is_empty(), Ordering::Relaxed);
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use prost::Message as _;
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
-use tailwater_model::{Position, Revision, Term};
+use tailwater_model::{MemberId, Position, Revision, Term};
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
 use tokio::sync::oneshot;
@@ -25,7 +25,8 @@ const OWN_TURN_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-/// Adds a command to the inbox, unless that would exceed a limit.
+/// Adds a command to the inbox, unless that would exceed a limit. A command that is exempt from the quota has an
+/// `exemption`, which lists the members whose NOSPACE alarms it passes.
 pub(crate) fn enqueue(
     shared: &Arc<Shared>,
     flow: Flow,
@@ -33,6 +34,7 @@ pub(crate) fn enqueue(
     caller: Option<Caller>,
     id: Option<RequestId>,
     command: &Command,
+    exemption: Option<Vec<MemberId>>,
 ) -> Result<AnswerReceiver, ProposeError> {
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
@@ -67,11 +69,13 @@ pub(crate) fn enqueue(
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
     let only_in = id.map(|id| (Term(id.term), Position(id.position)));
+    let is_exempt = exemption.is_some();
+    let passed_alarms = exemption.unwrap_or_default();
     let is_alone = {
         let mut waiters = shared.waiters.lock();
         waiters.insert(
             proposal_id,
-            Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, _reserved: reserved },
+            Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, is_exempt, _reserved: reserved },
         );
         waiters.len() == 1
     };
@@ -80,7 +84,7 @@ pub(crate) fn enqueue(
     command.encode(&mut encoded);
     let awaits_sync = {
         let mut inbox = shared.inbox.lock();
-        inbox.proposals.push((flow, work, Pending { proposal_id, command: encoded.into(), change }));
+        inbox.proposals.push((flow, work, Pending { proposal_id, command: encoded.into(), change, passed_alarms }));
         inbox.awaits_sync
     };
     if !awaits_sync {

@@ -24,20 +24,33 @@ const SPARE_BYTES: u64 = 512 << 20;
 const SLOWED_BYTES_PER_SECOND: f64 = 64e6;
 /// Writes that would have to wait longer than this are refused.
 const DELAY_MAX: Duration = Duration::from_secs(2);
-/// How often to check for a stop request during a pause.
-const PAUSE_STEP: Duration = Duration::from_millis(50);
+/// How long to wait after a failed attempt to free garbage.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// Whether there is enough garbage to justify merging the whole store.
-fn is_worthwhile(Space { counted, on_disk, dropped }: Space, quota: u64) -> bool {
-    // Garbage is normally the size on disk minus the size that counts against the quota. In a compressed store, the
-    // counted size itself includes garbage, so that estimate is too low. `dropped` gives an upper bound instead.
-    let is_nearly_full = quota > 0 && counted > quota / 4 * 3;
-    let hides_garbage = is_nearly_full && counted >= on_disk && dropped >= counted / 2;
-    let garbage = dropped.min(on_disk.saturating_sub(counted));
+fn is_worthwhile(Space { counted, on_disk, uncompressed, dropped }: Space, quota: u64) -> bool {
+    let garbage = dropped.min(uncompressed.saturating_sub(counted));
     let part = if quota > 0 && on_disk > quota { 4 } else { 2 };
-    hides_garbage
-        || garbage >= GARBAGE_BYTES_MIN.max(counted / part)
-        || garbage >= NEARLY_EMPTY_GARBAGE_BYTES_MIN.max(4 * counted)
+    garbage >= GARBAGE_BYTES_MIN.max(counted / part) || garbage >= NEARLY_EMPTY_GARBAGE_BYTES_MIN.max(4 * counted)
+}
+
+/// Returns how much more disk space the state may plan to use.
+pub(crate) fn room(on_disk: u64, quota: u64) -> u64 {
+    if quota == 0 { u64::MAX } else { quota.saturating_mul(2).saturating_sub(on_disk) }
+}
+
+/// Whether garbage must be freed at full speed.
+pub(crate) fn is_urgent(on_disk: u64, quota: u64) -> bool {
+    room(on_disk, quota) < quota / 4 * 3
+}
+
+/// Whether writes will soon be throttled, unless garbage is freed.
+pub(crate) fn is_nearly_throttled(on_disk: u64, quota: u64) -> bool {
+    is_throttled(on_disk + SPARE_BYTES / 2, quota)
+}
+
+pub(crate) fn is_throttled(on_disk: u64, quota: u64) -> bool {
+    slowed_rate(on_disk, quota).is_some()
 }
 
 /// Returns the write rate limit in bytes per second, or `None` if writes aren't throttled.
@@ -48,48 +61,52 @@ fn slowed_rate(on_disk: u64, quota: u64) -> Option<f64> {
     (room < slowed_bytes).then(|| SLOWED_BYTES_PER_SECOND * room as f64 / slowed_bytes as f64)
 }
 
-/// Runs a thread while there is garbage to free. Dropping the reclaimer joins the thread.
+/// Runs a thread while there is garbage to free.
 #[derive(Default)]
-pub(crate) struct Reclaimer(Option<JoinHandle<()>>);
+pub(crate) struct Reclaimer(Mutex<Option<JoinHandle<()>>>);
 
 impl Reclaimer {
     /// Starts the thread if it is needed. The merge into the base must be up to date.
-    pub(crate) fn look(&mut self, shared: &Arc<Shared>, events: &EventLog) {
+    pub(crate) fn look(&self, shared: &Arc<Shared>, events: &EventLog) {
         let quota = shared.config.quota_bytes;
-        if self.0.as_ref().is_some_and(|thread| !thread.is_finished()) || !is_worthwhile(events.space(), quota) {
+        let mut thread = self.0.lock();
+        if thread.as_ref().is_some_and(|thread| !thread.is_finished()) || !is_worthwhile(events.space(), quota) {
+            return;
+        }
+        // RocksDB is already freeing the garbage.
+        if events.is_merging_behind() {
             return;
         }
         let own = Arc::clone(shared);
         let events = events.clone();
         let reclaim = move || {
-            // Merges run only half the time, to leave disk bandwidth for writes, unless writes are waiting on them.
-            let pause = |took| {
-                let until = Instant::now() + took;
-                let is_urgent = || slowed_rate(events.space().on_disk, quota).is_some();
-                while Instant::now() < until && !own.stopping() && !is_urgent() {
-                    std::thread::sleep(PAUSE_STEP.min(took));
-                }
-                !own.stopping()
-            };
-            events.reclaim(|space| is_worthwhile(space, quota), pause).map_err(|error| error.to_string())
+            if let Err(error) = events.reclaim(|space| is_worthwhile(space, quota))
+                && !own.stopping()
+            {
+                tracing::warn!(%error, "failed to free disk space; trying again in a minute");
+                std::thread::park_timeout(RETRY_AFTER);
+            }
+            Ok(())
         };
         // If the thread can't be spawned, the next round tries again.
-        self.0 = spawn("reclaim", Arc::clone(shared), reclaim).ok();
+        *thread = spawn("reclaim", Arc::clone(shared), reclaim).ok();
     }
-}
 
-impl Drop for Reclaimer {
-    fn drop(&mut self) {
+    /// Ends the thread. Call this after the last flush.
+    pub(crate) fn stop(&self, events: &EventLog) {
+        let Some(thread) = self.0.lock().take().filter(|thread| !thread.is_finished()) else { return };
+        events.cancel_file_merges();
+        thread.thread().unpark();
         // `spawn` has already reported any panic.
-        drop(self.0.take().map(JoinHandle::join));
+        drop(thread.join());
     }
 }
 
 /// Throttles writes while garbage accumulates faster than it is freed.
 #[derive(Default)]
 pub(crate) struct Throttle {
-    /// When the next write may start, and when the last warning was logged.
-    times: Mutex<(Option<Instant>, Option<Instant>)>,
+    /// When the next write may start.
+    free_at: Mutex<Option<Instant>>,
 }
 
 impl Throttle {
@@ -100,15 +117,7 @@ impl Throttle {
     pub(crate) fn delay(&self, on_disk: u64, quota: u64, cost: u64) -> Result<Option<Duration>, ProposeError> {
         let Some(rate) = slowed_rate(on_disk, quota) else { return Ok(None) };
         let now = Instant::now();
-        let (free_at, warned_at) = &mut *self.times.lock();
-        if warned_at.is_none_or(|at| now - at > Duration::from_secs(60)) {
-            *warned_at = Some(now);
-            tracing::warn!(
-                on_disk,
-                quota,
-                "throttling writes: obsolete data is accumulating on disk faster than it can be reclaimed"
-            );
-        }
+        let mut free_at = self.free_at.lock();
         let queued = free_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         let delay = Duration::try_from_secs_f64(cost as f64 / rate).ok().and_then(|own| own.checked_add(queued));
         let delay = delay.filter(|delay| *delay <= DELAY_MAX).ok_or(ProposeError::TooManyRequests)?;
@@ -124,12 +133,14 @@ mod tests {
     #[test]
     fn a_store_is_merged_only_for_much_new_garbage() {
         let is_merged = |counted: u64, on_disk: u64, dropped: u64| {
-            is_worthwhile(Space { counted: counted << 20, on_disk: on_disk << 20, dropped: dropped << 20 }, 2 << 30)
+            let [counted, on_disk, dropped] = [counted, on_disk, dropped].map(|mib| mib << 20);
+            is_worthwhile(Space { counted, on_disk, uncompressed: on_disk, dropped }, 2 << 30)
         };
         assert!(is_merged(1000, 1500, 500) && !is_merged(1000, 1400, 5000) && !is_merged(1000, 1600, 100));
         assert!(is_merged(1800, 2300, 500), "above the quota, less is enough");
         assert!(is_merged(1, 6, 5) && !is_merged(20, 70, 50));
-        assert!(is_merged(1800, 1800, 900) && !is_merged(1000, 1000, 900), "compressed");
+        let compressed = Space { counted: 1 << 30, on_disk: 1 << 29, uncompressed: 2 << 30, dropped: 1 << 30 };
+        assert!(is_worthwhile(compressed, 2 << 30));
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl EventLog {
         let mut sorted = Sorted::new(config, generations::parent_of(&self.home.config.path));
         let mut after = None;
         loop {
-            hold.renew(HOLD);
+            renew(&hold)?;
             let rows = self.copy_base(point, after.as_ref(), PIECE_BYTES)?;
             let Some(last) = rows.last() else { break };
             let last = Event::from_row(last.clone()).map_err(unreadable)?;
@@ -86,6 +86,13 @@ impl EventLog {
         }
         sorted.finish();
         Ok(Backup { log: self.clone(), hold, numbers, state, base: sorted })
+    }
+
+    /// Makes all running backups fail, so that merging into the base can continue. Returns their number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end_backups(&self) -> usize {
+        self.home.holds.end_backups()
     }
 }
 
@@ -132,7 +139,7 @@ impl BackupEvents<'_> {
     #[expect(clippy::should_implement_trait, reason = "it fails, and ends when it has failed")]
     pub fn next(&mut self) -> Result<Option<Event>, CopyError> {
         // The log is read last, so keep extending the pause for as long as it takes to read `base`.
-        self.backup.hold.renew(HOLD);
+        renew(&self.backup.hold)?;
         if let Some(base) = &mut self.base {
             if let Some(row) = base.next()? {
                 return Ok(Some(Event::from_row(row).map_err(unreadable)?));
@@ -163,6 +170,12 @@ impl BackupEvents<'_> {
         let point = stored_point(&current)?;
         if point.is_at(hold.point()) { Ok(events) } else { Err(CopyError::Moved(point)) }
     }
+}
+
+fn renew(hold: &MergeHold) -> Result<(), StorageError> {
+    const ENDED: &str = "the backup was ended, because the history that it held back was filling the disk. Read it \
+                         faster, or raise --quota-backend-bytes";
+    if hold.renew_for_backup(HOLD) { Ok(()) } else { Err(StorageError::Engine(ENDED.into())) }
 }
 
 fn unreadable(source: crate::RowError) -> StorageError {

@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::{LogState, StorageError, format};
+use crate::Position;
 
 const FORMAT_FILE: &str = "FORMAT";
 const FLUSHED_FILE: &str = "FLUSHED";
@@ -62,13 +63,13 @@ pub(super) fn write_flushed(path: &Path, flushed: &LogState) -> Result<(), Stora
     replace(path, FLUSHED_FILE, &format::flushed_line(flushed))
 }
 
-/// Rejects a store whose state is older than the last recorded flush.
-pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<(), StorageError> {
+/// Rejects a store whose state is older than the last recorded flush. Returns the position of that flush.
+pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<Position, StorageError> {
     let file = path.join(FLUSHED_FILE);
-    let Some(line) = read_if_there(&file)? else { return Ok(()) };
+    let Some(line) = read_if_there(&file)? else { return Ok(Position(0)) };
     let Some((applied, fold_point)) = format::parse_flushed_line(&line) else { return Err(damaged(&file)) };
     if found.applied >= applied && found.fold_point >= fold_point {
-        return Ok(());
+        return Ok(applied);
     }
     let manifest = read_if_there(&path.join(CURRENT_FILE))?.unwrap_or_default();
     let manifest = path.join(manifest.trim_end());
@@ -83,6 +84,12 @@ pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<(), Storage
 
 pub(super) fn failed(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Engine(format!("{}: {error}", path.display()))
+}
+
+/// Returns the free space of the disk that holds `path`.
+pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 pub(super) fn damaged(file: &Path) -> StorageError {

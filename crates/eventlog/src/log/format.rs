@@ -26,6 +26,10 @@
 //!     because earlier releases ignore it.
 //!   * `\0own_alarm`: no value. The row exists while this member is allowed to disarm its NOSPACE alarm. Earlier
 //!     releases ignore it.
+//!   * `\0other_alarms`: the other members that have raised their own NOSPACE alarms, as little-endian 64-bit integers.
+//!     Earlier releases ignore it.
+//!   * `\0allowance`: a version byte (1), then two little-endian 64-bit integers: the position in `FLUSHED`, and the size
+//!     to which the store may grow despite its quota. Earlier releases ignore it, so its position then falls behind.
 //!   * `\0staging`: the progress made in copying another member's state. It holds a version byte (1), then these
 //!     little-endian 64-bit integers: the source's history ID, merge point and compacted revision; whether `base` is
 //!     complete (0 or 1); the last log row's revision and sub-revision (0 if there is none); and the revision up to
@@ -51,6 +55,8 @@ pub(super) const NUMBERS_KEY: &[u8] = b"\0numbers";
 pub(super) const MERGE_POINT_KEY: &[u8] = b"\0fold";
 pub(super) const DELETES_KEY: &[u8] = b"\0deletes";
 pub(super) const OWN_ALARM_KEY: &[u8] = b"\0own_alarm";
+pub(super) const OTHER_ALARMS_KEY: &[u8] = b"\0other_alarms";
+pub(super) const ALLOWANCE_KEY: &[u8] = b"\0allowance";
 pub(super) const STAGING_KEY: &[u8] = b"\0staging";
 pub(super) const LAST_RECORD_KEY: &[u8] = b"\x01last_record";
 /// The prefix of the state machine's own keys.
@@ -232,6 +238,15 @@ pub(super) fn decode_merge_point(value: &[u8]) -> Result<Revision, StorageError>
 pub(super) fn decode_last_record(value: &[u8]) -> Result<Revision, StorageError> {
     let [revision] = words(LAST_RECORD_KEY, value)?;
     Ok(Revision(i64::from_le_bytes(revision)))
+}
+
+pub(super) fn encode_allowance(flushed: Position, bytes: u64) -> Vec<u8> {
+    [&[VALUE_VERSION][..], &flushed.0.to_le_bytes(), &bytes.to_le_bytes()].concat()
+}
+
+pub(super) fn decode_allowance(value: &[u8]) -> Result<(Position, u64), StorageError> {
+    let [flushed, bytes] = words(ALLOWANCE_KEY, value)?.map(u64::from_le_bytes);
+    Ok((Position(flushed), bytes))
 }
 
 pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::deleted_files::DeletedFiles;
 use super::deletes::Deletes;
 use super::engine::{Engine, Family};
 use super::space::Sizes;
@@ -26,6 +27,9 @@ pub(crate) struct Generation {
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
     pub(super) sizes: Sizes,
+    pub(super) deleted_files: Mutex<DeletedFiles>,
+    /// See [`super::EventLog::allowance`].
+    pub(super) allowance: Mutex<Option<u64>>,
     /// Locked during each step of a merge into the base, so that the merge point has a single writer. Holds the last
     /// step's target revision. Once the merge point reaches that revision, no key has a gap in its versions across
     /// `base` and `log`.

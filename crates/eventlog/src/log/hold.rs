@@ -1,7 +1,7 @@
 //! Pauses merging into the base while the `base` column family is being copied. Each request for a pause is called a
 //! *hold*.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,8 @@ pub(super) struct Holds {
 struct Held {
     /// The expiry time of each copy's hold. The caller limits the number of copies.
     until: BTreeMap<u64, Instant>,
+    /// The holds of the backups that haven't been ended.
+    backups: BTreeSet<u64>,
     last: u64,
     /// When the current continuous pause began.
     since: Option<Instant>,
@@ -31,6 +33,14 @@ impl Holds {
     /// Whether any hold is currently active.
     pub(super) fn is_held(&self) -> bool {
         self.held.lock().is_held(Instant::now())
+    }
+
+    /// Ends the holds of all backups, and returns their number.
+    pub(super) fn end_backups(&self) -> usize {
+        let mut held = self.held.lock();
+        let ended = std::mem::take(&mut held.backups);
+        held.until.retain(|id, _| !ended.contains(id));
+        ended.len()
     }
 }
 
@@ -65,6 +75,22 @@ impl MergeHold {
         Self { holds: Arc::clone(holds), id, point, lingers: false }
     }
 
+    /// Lets [`Holds::end_backups`] end this hold.
+    pub(super) fn for_backup(self) -> Self {
+        self.holds.held.lock().backups.insert(self.id);
+        self
+    }
+
+    /// Like [`MergeHold::renew`], but returns `false` instead if the backup was ended.
+    pub(super) fn renew_for_backup(&self, lifetime: Duration) -> bool {
+        let mut held = self.holds.held.lock();
+        let lasts = held.backups.contains(&self.id);
+        if lasts {
+            held.until.insert(self.id, Instant::now() + lifetime);
+        }
+        lasts
+    }
+
     /// Identifies the version of the `base` column family at the time the hold was taken.
     #[must_use]
     pub fn point(&self) -> CopyPoint {
@@ -84,8 +110,10 @@ impl MergeHold {
 
 impl Drop for MergeHold {
     fn drop(&mut self) {
+        let mut held = self.holds.held.lock();
+        held.backups.remove(&self.id);
         if !self.lingers {
-            self.holds.held.lock().until.remove(&self.id);
+            held.until.remove(&self.id);
         }
     }
 }

@@ -34,7 +34,7 @@ impl Omitted {
     /// Chooses the values to omit. A large store also omits those written before the last compaction, so that a new
     /// reader loads only the values that have changed since.
     pub(super) fn of(log: &Generation, bytes_min: usize) -> Self {
-        let is_large = log.engine.property_sum("rocksdb.live-sst-files-size") >= LARGE_STORE_BYTES;
+        let is_large = log.sizes.space().counted >= LARGE_STORE_BYTES;
         Self { bytes_min, changed_until: if is_large { log.state().fold_point } else { Revision(0) } }
     }
 

@@ -27,9 +27,8 @@ use super::hold::Holds;
 use super::{EventLog, Generation, LogState, MergeHold, MergeProgress, StorageError, base, format};
 use crate::{Event, EventKind, Revision};
 
-/// Maximum size of a step's batch in bytes, not counting the last record. The batch stays in memory until it is
-/// written.
-const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Maximum bytes that a step reads, not counting the last record. The apply thread has to wait while they are written.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of rows removed in one write. The apply thread has to wait for that write.
 const REMOVED_ROWS_MAX: usize = 4096;
 /// Events per step when a caller is waiting for the merge.
@@ -37,8 +36,13 @@ const EVENTS_PER_STEP: usize = 1000;
 /// How often to check whether merging may continue.
 const HELD_WAIT: Duration = Duration::from_millis(50);
 
-pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result<MergeProgress, StorageError> {
-    let mut merging = log.merging.lock();
+/// Runs one step. `merging` is the locked [`Generation::merging`].
+pub(super) fn step(
+    log: &Generation,
+    merging: &mut Revision,
+    holds: &Holds,
+    events_max: usize,
+) -> Result<MergeProgress, StorageError> {
     let state = log.state();
     let target = Revision(state.compacted.0 - 1);
     if state.fold_point >= target && log.cleared() >= state.compacted {
@@ -46,6 +50,7 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     }
     // Checked under the lock, so a hold taken later sees the merge point after this step.
     if holds.is_held() {
+        report_lag(target, state.fold_point);
         return Ok(MergeProgress::Held);
     }
     *merging = target;
@@ -64,9 +69,13 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     log.engine.write(batch)?;
     log.state.lock().fold_point = reached;
     metrics::counter!(crate::metrics::ROWS_FOLDED).increment(merged as u64);
+    report_lag(target, reached);
+    Ok(if is_done { MergeProgress::Done } else { MergeProgress::More })
+}
+
+fn report_lag(target: Revision, reached: Revision) {
     let lag = u64::try_from(target.0 - reached.0).unwrap_or(0);
     metrics::gauge!(crate::metrics::FOLD_LAG_REVISIONS).set(crate::metrics::gauge(lag));
-    Ok(if is_done { MergeProgress::Done } else { MergeProgress::More })
 }
 
 /// Moves records into the `base` column family. Returns the number of events in those records, and the new merge point.
@@ -85,18 +94,20 @@ fn merge(
     let tree = log.tree.lock().clone();
     let newest = |event: &Event, at| tree.get(event.key())?.newest_at(at).map(|newest| (newest.revision, newest.sub));
     let mut merged = 0;
+    let mut bytes = 0;
     let mut dropped = 0;
     let mut fold_point = state.fold_point;
     let mut reached = target;
     let mut scan = log.scan((state.fold_point.next(), 0), target);
     while let Some(event) = scan.next_event()? {
-        let full = merged >= events_max || batch.size_in_bytes() >= BATCH_BYTES_MAX;
+        let full = merged >= events_max || bytes >= BATCH_BYTES_MAX;
         if full && event.revision() != fold_point && merged > 0 {
             reached = fold_point;
             break;
         }
         fold_point = event.revision();
         merged += 1;
+        bytes += event.bytes().len();
         let place = (event.revision(), event.sub());
         if newest(&event, target).is_some_and(|newest| newest > place) {
             // A later event in this step determines the key's row.
@@ -108,6 +119,7 @@ fn merge(
         // Count the superseded version and, for a delete, the tombstone.
         dropped += u64::from(event.prev().is_some()) + u64::from(event.kind() == EventKind::Delete);
     }
+    engine.pace.count(bytes);
     // All rows up to `reached` were visited. `reached` may be above the last row, because revision 1 has no record.
     let value = format::sealed(format::MERGE_POINT_KEY, format::encode_revision(reached));
     batch.put_cf(engine.family(Family::State), format::MERGE_POINT_KEY, value);
@@ -156,18 +168,29 @@ impl Removals<'_> {
 
 /// Merges all compacted events into the base, for a caller that needs the space now. Stops early if the `base` column
 /// family is being copied.
-pub(super) fn all(log: &EventLog) -> Result<(), StorageError> {
+pub(super) fn all(log: &EventLog) -> Result<MergeProgress, StorageError> {
     loop {
-        // Let RocksDB's flushes and file merges keep up, or writers would stall.
-        if log.unflushed_bytes() >= log.home.config.memtable_bytes {
-            log.flush()?;
-        }
-        if log.is_merging_behind() {
-            std::thread::sleep(HELD_WAIT);
-        } else if log.merge_step(EVENTS_PER_STEP)? != MergeProgress::More {
-            return Ok(());
+        match awaited_step(log)? {
+            MergeProgress::More => {}
+            end => return Ok(end),
         }
     }
+}
+
+/// Runs a step for a caller that is waiting. Lets RocksDB's flushes and file merges keep up, or writers would stall.
+fn awaited_step(log: &EventLog) -> Result<MergeProgress, StorageError> {
+    if log.unflushed_bytes() >= log.home.config.memtable_bytes {
+        log.flush()?;
+    }
+    let engine = &log.current().engine;
+    let errors = engine.background_errors();
+    while engine.is_base_behind() {
+        engine.pace.unlimited(|| std::thread::sleep(HELD_WAIT));
+        if engine.background_errors() > errors {
+            return Err(engine.merge_failure());
+        }
+    }
+    log.merge_step(EVENTS_PER_STEP)
 }
 
 /// Merges into the base until no key has a gap in its versions across `base` and `log`, then returns a hold that pauses
@@ -177,10 +200,10 @@ pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<MergeHold
         let current = log.current();
         let merging = current.merging.lock();
         if current.state().fold_point >= *merging {
-            return Ok(MergeHold::new(&log.home.holds, point_of(&current.state()), lifetime));
+            return Ok(MergeHold::new(&log.home.holds, point_of(&current.state()), lifetime).for_backup());
         }
         drop(merging);
-        if log.merge_step(EVENTS_PER_STEP)? == MergeProgress::Held {
+        if awaited_step(log)? == MergeProgress::Held {
             std::thread::sleep(HELD_WAIT);
         }
     }

@@ -13,8 +13,8 @@ use super::deletes::Deletes;
 use super::engine::{Engine, Family};
 use super::generation::Directory;
 use super::generations::{self, Home};
-use super::space::Sizes;
-use super::{EventLog, EventLogConfig, Generation, LogState, Scan, StorageError, base, files, format};
+use super::space::{Sizes, state_row_bytes};
+use super::{EventLog, EventLogConfig, Generation, LogState, Scan, StorageError, base, files, format, local_rows};
 use crate::{Event, EventKind, KeyIndex, Revision};
 
 /// Deletes are added to the summary in batches of this size, which is much faster for a large record.
@@ -37,8 +37,8 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
     files::check_format(&config.path)?;
     let engine = Engine::open(config)?;
     let state = read_numbers(&engine)?;
-    files::check_flushed(&config.path, &state)?;
-    check_state(&engine)?;
+    let flushed = files::check_flushed(&config.path, &state)?;
+    let state_bytes = check_state(&engine)?;
     let mut index = KeyIndex::default();
     base::load(&engine, &state, &mut index)?;
     let mut deletes = Deletes::load(&engine, &state, SystemTime::now())?;
@@ -49,7 +49,9 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
     }
     while !index.compact_step(state.compacted, usize::MAX) {}
     let generation = Generation {
-        sizes: Sizes::new(&engine, index.shared_bytes(), state.compacted),
+        sizes: Sizes::new(&engine, index.shared_bytes(), state_bytes, state.compacted),
+        deleted_files: Mutex::default(),
+        allowance: Mutex::new(local_rows::read_allowance(&engine, flushed)?),
         engine,
         state: Mutex::new(state),
         last_record: Mutex::new(last_record),
@@ -96,12 +98,17 @@ fn read_numbers(engine: &Engine) -> Result<LogState, StorageError> {
 }
 
 /// Reads every value in the state, so that corruption is reported at startup rather than on a later read.
-fn check_state(engine: &Engine) -> Result<(), StorageError> {
+/// Returns the size of the state machine's rows.
+fn check_state(engine: &Engine) -> Result<i64, StorageError> {
+    let mut bytes = 0;
     let mut rows = engine.rows(Family::State, &[], None);
     while let Some((key, value)) = rows.next_row()? {
+        if key.starts_with(format::STATE_PREFIX) && key != format::LAST_RECORD_KEY {
+            bytes += state_row_bytes(&key, value.len());
+        }
         format::unsealed(&key, value)?;
     }
-    Ok(())
+    Ok(bytes)
 }
 
 /// Reads the revision of the newest record, if revisions have jumped in this store.

@@ -519,7 +519,7 @@ fn a_file_that_ends_with_the_first_row_above_the_merge_point_stays() {
     assert_eq!(writer.log.merge_step(1000).unwrap(), MergeProgress::Done);
     writer.log.flush().unwrap();
     // RocksDB drops only files below its first level.
-    writer.log.current().engine.merge_files(Family::Log);
+    writer.log.current().engine.rewrite_files(Family::Log).unwrap();
     writer.record(&[], None);
     writer.log.flush().unwrap();
     check(&writer.log, &writer.index, &writer);

@@ -112,7 +112,7 @@ pub(crate) struct KeyNode(Mutex<Newest>);
 /// The newest version of a key.
 ///
 /// `is_asked` is set once a reader has needed a value that had been dropped. From then on, the key's values stay in
-/// memory. The flag is stored in each variant because it fits into the padding there.
+/// memory unless it is short. The flag is stored in each variant because it fits into the padding there.
 #[derive(Clone, Debug)]
 enum Newest {
     /// The only version, which is older than the window.
@@ -168,15 +168,27 @@ impl KeyNode {
     }
 
     /// Drops the chain if `version` is its head. Call this once no older version is needed. Also drops the value if it
-    /// is large enough and has never been requested.
+    /// is large enough, and either has never been requested or memory is short.
     pub(crate) fn collapse(&self, version: &Arc<Version>, unread: UnreadValues) {
         if self.is_newest(version) {
-            let is_asked = *self.0.lock().is_asked();
-            self.replace(if is_asked { version.event.clone() } else { unread.held(version.event.clone()) });
+            let stays = !unread.is_memory_short && *self.0.lock().is_asked();
+            self.replace(if stays { version.event.clone() } else { unread.held(version.event.clone()) });
         }
     }
 
-    /// Keeps this key's values in memory from now on.
+    /// Drops a value of at least `bytes_min` bytes that is older than the window, and returns its size. Safe to call from
+    /// any thread.
+    pub(crate) fn drop_value(&self, bytes_min: usize) -> usize {
+        let dropped = match &mut *self.0.lock() {
+            Newest::Single { event, .. } if event.is_whole() && event.value().len() >= bytes_min => {
+                std::mem::replace(event, Arc::new(event.without_value()))
+            }
+            _ => return 0,
+        };
+        dropped.value().len()
+    }
+
+    /// Keeps this key's values in memory from now on, unless it is short.
     pub(crate) fn ask(&self) {
         *self.0.lock().is_asked() = true;
     }

@@ -264,6 +264,26 @@ fn listed_values_stay_in_memory_unless_it_is_short() {
 }
 
 #[test]
+fn held_values_are_dropped_in_turn_and_changed_ones_are_loaded_again() {
+    let world = World::new();
+    for key in ["a", "b", "c", "b"] {
+        world.put(key, b"value");
+    }
+    let fanout = start(&world, FanoutConfig { unread_value_bytes_min: Some(1), ..config() });
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(fanout.range(page_of(KeyRange::all(), None, 10))).unwrap();
+    let held = || [b"a", b"b", b"c"].map(|key| fanout.newest(key).unwrap().is_whole());
+    let mut after = None;
+    assert_eq!((fanout.drop_values(&mut after, 6), held()), (10, [false, false, true]));
+    assert_eq!((fanout.drop_values(&mut after, 6), held(), after), (5, [false; 3], None));
+    for is_short in [true, false] {
+        fanout.set_memory_short(is_short);
+        assert_eq!((fanout.load_values(None), held()), (None, [false, !is_short, false]));
+    }
+    fanout.stop();
+}
+
+#[test]
 fn a_member_fills_its_window_once_older_revisions_are_read() {
     let world = World::new();
     let fanout = start(&world, FanoutConfig { is_beside_writes: true, window_bytes_max: 64 << 20, ..config() });

@@ -111,6 +111,11 @@ fn random_config(rng: &mut StdRng) -> FanoutConfig {
 fn step(rng: &mut StdRng, world: &Arc<World>, fanout: &Fanout, scoped: bool, clients: &mut Vec<Client>) {
     let at = if clients.is_empty() { 0 } else { rng.random_range(0..clients.len()) };
     fanout.set_memory_short(world.revision() / 50 % 2 == 1);
+    match world.revision() % 20 {
+        0 => drop(fanout.drop_values(&mut None, 200)),
+        10 => drop(fanout.load_values(None)),
+        _ => {}
+    }
     match rng.random_range(0..100) {
         0..40 => {
             world.commit(&changes(rng));

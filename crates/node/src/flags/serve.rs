@@ -110,13 +110,13 @@ pub struct Flags {
     /// Size of the raft log kept for lagging members; a member that falls further behind copies the whole state
     #[arg(long, default_value = size::exact(defaults::RAFT_LOG_BYTES), value_parser = size::parse::<u64>)]
     pub(crate) raft_log_bytes: u64,
-    /// End a NOSPACE alarm that this member has raised, once a tenth of its quota is free; false: wait for `alarm disarm`, as etcd does
+    /// End a NOSPACE alarm that this member has raised, once a tenth of its quota is free, and let Kubernetes compact meanwhile; false: wait for `alarm disarm`, as etcd does
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) auto_disarm_nospace: bool,
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
     #[arg(long, default_value = size::exact(defaults::CACHE_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) cache_bytes: usize,
-    /// Memory use above which a member keeps no further values in memory, and reads them from its disk; a fanout warns [default: three quarters of the container's or machine's memory]
+    /// Memory use above which a member drops values from memory, and reads them from its disk; a fanout warns [default: three quarters of the container's or machine's memory]
     #[arg(long, value_parser = size::parse::<u64>)]
     pub(crate) soft_memory_bytes: Option<u64>,
     /// Bytes per second for sending the state to new fanouts and members; with 0, the rate rises from 128MiB while writes don't slow down

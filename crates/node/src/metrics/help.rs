@@ -96,12 +96,14 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_cell_up", "Whether a cell answers this node and has a leader, 0 or 1"),
     ("tailwater_commands_per_entry", "Commands in one raft entry"),
     ("tailwater_connections_refused_total", "Connections refused because too few file descriptors are left"),
+    ("tailwater_eventlog_background_errors_total", "Flushes and file merges that have failed in RocksDB"),
     ("tailwater_eventlog_disk_bytes", "Size of the state with its garbage, on disk and not yet flushed, in bytes"),
     ("tailwater_eventlog_flush_seconds", "Duration of a flush from memory to disk, in seconds"),
     ("tailwater_eventlog_fold_lag_revisions", "Revisions that are compacted but not yet merged into the base"),
     ("tailwater_eventlog_rows_folded_total", "Events merged into the base after compactions"),
     ("tailwater_eventlog_rows_written_total", "Events written"),
     ("tailwater_eventlog_tail_hot_bytes", "Bytes of recent frames kept in memory for readers"),
+    ("tailwater_eventlog_write_stall", "Whether RocksDB delays or stops writes, 0 or 1"),
     ("tailwater_fanout_catch_up_bytes_total", "Bytes sent to watchers that are catching up"),
     ("tailwater_fanout_catch_up_events_total", "Events sent to watchers that are catching up"),
     ("tailwater_fanout_compacted_starts_total", "Watches that began at a compacted revision, by outcome"),
@@ -167,6 +169,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_write_routed_pending", "Forwarded requests waiting for the leader's response"),
     ("tailwater_write_routed_requests_total", "Requests forwarded to a remote leader"),
     ("tailwater_write_stream_breaks_total", "Streams to the leader that broke with requests in flight"),
+    ("tailwater_writes_throttled", "Whether garbage on disk makes this member slow writes down while it leads, 0 or 1"),
 ];
 
 /// Registers the help texts with the recorder.

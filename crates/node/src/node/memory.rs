@@ -1,11 +1,14 @@
-//! Signals a member's fanout to stop keeping values in memory, so that the data set can exceed the available memory.
+//! Decides when a member's fanout loads and drops values, so that the data set can exceed the available memory.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tailwater_fanout::Fanout;
+use tokio::task::spawn_blocking;
 
 use crate::metrics::process::resident_bytes;
+use crate::node::trim::trim;
 use crate::rounds::next_round;
 
 /// `PERIOD` is the minimum interval between checks. `PERIOD_BYTES` is roughly the most that range requests can load
@@ -14,6 +17,12 @@ const PERIOD: Duration = Duration::from_millis(100);
 const PERIOD_BYTES: u64 = 100_000_000;
 /// Number of periods between checks while memory use is far below the limit.
 const PERIODS_MAX: u64 = 20;
+/// Values are dropped until memory use is this far below the limit.
+const MARGIN_BYTES: u64 = 32 << 20;
+/// If too few values were found, the next search waits this many times as long as the last one took, and at least
+/// `SEARCH_PAUSE_MIN`.
+const SEARCH_PAUSE_FACTOR: u32 = 100;
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Compares the process's memory use with `limit`, which defaults to three quarters of the available memory. Never
 /// returns.
@@ -21,6 +30,7 @@ pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
     let limit = soft_limit(limit);
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let mut has_warned = false;
+    let mut dropping = Dropping::default();
     loop {
         let resident = resident_bytes();
         fanout.set_memory_short(resident > limit);
@@ -28,10 +38,49 @@ pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
             tracing::warn!(
                 resident,
                 limit,
-                "memory use exceeds --soft-memory-bytes; further values will be read from disk"
+                "memory use exceeds --soft-memory-bytes; some values will be read from disk"
             );
         }
+        if resident > limit && dropping.paused_until.is_none_or(|until| until <= Instant::now()) {
+            let fanout = fanout.clone();
+            let bytes = usize::try_from(resident - limit + MARGIN_BYTES).unwrap_or(usize::MAX);
+            dropping = spawn_blocking(move || dropping.drop_values(&fanout, bytes)).await.unwrap_or_default();
+        }
         next_round(pause(limit.saturating_sub(resident), cores)).await;
+    }
+}
+
+/// Drops the values of all keys in turn.
+#[derive(Default)]
+struct Dropping {
+    after: Option<Bytes>,
+    paused_until: Option<Instant>,
+}
+
+impl Dropping {
+    fn drop_values(mut self, fanout: &Fanout, bytes: usize) -> Self {
+        let began = Instant::now();
+        let is_from_start = self.after.is_none();
+        let dropped = fanout.drop_values(&mut self.after, bytes);
+        // Otherwise the freed memory would still count as resident.
+        trim();
+        if dropped < bytes && is_from_start {
+            self.paused_until = Some(began + SEARCH_PAUSE_MIN.max(began.elapsed() * SEARCH_PAUSE_FACTOR));
+        }
+        self
+    }
+}
+
+/// Loads the values that clients are likely to need, once the fanout serves. Takes at most half of a core.
+pub(crate) async fn warm_up(fanout: Fanout) {
+    fanout.ready().await;
+    let mut after = None;
+    loop {
+        let began = Instant::now();
+        let fanout = fanout.clone();
+        let Ok(Some(last)) = spawn_blocking(move || fanout.load_values(after.as_ref())).await else { return };
+        after = Some(last);
+        tokio::time::sleep(began.elapsed()).await;
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn when_idle() {
     }
 }
 
-fn trim() {
+pub(super) fn trim() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "without it, an idle member stays near its peak memory")]
     // SAFETY: malloc_trim takes no pointers, is thread-safe, and only releases memory that is already free.

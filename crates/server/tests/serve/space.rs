@@ -1,4 +1,4 @@
-//! Tests the storage quota, its alarm, and how space goes back to the disk.
+//! Tests the storage quota, its alarm, how space goes back to the disk, and the limit on memory.
 
 use std::path::Path;
 
@@ -29,6 +29,14 @@ async fn fill(server: &Server) {
 fn empty(server: &Server) {
     let revision = server.revision_of("del /k/ --prefix");
     server.command(&format!("compact {revision} --physical")).unwrap();
+}
+
+/// Sends the txn of Kubernetes' compactor, and returns the revision.
+async fn compactors_txn(server: &Server, value: &str) -> Option<i64> {
+    let put = pb::PutRequest { key: "compact_rev_key".into(), value: value.to_owned().into(), ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
+    let answer = server.kv().await.txn(pb::TxnRequest { success, ..Default::default() }).await;
+    Some(answer.ok()?.into_inner().header?.revision)
 }
 
 fn has_alarm(server: &Server) -> bool {
@@ -84,6 +92,7 @@ async fn an_alarm_stays_if_the_flag_says_so_or_an_operator_has_raised_it() {
     let member_id = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().header.unwrap().member_id;
     let (action, alarm) = (AlarmAction::Activate as i32, pb::AlarmType::Nospace as i32);
     maintenance.alarm(pb::AlarmRequest { action, member_id, alarm }).await.unwrap();
+    assert_eq!((compactors_txn(&flagged, "1").await, compactors_txn(&raised, "1").await), (None, None));
     empty(&flagged);
     empty(&raised);
     // The others have had two rounds by the time that this one has ended its alarm twice.
@@ -93,4 +102,68 @@ async fn an_alarm_stays_if_the_flag_says_so_or_an_operator_has_raised_it() {
         fill(&later).await;
     }
     assert!(has_alarm(&flagged) && has_alarm(&raised));
+}
+
+#[tokio::test]
+async fn the_compactor_of_kubernetes_passes_the_alarm_within_a_bound() {
+    let server = Server::start(&[QUOTA]);
+    while put(&server, 0).await.is_some() {}
+    wait_until("the alarm is raised", || has_alarm(&server));
+    assert_eq!(compactors_txn(&server, &"1".repeat(21)).await, None);
+    let mut revision = 0;
+    for _ in 0..100 {
+        revision = compactors_txn(&server, "1").await.unwrap();
+    }
+    assert_eq!(compactors_txn(&server, "1").await, None);
+    assert!(has_alarm(&server) && server.command("put small value").is_err());
+    server.command(&format!("compact {revision}")).unwrap();
+    until("writes work again", async || put(&server, 0).await.is_some()).await;
+}
+
+#[tokio::test]
+async fn a_stalled_backup_is_ended_before_it_slows_writes_down() {
+    let server = Server::start(&["--quota-backend-bytes=32MiB"]);
+    for number in 0..64 {
+        put(&server, number).await.unwrap();
+    }
+    let mut maintenance = MaintenanceClient::new(server.channel().await);
+    let mut backup = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    backup.message().await.unwrap();
+    while !server.log().contains("ended a backup") {
+        let mut revision = 0;
+        for _ in 0..32 {
+            revision = put(&server, 0).await.unwrap();
+        }
+        server.command(&format!("compact {revision}")).unwrap();
+    }
+    assert!(server.metric("tailwater_writes_throttled") < 1.0);
+    let error = loop {
+        match backup.message().await {
+            Ok(piece) => assert!(piece.is_some(), "the backup claims to be whole"),
+            Err(error) => break error,
+        }
+    };
+    assert!(error.message().contains("the backup was ended"), "{error}");
+    wait_until("the space is free", || server.metric("tailwater_eventlog_disk_bytes") < 1e8);
+}
+
+#[tokio::test]
+async fn memory_stays_near_its_limit_under_a_watch_with_previous_values() {
+    const KEYS: usize = 640;
+    let server = Server::start(&["--soft-memory-bytes=100MiB", "--cache-bytes=20MiB", "--window-bytes=4MiB"]);
+    for number in 0..KEYS {
+        put(&server, number).await.unwrap();
+    }
+    let create =
+        pb::WatchCreateRequest { key: "/k/".into(), range_end: "/k0".into(), prev_kv: true, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut client = pb::watch_client::WatchClient::new(server.channel().await);
+    let mut watch = client.watch(tokio_stream::once(request)).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    for number in 0..KEYS {
+        put(&server, number).await.unwrap();
+        let event = watch.message().await.unwrap().unwrap().events.remove(0);
+        assert_eq!(event.prev_kv.unwrap().value.len(), 256 << 10);
+    }
+    wait_until("memory is near the limit", || server.memory_bytes("RssAnon") < 125 << 20);
 }

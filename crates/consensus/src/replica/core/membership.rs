@@ -78,7 +78,9 @@ impl ReplicaCore {
     /// by the same rules on every member.
     pub(super) fn propose_change(&mut self) {
         while !self.node.raft.has_pending_conf() {
-            let Some(Pending { proposal_id, command, change: Some(change) }) = self.changes.pop_front() else { return };
+            let Some(Pending { proposal_id, command, change: Some(change), .. }) = self.changes.pop_front() else {
+                return;
+            };
             let proposed = self.check(change).and_then(|()| {
                 let proposed = self.node.propose_conf_change(command.to_vec(), change.conf_change());
                 proposed.map_err(|_| ProposeError::TooManyRequests)

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::{wire, write};
+use tailwater_model::MemberId;
 use tailwater_model::fair::Flow;
 use tailwater_state::entry::ENTRY_FORMAT;
 
 use super::{Change, ReplicaCore};
 use crate::ProposeError;
+use crate::replica::quota::alarm_of;
 use crate::replica::work::{Charge, Work};
 
 /// Batches with fewer than this many commands are never delayed to collect more.
@@ -29,7 +32,7 @@ pub(super) struct Stamps {
 }
 
 /// An encoded command that is waiting to be proposed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Pending {
     /// Identifies the waiting caller; 0 if there is none.
     pub(crate) proposal_id: u64,
@@ -37,6 +40,9 @@ pub(crate) struct Pending {
     pub(crate) command: Bytes,
     /// The command's membership change, if any. Such a command gets its own entry.
     pub(crate) change: Option<Change>,
+    /// The members whose NOSPACE alarms are cleared just before the command, and raised again just after it. All of this
+    /// is in one entry, so no other command passes, and no reader sees the alarms change.
+    pub(crate) passed_alarms: Vec<MemberId>,
 }
 
 impl ReplicaCore {
@@ -73,7 +79,7 @@ impl ReplicaCore {
 
     /// Proposes the command that bootstraps the cell. All other commands wait for it.
     pub(crate) fn propose_bootstrap(&mut self, command: Bytes) {
-        let pending = Pending { proposal_id: 0, command, change: None };
+        let pending = Pending { proposal_id: 0, command, ..Pending::default() };
         // If the proposal is dropped, the cell still has no history ID, so bootstrap is proposed again in the next
         // term.
         if let Err(error) = self.node.propose(Vec::new(), entry_data(std::slice::from_ref(&pending))) {
@@ -158,7 +164,7 @@ impl ReplicaCore {
         if stamp.1 != 0 && std::mem::replace(&mut self.stamps.last, stamp) != stamp {
             let command = Some(write::command::Command::Clock(write::Clock { unix_ms: stamp.1 }));
             let command = write::Command { command, ..Default::default() }.encode_to_vec().into();
-            batch.insert(0, Pending { proposal_id: 0, command, change: None });
+            batch.insert(0, Pending { proposal_id: 0, command, ..Pending::default() });
         }
         let data = entry_data(&batch);
         let index = self.node.raft.raft_log.last_index() + 1;
@@ -180,8 +186,17 @@ pub(super) fn entry_data(batch: &[Pending]) -> Vec<u8> {
     let mut data = Vec::with_capacity(1 + bytes);
     data.push(ENTRY_FORMAT);
     for pending in batch {
+        put_alarms(&mut data, &pending.passed_alarms, AlarmAction::Deactivate);
         wire::put_bytes_header(&mut data, 1, pending.command.len());
         data.extend_from_slice(&pending.command);
+        put_alarms(&mut data, &pending.passed_alarms, AlarmAction::Activate);
     }
     data
+}
+
+fn put_alarms(data: &mut Vec<u8>, members: &[MemberId], action: AlarmAction) {
+    for member in members {
+        let command = write::Command { command: Some(alarm_of(*member, action)), ..Default::default() };
+        wire::put_bytes_field(data, 1, &command.encode_to_vec());
+    }
 }

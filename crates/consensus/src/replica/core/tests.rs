@@ -177,7 +177,7 @@ impl Node {
     }
 
     fn propose(&mut self, command: &'static [u8]) {
-        self.core.propose(Pending { proposal_id: 1, command: command.into(), change: None });
+        self.core.propose(Pending { proposal_id: 1, command: command.into(), ..Pending::default() });
     }
 
     fn barrier(&mut self) -> oneshot::Receiver<Result<Position, ProposeError>> {
@@ -188,7 +188,7 @@ impl Node {
 }
 
 fn data(command: &'static [u8]) -> Vec<u8> {
-    entry_data(&[Pending { proposal_id: 1, command: command.into(), change: None }])
+    entry_data(&[Pending { proposal_id: 1, command: command.into(), ..Pending::default() }])
 }
 
 #[test]
@@ -405,13 +405,13 @@ fn a_withdrawn_command_is_not_proposed_and_later_ones_are() {
     let mut cell = Cell::new();
     cell.nodes.iter_mut().for_each(|node| node.core.hold_back(true));
     for (proposal_id, command) in [(1, b"a"), (2, b"b"), (0, b"o"), (3, b"c")] {
-        cell.node(1).core.propose(Pending { proposal_id, command: Bytes::from_static(command), change: None });
+        cell.node(1).core.propose(Pending { proposal_id, command: Bytes::from_static(command), ..Pending::default() });
     }
     cell.settle();
     cell.node(1).core.withdraw(2);
     cell.nodes.iter_mut().for_each(|node| node.core.hold_back(false));
     cell.settle();
-    let pending = |command: &'static [u8]| Pending { proposal_id: 1, command: command.into(), change: None };
+    let pending = |command: &'static [u8]| Pending { proposal_id: 1, command: command.into(), ..Pending::default() };
     assert_eq!(cell.nodes[0].applied, [entry_data(&[pending(b"o"), pending(b"c")])]);
 }
 

@@ -73,8 +73,7 @@ impl Sorted {
     fn spill(&mut self) -> Result<(), StorageError> {
         self.rows.sort_unstable_by_key(|(place, _)| *place);
         let failed = |error: io::Error| files::failed(&self.scratch, &error);
-        let space = rustix::fs::statvfs(&self.scratch).map_err(|error| failed(error.into()))?;
-        let free = space.f_bavail.saturating_mul(space.f_frsize);
+        let free = files::free_bytes(&self.scratch).map_err(failed)?;
         if free < self.spare_bytes_min.saturating_add(self.bytes as u64) {
             return Err(StorageError::Engine(format!(
                 "{}: not enough disk space to sort a backup: {free} bytes are free, and {} must stay free",

@@ -23,7 +23,7 @@ use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
 use crate::node::memory;
 use crate::node::stalled_disk::{self, StalledDisk};
-use crate::node::{archiving, freshness, member_readiness, mirroring, remedy};
+use crate::node::{archiving, freshness, member_readiness, mirroring, remedy, space};
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
@@ -65,6 +65,9 @@ impl MemberNode {
         if let Some(audit) = shared.audit.clone() {
             consensus.on_lease_end(move |lease, cause| audit.write_lease_end(lease, cause));
         }
+        if config.disarms_nospace {
+            consensus.exempt_compactor();
+        }
         check_disk(config, &host, &data_dir, &peer).inspect_err(|_| consensus.stop())?;
         log_label::write(&config.data_dir, identity);
 
@@ -79,6 +82,7 @@ impl MemberNode {
             AbortOnDropHandle::new(
                 host.control.spawn(stalled_disk::report(consensus.clone(), shared.problems.clone())),
             ),
+            AbortOnDropHandle::new(host.control.spawn(space::report(consensus.clone(), shared.problems.clone()))),
             AbortOnDropHandle::new(host.control.spawn(peer.watch_rejected(&consensus))),
             AbortOnDropHandle::new(host.control.spawn(kept::report(config.data_dir.clone(), shared.problems.clone()))),
         ];
@@ -141,6 +145,7 @@ impl MemberNode {
             tasks.push(AbortOnDropHandle::new(host.control.spawn(stalled_disk.run())));
             let watching = memory::watch(fanout.clone(), config.soft_memory_bytes);
             tasks.push(AbortOnDropHandle::new(host.control.spawn(watching)));
+            tasks.push(AbortOnDropHandle::new(host.control.spawn(memory::warm_up(fanout.clone()))));
         }
         tasks.push(AbortOnDropHandle::new(peer.handle().spawn(pacing)));
 

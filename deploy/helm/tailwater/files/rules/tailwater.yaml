@@ -134,6 +134,15 @@ groups:
     expr: min_over_time(tailwater_eventlog_fold_lag_revisions{job="tailwater-members"}[2h]) > 0
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: compacted history is not cleaned up, so compactions free no disk space."}
+  - alert: TailwaterWritesHeldBack
+    expr: tailwater_writes_throttled{job="tailwater-members"} == 1 or tailwater_eventlog_write_stall{job="tailwater-members"} == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations: {summary: "{{ $labels.instance }}: writes are slowed down or refused until the disk has caught up."}
+  - alert: TailwaterStorageErrors
+    expr: increase(tailwater_eventlog_background_errors_total{job="tailwater-members"}[15m]) > 0
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.instance }}: RocksDB failed to write or merge files; check the disk's free space."}
   - alert: TailwaterFailedCalls
     expr: sum by (job, namespace, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="tailwater-members",grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum by (job, namespace, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="tailwater-members"}[5m])) > 0.05
     for: 5m

@@ -25,7 +25,7 @@ impl Leader {
     fn send(&mut self, client: &str, work: Work, count: usize) -> usize {
         let passed = (0..count).filter_map(|_| {
             self.proposals += 1;
-            let pending = Pending { proposal_id: self.proposals, command: "command".into(), change: None };
+            let pending = Pending { proposal_id: self.proposals, command: "command".into(), ..Pending::default() };
             self.costs.hold(flow(client), work, pending)
         });
         passed.count()
