@@ -23,6 +23,9 @@ const TURNS_MAX: u32 = 256;
 const HANDSHAKE_TURNS: u32 = 6;
 /// A connection that has had nothing to do for this long is no longer new.
 const IDLE_MAX: Duration = Duration::from_secs(2);
+/// In its first turns, it may be idle for longer. A crowd waits seconds for its logins, and only then opens its watches.
+const LOGIN_TURNS: u32 = 16;
+const LOGIN_IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// The new connections of one listener.
 #[derive(Default)]
@@ -87,8 +90,9 @@ impl Arrival {
     }
 
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let idle_max = if self.turns < LOGIN_TURNS { LOGIN_IDLE_MAX } else { IDLE_MAX };
         // The first turns are for the handshake, however late its client goes on.
-        if self.turns > 2 && !self.is_queued && self.last_turn.elapsed() > IDLE_MAX {
+        if self.turns > 2 && !self.is_queued && self.last_turn.elapsed() > idle_max {
             self.turns = TURNS_MAX;
             return Poll::Ready(());
         }
@@ -175,6 +179,16 @@ mod tests {
         let mut queue = Queue { waiting, ..Queue::default() };
         let numbers: Vec<_> = queue.take(3).into_iter().map(|((_, number), _)| number).collect();
         assert_eq!(numbers, [1, 2, 3]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_still_new_after_a_slow_login() {
+        let waits_for_turn = |(turns, idle)| {
+            let last_turn = Instant::now() - Duration::from_secs(idle);
+            let mut arrival = Arrival { queue: Arc::default(), number: 1, is_queued: false, turns, last_turn };
+            arrival.poll_turn(&Context::from_waker(Waker::noop())).is_pending()
+        };
+        assert_eq!([(8, 5), (8, 30), (40, 5)].map(waits_for_turn), [true, false, false]);
     }
 
     #[tokio::test]
