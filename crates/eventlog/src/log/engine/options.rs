@@ -18,7 +18,7 @@ const BYTES_PER_SYNC: u64 = 1 << 20;
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 /// Bytes preallocated for the MANIFEST. RocksDB's default would allocate 4 MiB at each startup.
 const MANIFEST_BYTES: usize = 64 << 10;
-/// Closing the last handle must not flush: the raft log has everything since the last [`Engine::flush`]. The Rust
+/// Closing the last handle must not flush: the raft log has everything since the last flush. The Rust
 /// binding has no setter for this option.
 const NO_FLUSH_AT_CLOSE: &str = "avoid_flush_during_shutdown=true";
 /// Makes flushes and file merges wait for the disk after every [`BYTES_PER_SYNC`] bytes. Otherwise they would queue a
