@@ -57,6 +57,9 @@ pub(crate) struct Store {
     keys: KeyTree,
     deletes: Arc<Mutex<Deletes>>,
     snapshot: ReadSnapshot,
+    /// The last two published snapshots, oldest first, if no fact has changed since. Readers have usually dropped the
+    /// older one, and reusing it saves copying the members' names and URLs for each write.
+    published: [Option<Arc<ReadSnapshot>>; 2],
     highest_term: Term,
     /// The source's revision when the last row was read. The state is consistent once the tail has reached this
     /// revision.
@@ -217,6 +220,7 @@ impl Store {
 
     /// Applies a fact from the tail.
     pub(crate) fn fact(&mut self, fact: &Fact) {
+        self.published = [None, None];
         let snapshot = &mut self.snapshot;
         match fact {
             Fact::Compacted(revision) => {
@@ -277,9 +281,13 @@ impl Store {
         self.snapshot.cursor = cursor;
     }
 
-    pub(crate) fn publish(&self) -> Published {
+    pub(crate) fn publish(&mut self) -> Published {
+        let [older, newer] = std::mem::take(&mut self.published);
+        let mut snapshot = older.unwrap_or_else(|| Arc::new(self.snapshot.clone()));
+        Arc::make_mut(&mut snapshot).cursor = self.snapshot.cursor;
+        self.published = [newer, Some(Arc::clone(&snapshot))];
         Published {
-            snapshot: Arc::new(self.snapshot.clone()),
+            snapshot,
             keys: self.keys.clone(),
             deletes: self.deletes.clone(),
             highest_term: self.highest_term,
@@ -323,4 +331,27 @@ fn free_older(events: &[WindowEvent]) {
 /// Returns the segment size for a window of `window_bytes_max` bytes.
 pub(crate) fn segment_bytes(window_bytes_max: usize) -> usize {
     (window_bytes_max / 8).min(SEGMENT_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reused_snapshots_are_current_and_held_ones_never_change() {
+        let mut store = Store::default();
+        let mut held = Vec::new();
+        for revision in 1..40 {
+            store.reach(Cursor { revision: Revision(revision), ..Cursor::default() });
+            if revision % 7 == 0 {
+                store.fact(&Fact::Compacted(Revision(revision)));
+            }
+            let snapshot = store.publish().snapshot;
+            assert_eq!((snapshot.cursor.revision.0, snapshot.compacted.0), (revision, revision / 7 * 7));
+            if revision % 3 == 0 {
+                held.push((revision, snapshot));
+            }
+        }
+        assert!(held.iter().all(|(revision, snapshot)| snapshot.cursor.revision.0 == *revision));
+    }
 }

@@ -201,12 +201,16 @@ fn state_error(key: &[u8], source: RowError) -> StorageError {
 }
 
 pub(super) fn encode_numbers(state: &LogState) -> Vec<u8> {
-    let mut value = vec![VALUE_VERSION];
-    value.extend_from_slice(&state.history.0.to_le_bytes());
-    value.extend_from_slice(&state.revision.0.to_le_bytes());
-    value.extend_from_slice(&state.compacted.0.to_le_bytes());
-    value.extend_from_slice(&state.applied.0.to_le_bytes());
-    value.extend_from_slice(&state.applied_term.0.to_le_bytes());
+    let words = [
+        state.history.0.to_le_bytes(),
+        state.revision.0.to_le_bytes(),
+        state.compacted.0.to_le_bytes(),
+        state.applied.0.to_le_bytes(),
+        state.applied_term.0.to_le_bytes(),
+    ];
+    let mut value = Vec::with_capacity(1 + size_of_val(&words) + CHECKSUM_BYTES);
+    value.push(VALUE_VERSION);
+    value.extend_from_slice(words.as_flattened());
     value
 }
 

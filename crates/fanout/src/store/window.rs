@@ -323,7 +323,7 @@ mod tests {
             let revision = Revision(number);
             let key = |name: &str, count: i64| format!("{name}/{:03}", number * 7 % count);
             let put = |key: &str, sub| {
-                let create_revision = match store.publish().keys.get(key.as_bytes()) {
+                let create_revision = match store.keys.get(key.as_bytes()) {
                     Some(node) if node.newest().kind() == EventKind::Put => node.newest().envelope().create_revision,
                     _ => revision,
                 };
@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn lookup_of_a_few_keys_matches_a_scan() {
         let (store, window) = written(6000, 150, 800_000);
-        let keys = store.publish().keys;
+        let keys = store.keys;
         assert!(window.floor() > Revision(100), "some was evicted");
         let few = [KeyRange::Span("rare/001".into(), "rare/004".into()), KeyRange::Key("rare/002".into())];
         let begin = window.floor().next().0;
@@ -419,13 +419,13 @@ mod tests {
             with_prev: false,
             bytes_max: 1000,
         };
-        assert_eq!(window.collect(&store.publish().keys, &query).map(|found| found.len()), Some(4));
+        assert_eq!(window.collect(&store.keys, &query).map(|found| found.len()), Some(4));
     }
 
     #[test]
     fn key_with_many_versions_falls_back_to_a_scan() {
         let (store, window) = written(10_000, 8, usize::MAX);
-        let keys = store.publish().keys;
+        let keys = store.keys;
         let ranges = [KeyRange::Key("busy/000".into())];
         let query = |from| WindowQuery {
             ranges: &ranges,
@@ -451,7 +451,7 @@ mod tests {
     fn a_large_revision_is_evicted_over_several_turns() {
         let (mut store, window) = (Store::default(), Window::default());
         let delete = |revision, key: u32| Arc::new(Event::delete(Revision(revision), key, &key.to_be_bytes(), None));
-        let keys = |store: &Store| store.publish().keys.range_after(&KeyRange::all(), None).count();
+        let keys = |store: &Store| store.keys.range_after(&KeyRange::all(), None).count();
         window.append((0..100).map(|key| store.apply(delete(2, key))).collect(), 1);
         assert!(store.evict(&window, 0, 30));
         assert_eq!((window.floor(), keys(&store)), (Revision(2), 70));
