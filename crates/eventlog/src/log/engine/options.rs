@@ -28,6 +28,9 @@ const PACED_WRITES: &str = "strict_bytes_per_sync=true";
 /// The format of the table files, which every release reads. RocksDB's default may rise with an update of the library,
 /// and an earlier release would then report corruption after a rollback.
 const TABLE_FORMAT_VERSION: i32 = 7;
+/// Only one index entry in this many has its whole key. Each large value has an entry, so the indexes of a large store
+/// wouldn't fit in the cache otherwise.
+const INDEX_RESTART_INTERVAL: i32 = 16;
 /// Level 0 of `base` is merged once it has this many files. Each merge rewrites the whole next level, so it pays to
 /// wait. Releases up to 0.3.0 stop writes at 36 files, which matters after a rollback.
 pub(super) const BASE_NEW_FILES: u8 = 32;
@@ -97,6 +100,7 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
     // Index and filter blocks also count against the cache size.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    blocks.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
     if matches!(family, Family::Base | Family::State) {
         // Misses are common in these families and should not cost a disk read. The others need no filter: log lookups
         // are for rows that exist, and heads are read in order.
