@@ -25,6 +25,7 @@
 //!   and run [`Consensus::listen_to_home`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
+mod cells;
 mod config;
 mod deprecated;
 mod error;

@@ -82,6 +82,19 @@ impl KeyRange {
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Span(start, end) if start >= end)
     }
+
+    /// Names the range for an operator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let start = readable(self.start());
+        match self {
+            _ if *self == Self::prefixed(self.start().clone()) => format!("the keys that begin with {start}"),
+            Self::Span(_, end) => format!("the keys from {start} up to {}", readable(end)),
+            Self::From(_) => format!("the keys from {start} on"),
+            Self::Key(_) => format!("the key {start}"),
+        }
+    }
 }
 
 /// Returns a key or name as text that is safe in a terminal or log. Invisible characters and invalid UTF-8 become `\xNN`,

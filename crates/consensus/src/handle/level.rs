@@ -12,7 +12,7 @@ const WISH_TIMEOUTS: u64 = 2;
 
 impl Consensus {
     /// Requests the format level that a feature needs, and waits briefly for it.
-    pub(super) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    pub(crate) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         let config = &self.shared.config;
         for _ in 0..3 * config.election_ticks {
             if self.want_level(level, None).is_ok() {
@@ -26,7 +26,7 @@ impl Consensus {
     }
 
     /// Fails if a member doesn't support `level`. Doesn't raise the level.
-    pub(super) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    pub(crate) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         let behind = self.members_behind(level, &[self.member_id()]);
         let is_reached = self.shared.level.load(Ordering::Relaxed) >= level;
         if is_reached || behind.is_empty() { Ok(()) } else { Err(unsupported(feature, &behind)) }

@@ -22,7 +22,7 @@ impl Plane for Consensus {
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
         match request {
             Request::Barrier if self.shared.cells.is_unconfirmed() => {
-                reply(self.once_confirmed(self.barrier()), Response::Barrier)
+                reply(async { self.cells().once_confirmed(self.barrier()).await }, Response::Barrier)
             }
             Request::Barrier => reply(self.barrier(), Response::Barrier),
             Request::KeepAlive(ids) => reply(self.lease_keep_alive_all(ids), Response::KeepAlive),
@@ -34,7 +34,9 @@ impl Plane for Consensus {
             Request::MoveLeader(to) => reply(self.move_leader(to), |()| Response::MoveLeader),
             // A mirror handles requests about a migration from etcd. The replica itself has nothing to report.
             Request::Move(_) => reply(ready(Ok(Box::default())), Response::Move),
-            Request::Cells(request) => reply(self.ask_cells(*request), |it| Response::Cells(it.into())),
+            Request::Cells(request) => {
+                reply(async move { self.cells().ask_cells(*request).await }, |it| Response::Cells(it.into()))
+            }
             Request::Tenants(request) => reply(self.ask_tenants(*request), |it| Response::Tenants(it.into())),
             Request::Journal(request) => reply(self.read_journal(*request), |it| Response::Journal(it.into())),
         }

@@ -51,7 +51,7 @@ impl Consensus {
     /// Like [`Consensus::submit`], once a cell that has just started knows that it is still attached.
     pub(super) fn submit_confirmed<'a>(&'a self, id: Option<RequestId>, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         if self.shared.cells.is_unconfirmed() {
-            return Box::pin(self.once_confirmed(self.submit(id, proposal)));
+            return Box::pin(async move { self.cells().once_confirmed(self.submit(id, proposal)).await });
         }
         Box::pin(self.submit(id, proposal))
     }
@@ -59,8 +59,8 @@ impl Consensus {
     /// Proposes a borrowed or owned command. An owned command is freed as soon as it is encoded.
     pub(crate) async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         if let Command::Cells(step) = &*proposal.command {
-            Box::pin(self.admit_step(step)).await?;
-            Box::pin(self.approach_revision(step)).await?;
+            Box::pin(self.cells().admit_step(step)).await?;
+            Box::pin(self.cells().approach_revision(step)).await?;
         }
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;

@@ -23,7 +23,7 @@ pub(crate) struct CellsState {
     pub(crate) table: watch::Sender<Option<Arc<CellTable>>>,
     pub(crate) home: Mutex<Option<Arc<dyn Plane>>>,
     pub(crate) next_turn: AtomicU64,
-    /// The leases requested by each caller of `Consensus::hear_home`, keyed by the caller's sequence number.
+    /// The leases requested by each caller of `Cells::hear_home`, keyed by the caller's sequence number.
     pub(crate) wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
     /// Held during a request to the home cell. Contains a sequence number and a position: the last response covered all
     /// callers with a lower sequence number, and was applied at that position.

@@ -1,7 +1,6 @@
 //! Queries about the applied state that only the apply thread can answer.
 
 use bytes::Bytes;
-use tailwater_api::cells::{Cell, Word, WordRequest};
 use tailwater_api::mirror::Lease;
 use tailwater_api::write::{Caller, RequestId};
 use tailwater_model::{LeaseId, Revision};
@@ -18,10 +17,6 @@ pub(crate) enum Question {
     LeaseKeys(LeaseId, oneshot::Sender<Result<Option<Vec<Bytes>>, ApplyError>>),
     /// The revision, and all leases at that revision.
     LeaseTable(oneshot::Sender<(Revision, Vec<Lease>)>),
-    /// This cell's request for the home state.
-    WordRequest(oneshot::Sender<Option<WordRequest>>),
-    /// The home state, and the cells whose peer URLs have changed.
-    Word(WordRequest, oneshot::Sender<Result<(Word, Vec<Cell>), ApplyError>>),
     /// Whether a client may access the keys of all leases.
     CheckLeases(Caller, Right, oneshot::Sender<Result<(), ApplyError>>),
     /// What became of a command. `None` if it may still be applied.
@@ -46,8 +41,6 @@ impl Question {
                 let leases = machine.lease_times().map(|(id, ttl, _)| Lease { id: id.0, ttl }).collect();
                 drop(reply.send((machine.state().revision, leases)));
             }
-            Self::WordRequest(reply) => drop(reply.send(machine.word_request())),
-            Self::Word(request, reply) => drop(reply.send(machine.word(&request))),
             Self::CheckLeases(caller, right, reply) => {
                 drop(reply.send(machine.check_lease_caller(&caller, right, None)));
             }

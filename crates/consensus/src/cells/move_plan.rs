@@ -2,18 +2,16 @@
 
 use futures_util::future::{join, try_join, try_join_all};
 use tailwater_api::cells::range_move::Phase;
-use tailwater_api::cells::{
-    Cell, MoveRequest, MovedRange, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span, Table,
-};
+use tailwater_api::cells::{Cell, MoveRequest, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span};
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
-use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot, readable};
+use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot};
 use tailwater_text::size;
 
 use super::inspection::earlier_release;
-use super::refused;
-use super::repair::{Repaired, allows, planned};
-use crate::{ApplyError, Consensus, ProposeError};
+use super::plan::{Repaired, allows, planned};
+use super::{Cells, refused};
+use crate::{ApplyError, ProposeError};
 
 /// What the move costs the clients of the moved keys.
 const PRICE: [&str; 4] = [
@@ -23,7 +21,7 @@ const PRICE: [&str; 4] = [
     "A txn that writes must keep to the keys of one cell.",
 ];
 
-impl Consensus {
+impl Cells {
     /// Begins to move the first of `wanted.spans` that the cell `wanted.name` doesn't own yet.
     pub(super) async fn begin_move(&self, request: &RepairRequest, table: &CellTable, wanted: &Cell) -> Repaired {
         self.check_home()?;
@@ -54,7 +52,7 @@ impl Consensus {
         let span = Some(Span::from(first));
         let begun = RangeMove { span, source: number(*source), target: number(target), ..RangeMove::default() };
         self.step_move(table, Change::Begin(begun)).await?;
-        tracing::info!(keys = describe(first), from = table[*source].name, to = wanted.name, "began a move");
+        tracing::info!(keys = first.describe(), from = table[*source].name, to = wanted.name, "began a move");
         Ok(RepairResponse { move_id: table.message().step + 1, ..plan })
     }
 
@@ -77,7 +75,7 @@ impl Consensus {
             needed += report.bytes;
             plan.push(format!(
                 "Move {} from the cell {} to the cell {to}. Keys: {}, with {}.",
-                describe(range),
+                range.describe(),
                 table[*source].name,
                 report.keys,
                 size::binary(report.bytes)
@@ -99,7 +97,7 @@ impl Consensus {
 
     /// Answers a repeated request for the move that is under way.
     async fn resume_move(&self, request: &RepairRequest, table: &CellTable, open: &OpenMove) -> Repaired {
-        let keys = describe(&open.range);
+        let keys = open.range.describe();
         let line = match open.phase {
             _ if open.is_held => return self.release_copy(request, table, open).await,
             Phase::Cancelled => format!("Wait for the end of the cancelled move of {keys}."),
@@ -121,7 +119,7 @@ impl Consensus {
             format!(
                 "Delete the copy of {} in the cell {other}. The cell {owner} was replaced, so that copy may have \
                  writes that it lacks.",
-                describe(&open.range)
+                open.range.describe()
             ),
             format!("Keys in that copy: {copied}. Keys of that range in the cell {owner}: {owned}."),
             format!(
@@ -139,7 +137,7 @@ impl Consensus {
     pub(super) async fn cancel_move(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
         self.check_home()?;
         let Some(open) = table.open_move() else { return Ok(planned([], false)) };
-        let keys = describe(&open.range);
+        let keys = open.range.describe();
         let source = &table[open.source].name;
         let target = &table[open.target].name;
         match open.phase {
@@ -177,42 +175,5 @@ impl Consensus {
         } else {
             Err(refused("the endpoint runs an earlier release; upgrade all nodes first"))
         }
-    }
-}
-
-/// Adapts the open move in `next` to a repair that replaces the cells in `replaced`. Returns lines for the plan.
-pub(super) fn interrupt_move(before: &CellTable, next: &mut Table, replaced: &[Slot]) -> Vec<String> {
-    let Some((open, moving)) = before.open_move().zip(next.moving.as_mut()) else { return Vec::new() };
-    let keys = describe(&open.range);
-    let mut plan = Vec::new();
-    // A replaced cell may use a version of a key again for another value, which comparing the copies wouldn't show.
-    if !open.is_decided() {
-        moving.set_phase(Phase::Cancelled);
-        moving.reason = "a cell was replaced".into();
-        plan.push(format!("The move of {keys} is cancelled."));
-    }
-    // The old home may have switched the range, and the target may have served it, without the source knowing. Clients
-    // that saw those writes must list again.
-    if open.phase == Phase::Frozen && replaced.contains(&Slot::HOME) && replaced.contains(&open.target) {
-        next.moved.push(MovedRange { span: moving.span.clone(), since: next.version });
-    }
-    if replaced.contains(&open.owner()) && !replaced.contains(&open.other()) {
-        moving.is_held = true;
-        let other = &before[open.other()].name;
-        plan.push(format!(
-            "The cell {other} keeps its copy of {keys} until you run `tailwater cells move --accept-loss`."
-        ));
-    }
-    next.step += 1;
-    plan
-}
-
-/// Names a range for the operator.
-pub(super) fn describe(range: &KeyRange) -> String {
-    let start = readable(range.start());
-    match range {
-        _ if *range == KeyRange::prefixed(range.start().clone()) => format!("the keys that begin with {start}"),
-        KeyRange::Span(_, end) => format!("the keys from {start} up to {}", readable(end)),
-        KeyRange::From(_) | KeyRange::Key(_) => format!("the keys from {start} on"),
     }
 }

@@ -5,8 +5,8 @@ use tailwater_api::cells::{leader_request::Request, move_request::Task, move_ste
 use tailwater_model::{CellTable, KeyRange, Slot};
 
 use super::inspection::{earlier_release, from_cell, unreachable};
-use super::refused;
-use crate::{ApplyError, Consensus, ProposeError};
+use super::{Cells, refused};
+use crate::{ApplyError, ProposeError};
 
 /// Why a request failed.
 pub(super) enum Failure {
@@ -31,7 +31,7 @@ impl From<Failure> for ProposeError {
     }
 }
 
-impl Consensus {
+impl Cells {
     /// Has a cell's leader propose a carry, a seal or a sweep.
     pub(super) async fn propose_at(
         &self,

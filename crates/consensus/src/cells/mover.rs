@@ -12,9 +12,8 @@ use tailwater_model::{CellTable, OpenMove};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::move_calls::Failure;
-use super::move_plan::describe;
-use super::refused;
-use crate::{Consensus, ProposeError};
+use super::{Cells, refused};
+use crate::ProposeError;
 
 /// How long the range may stay frozen before it is thawed.
 const FROZEN_MAX: Duration = Duration::from_secs(1);
@@ -56,10 +55,10 @@ impl Copying {
     }
 }
 
-impl Consensus {
+impl Cells {
     /// Runs until dropped.
     pub(super) async fn drive_moves(&self) {
-        let mut tables = self.table();
+        let mut tables = self.state().table.subscribe();
         let mut copying = None;
         loop {
             let table = tables.borrow_and_update().clone().filter(|_| self.is_home());
@@ -68,7 +67,7 @@ impl Consensus {
                 tables.changed().await.ok();
                 continue;
             };
-            if !self.leads() || self.shared.cells.is_unconfirmed() || open.is_held {
+            if !self.leads() || self.state().is_unconfirmed() || open.is_held {
                 copying = None;
                 sleep(LEADER_POLL).await;
                 continue;
@@ -78,7 +77,7 @@ impl Consensus {
             let problem = match self.advance_move(table, open, copying).await {
                 Ok(()) => None,
                 Err(Failure::Obstacle(reason)) if !open.is_decided() => {
-                    tracing::warn!(keys = describe(&open.range), reason, "cancelling a move between cells");
+                    tracing::warn!(keys = open.range.describe(), reason, "cancelling a move between cells");
                     self.step_move(table, Change::Cancel(reason)).await.err()
                 }
                 Err(failure) => Some(failure.into()),
@@ -182,7 +181,7 @@ impl Consensus {
         }
         let pause_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.note_progress(open, |progress| progress.pause_ms = pause_ms);
-        tracing::info!(keys = describe(&open.range), pause_ms, "the keys of a move are served again");
+        tracing::info!(keys = open.range.describe(), pause_ms, "the keys of a move are served again");
         Ok(())
     }
 
@@ -207,7 +206,7 @@ impl Consensus {
     }
 
     async fn thaw(&self, frozen: &CellTable, open: &OpenMove, reason: String) -> Result<(), ProposeError> {
-        tracing::warn!(keys = describe(&open.range), reason, "a move between cells failed to switch");
+        tracing::warn!(keys = open.range.describe(), reason, "a move between cells failed to switch");
         self.step_move(frozen, Change::Thaw(reason)).await?;
         self.announce(open).await;
         Ok(())
@@ -235,7 +234,7 @@ impl Consensus {
         }
         let swept = self.measure(table, open.other(), &open.range, None).await?;
         self.step_move(table, Change::End(swept)).await?;
-        tracing::info!(keys = describe(&open.range), owner = table[open.owner()].name, "a move has ended");
+        tracing::info!(keys = open.range.describe(), owner = table[open.owner()].name, "a move has ended");
         Ok(())
     }
 
@@ -244,7 +243,7 @@ impl Consensus {
     }
 
     fn note_progress<T>(&self, open: &OpenMove, change: impl FnOnce(&mut MoveProgress) -> T) -> T {
-        let mut progress = self.shared.cells.progress.lock();
+        let mut progress = self.state().progress.lock();
         if progress.id != open.id {
             *progress = counting(open, 0, 0);
         }

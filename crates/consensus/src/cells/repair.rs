@@ -1,34 +1,20 @@
 //! The leader's side of `tailwater cells`. Each action runs its checks and builds a plan for the operator before it
 //! changes anything. Progress isn't stored: after an interruption, repeating the request works out the remaining steps.
 
-use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, RepairRequest, RepairResponse, Retire, Table};
+use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, RepairRequest, Retire, Table};
 use tailwater_api::cells::{leader_request::Request, repair_request::Action, step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, OpenMove, Slot};
 
 use super::distant_revision::check_within_reach;
 use super::inspection::{is_cell, revision_of, table_of, unreachable};
-use super::refused;
-use super::replace::{JUMP, SPREAD, misplaced_archive, one_way};
-use crate::{ApplyError, Consensus, ProposeError};
+use super::plan::{JUMP, Repaired, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
+use super::{Cells, refused};
+use crate::{ApplyError, ProposeError};
 
-pub(super) type Repaired = Result<RepairResponse, ProposeError>;
-
-/// Whether the plan should be carried out.
-pub(super) fn allows(request: &RepairRequest, plan: &RepairResponse) -> Result<bool, ProposeError> {
-    if plan.is_lossy && !request.accept_loss && !request.dry_run {
-        return Err(refused("this operation may lose keys, so it requires --accept-loss; nothing was changed"));
-    }
-    Ok(!request.dry_run)
-}
-
-pub(super) fn planned(plan: impl Into<Vec<String>>, is_lossy: bool) -> RepairResponse {
-    RepairResponse { plan: plan.into(), is_lossy, ..RepairResponse::default() }
-}
-
-impl Consensus {
+impl Cells {
     pub(super) async fn repair(&self, request: RepairRequest) -> Repaired {
-        let _alone = self.shared.cells.repairing.lock().await;
+        let _alone = self.state().repairing.lock().await;
         self.once_confirmed(self.barrier()).await?;
         let table = self.current_table().map(|table| CellTable::clone(&table));
         let table = table.ok_or_else(|| refused("this cluster is a single cell; check --endpoints"))?;
@@ -76,8 +62,9 @@ impl Consensus {
         } else if !found.has_called_back {
             return Err(one_way(cell, home));
         }
-        check_within_reach(self.events.state().revision.0, revision_of(&found))?;
-        misplaced_archive(&self.archive_url(), cell, &found).map_or(Ok(Default::default()), |text| Err(refused(text)))
+        check_within_reach(self.log_state().revision.0, revision_of(&found))?;
+        misplaced_archive(&self.archive_url(), cell, &found.archive)
+            .map_or(Ok(Default::default()), |text| Err(refused(text)))
     }
 
     async fn upgrade(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
@@ -110,7 +97,7 @@ impl Consensus {
             let told = table.all().without(slot).iter().filter(|other| slot.min(*other) == Slot::HOME);
             let contact = found.contact.unwrap_or_default();
             let tell = async |other: Slot| {
-                if table[other].cluster_id == self.shared.config.cluster_id {
+                if table[other].cluster_id == self.config().cluster_id {
                     self.meet(&contact).await
                 } else {
                     let answer = self.ask_cell(&table[other], Request::Contact(contact.clone())).await;
@@ -209,7 +196,7 @@ impl Consensus {
             "Its leases begin to expire. Keep the other cells' clients and gateways away from it.".into(),
         ];
         if let Some(open) = table.open_move().filter(|open| table[open.other()].name == table.message().part) {
-            let copied = super::move_plan::describe(&open.range);
+            let copied = open.range.describe();
             lines.push(format!("Warning: it keeps its copy of {copied}, which may be incomplete or out of date."));
         }
         let plan = planned(lines, false);
@@ -218,8 +205,4 @@ impl Consensus {
         }
         Ok(plan)
     }
-}
-
-pub(super) fn not_serving() -> ProposeError {
-    refused("this cell is detached or wasn't added; point --endpoints at a gateway or at a cell that is serving")
 }

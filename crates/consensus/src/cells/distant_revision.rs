@@ -3,19 +3,19 @@
 //!
 //! The limit is part of apply, so the leader of the new cell proposes several commands that every release accepts.
 
-use tailwater_api::cells::{Attach, Close, Contact, Inspect, Join, Point, Step, Table, step::Change};
+use tailwater_api::cells::{Attach, Contact, Inspect, Join, Point, Step, Table, step::Change};
 use tailwater_model::Revision;
 use tailwater_state::machine::FLOOR_STEP_MAX;
 
-use super::{command, refused};
-use crate::{Consensus, ProposeError};
+use super::{Cells, refused};
+use crate::ProposeError;
 
 /// No cell is raised to a higher revision, so that a faulty node still can't exhaust the revision numbers.
 const TARGET_MAX: i64 = 1 << 53;
 
-impl Consensus {
+impl Cells {
     /// If `step` makes this cell part of a cluster, raises the revision until that cluster's is within reach.
-    pub(in crate::handle) async fn approach_revision(&self, step: &Step) -> Result<(), ProposeError> {
+    pub(crate) async fn approach_revision(&self, step: &Step) -> Result<(), ProposeError> {
         match &step.change {
             Some(Change::Join(join)) if self.attached().is_none() || self.is_home() => {
                 // A cell may join any number of times until it is added.
@@ -32,10 +32,10 @@ impl Consensus {
     }
 
     async fn approach_table(&self, table: &Table, history: u64) -> Result<(), ProposeError> {
-        let cluster_id = self.shared.config.cluster_id;
+        let cluster_id = self.config().cluster_id;
         let Some(own) = table.cells.iter().find(|cell| cell.cluster_id == cluster_id) else { return Ok(()) };
         let steps = self.steps_to(own.since);
-        if steps.is_empty() || history != self.events.state().history.0 {
+        if steps.is_empty() || history != self.log_state().history.0 {
             return Ok(());
         }
         let planned = Inspect { planned: Some(table.clone()), ..Inspect::default() };
@@ -50,14 +50,14 @@ impl Consensus {
             self.step(Change::Meet(Contact { point: Some(point), table: Some(table), ..Contact::default() })).await?;
         }
         for floor in steps {
-            self.propose_above(Revision(floor), None, command(Change::Close(Close {}))).await?;
+            self.raise_revision(Revision(floor)).await?;
         }
         Ok(())
     }
 
     /// Returns the revisions to pass on the way to `target`. There are none if one command can reach it.
     fn steps_to(&self, target: i64) -> Vec<i64> {
-        let current = self.events.state().revision.0;
+        let current = self.log_state().revision.0;
         let steps = (1..).map(|count| current.saturating_add(count * FLOOR_STEP_MAX));
         steps.take_while(|step| *step < target && target <= TARGET_MAX).collect()
     }

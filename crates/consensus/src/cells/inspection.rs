@@ -6,9 +6,9 @@ use futures_util::future::{join_all, try_join_all};
 use tailwater_api::cells::{Cell, Inspect, Inspected, Links, leader_request::Request, step::Change};
 use tailwater_model::{CellTable, Slot};
 
-use super::{command, refused};
+use super::{Cells, command, refused};
 use crate::plane::Proposal;
-use crate::{ApplyError, Consensus, ProposeError};
+use crate::{ApplyError, ProposeError};
 
 /// The status of all cells at one moment.
 pub(super) struct Inspection {
@@ -51,7 +51,7 @@ impl Inspection {
     }
 }
 
-impl Consensus {
+impl Cells {
     /// Reports this cell's status to the leader that is running a repair.
     pub(super) async fn inspect(&self, request: Inspect) -> Result<Inspected, ProposeError> {
         self.once_confirmed(self.barrier()).await?;

@@ -12,8 +12,8 @@ use tailwater_eventlog::EventLog;
 use tailwater_model::{Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, LiveChunk, Revision};
 use tailwater_state::machine::{MOVES_LEVEL, RangeCopy};
 
-use super::refused;
-use crate::{ApplyError, Consensus, ProposeError};
+use super::{Cells, refused};
+use crate::{ApplyError, ProposeError};
 
 /// The size of the keys and values in one carry. It bounds how long a carry delays the target's other writes.
 const CARRY_BYTES: usize = 1 << 20;
@@ -26,7 +26,7 @@ const RESERVED_PART: u64 = 10;
 
 type Answered = Result<MoveResponse, ProposeError>;
 
-impl Consensus {
+impl Cells {
     pub(super) async fn do_move_task(&self, MoveRequest { step, version, task }: MoveRequest) -> Answered {
         self.once_confirmed(self.barrier()).await?;
         // A cluster that is about to be added has no table yet, and is asked with step 0.
@@ -67,8 +67,7 @@ impl Consensus {
     }
 
     fn room_for_carries(&self) -> Option<u64> {
-        let quota = self.shared.config.quota_bytes;
-        (quota > 0).then(|| (quota - quota / RESERVED_PART).saturating_sub(self.events.space().counted))
+        self.space().map(|(counted, quota)| (quota - quota / RESERVED_PART).saturating_sub(counted))
     }
 
     async fn report_copy(&self, Measure { span, base }: Measure) -> Answered {
@@ -84,7 +83,7 @@ impl Consensus {
 
     async fn read_keys(&self, mut span: Span) -> Answered {
         // Read the revision first, so that every later change is either in the keys or above that revision.
-        let next = Some(EventPlace { revision: self.events.state().revision.next().0, sub: 0 });
+        let next = Some(EventPlace { revision: self.log_state().revision.next().0, sub: 0 });
         let range = KeyRange::from(&span);
         let live = self.read_log(move |log| Ok(cut(log.live(&range, None, CARRY_BYTES, None)?))).await?;
         if let Some(last) = live.resume_after {
@@ -98,7 +97,7 @@ impl Consensus {
         let range = KeyRange::from(&span.unwrap_or_default());
         let EventPlace { revision, sub } = from.unwrap_or_default();
         let from = HistoryPoint { revision: Revision(revision), sub };
-        let to = self.events.state().revision;
+        let to = self.log_state().revision;
         if from.revision > to {
             let next = Some(EventPlace { revision, sub });
             return Ok(MoveResponse { carry: Some(Carry::default()), next, ..MoveResponse::default() });
@@ -170,22 +169,6 @@ impl Consensus {
         let Some(swept) = swept else { return Ok(MoveResponse::default()) };
         let keys_left = self.read_machine(move |machine| machine.range_copy().count(&swept.range)).await?;
         Ok(MoveResponse { keys_left, ..MoveResponse::default() })
-    }
-
-    /// Reads from the disk without holding up the thread that also handles heartbeats.
-    async fn read_log<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&EventLog) -> Result<T, HistoryError> + Send + 'static,
-    ) -> Result<T, ProposeError> {
-        let log = self.events.clone();
-        // A simulation has no threads.
-        let has_threads = self.threads.lock().is_some();
-        let result = if has_threads {
-            tokio::task::spawn_blocking(move || read(&log)).await.map_err(|_| ProposeError::Stopped)?
-        } else {
-            read(&log)
-        };
-        result.map_err(|error| refused(format!("its keys can't be read: {error}")))
     }
 }
 

@@ -4,34 +4,25 @@
 //! ranges without a cell, but never leaves a range assigned to two cells.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, RepairRequest, RepairResponse, Table};
-use tailwater_api::cells::{repair_request::Action, step::Change};
+use tailwater_api::cells::{MovedRange, range_move::Phase, repair_request::Action, step::Change};
 use tailwater_model::{CellTable, Slot};
 
 use super::distant_revision::check_within_reach;
 use super::inspection::{Inspection, revision_of, table_of};
-use super::move_plan::interrupt_move;
-use super::refused;
-use super::repair::{allows, not_serving, planned};
-use crate::{Consensus, ProposeError};
+use super::plan::{JUMP, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
+use super::{Cells, refused};
+use crate::ProposeError;
 
-/// How far revisions jump in a repair. A lost cell may have sent its clients revisions that no other cell has seen, so
-/// the jump must go well past those.
-pub(super) const JUMP: i64 = 1_000_000_000;
 /// The revision jump when all cells are lost. It is larger, because there may have been many repairs since they were
 /// backed up.
 const JUMP_OF_ALL: i64 = 1000 * JUMP;
-/// How long a new table of cells takes to reach the gateways, which poll twice a second. Until then they would still
-/// route to a lost cell that comes back online.
-pub(super) const SPREAD: Duration = Duration::from_millis(750);
-
 /// The cells' responses, by slot.
 type Answers = BTreeMap<Slot, Inspected>;
 
-impl Consensus {
+impl Cells {
     pub(super) async fn replace(
         &self,
         request: &RepairRequest,
@@ -131,7 +122,7 @@ impl Consensus {
         let leases: Vec<_> = leases.copied().collect();
         // Attach this cell first, because the request can only be retried through a cell that is serving.
         let mut new: Vec<_> = new.iter().collect();
-        new.sort_by_key(|(slot, _)| next.cells[slot.0].cluster_id != self.shared.config.cluster_id);
+        new.sort_by_key(|(slot, _)| next.cells[slot.0].cluster_id != self.config().cluster_id);
         for (slot, found) in new {
             let history = found.contact.as_ref().and_then(|contact| contact.point).unwrap_or_default().history;
             let leases = if *slot == Slot::HOME { leases.clone() } else { Vec::new() };
@@ -245,7 +236,7 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
                 "Warning: these members aren't responding, and may have different or newer data: {absent}."
             ));
         }
-        let misplaced = misplaced_archive(&home.archive, cell, found).filter(|_| *slot != Slot::HOME);
+        let misplaced = misplaced_archive(&home.archive, cell, &found.archive).filter(|_| *slot != Slot::HOME);
         plan.extend(misplaced.map(|text| format!("Warning: {text}.")));
     }
     if new.contains_key(&Slot::HOME) && !kept.is_empty() {
@@ -258,18 +249,29 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
     planned(plan, is_lossy)
 }
 
-/// Returns an error message if the archive at `home_url` wouldn't cover a new cell.
-pub(super) fn misplaced_archive(home_url: &str, cell: &Cell, found: &Inspected) -> Option<String> {
-    let wanted = format!("{home_url}/{}", CellTable::archive_folder(&cell.name));
-    (!home_url.is_empty() && found.archive != wanted)
-        .then(|| format!("the cluster has an archive, so start the nodes of {} with --archive={wanted}", cell.name))
-}
-
-pub(super) fn one_way(from: &Cell, to: &Cell) -> ProposeError {
-    refused(format!(
-        "the cell {} can't reach the cell {} at {}; check the firewall and the peer certificates",
-        from.name,
-        to.name,
-        to.peer_urls.join(",")
-    ))
+/// Adapts the open move in `next` to a repair that replaces the cells in `replaced`. Returns lines for the plan.
+fn interrupt_move(before: &CellTable, next: &mut Table, replaced: &[Slot]) -> Vec<String> {
+    let Some((open, moving)) = before.open_move().zip(next.moving.as_mut()) else { return Vec::new() };
+    let keys = open.range.describe();
+    let mut plan = Vec::new();
+    // A replaced cell may use a version of a key again for another value, which comparing the copies wouldn't show.
+    if !open.is_decided() {
+        moving.set_phase(Phase::Cancelled);
+        moving.reason = "a cell was replaced".into();
+        plan.push(format!("The move of {keys} is cancelled."));
+    }
+    // The old home may have switched the range, and the target may have served it, without the source knowing. Clients
+    // that saw those writes must list again.
+    if open.phase == Phase::Frozen && replaced.contains(&Slot::HOME) && replaced.contains(&open.target) {
+        next.moved.push(MovedRange { span: moving.span.clone(), since: next.version });
+    }
+    if replaced.contains(&open.owner()) && !replaced.contains(&open.other()) {
+        moving.is_held = true;
+        let other = &before[open.other()].name;
+        plan.push(format!(
+            "The cell {other} keeps its copy of {keys} until you run `tailwater cells move --accept-loss`."
+        ));
+    }
+    next.step += 1;
+    plan
 }

@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use tailwater_api::cells::{Cell, Close, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
+use tailwater_api::cells::{Cell, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
 use tailwater_api::cells::{leader_request::Request, step::Change};
 use tailwater_model::{CellTable, MemberId, Revision, Slot, Slots};
 use tailwater_state::machine::{REPAIRS_LEVEL, Verdict};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::command;
-use crate::{ApplyError, Consensus, ProposeError, plane};
+use super::Cells;
+use crate::{ApplyError, ProposeError, plane};
 
 const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of rounds between saves of the other cells' log positions. A new leader only knows the saved positions.
@@ -20,17 +20,16 @@ const STORING_ROUNDS: usize = 20;
 /// and to waiting clients.
 const UNCONFIRMED_PAUSE: Duration = Duration::from_millis(20);
 
-impl Consensus {
-    /// Contacts the other cells periodically while this member is the leader. The home's leader also drives moves.
-    /// Runs until dropped.
-    pub async fn contact_cells(&self) {
-        drop(self.table().wait_for(Option::is_some).await);
+impl Cells {
+    /// See [`crate::Consensus::contact_cells`].
+    pub(crate) async fn contact_cells(&self) {
+        drop(self.state().table.subscribe().wait_for(Option::is_some).await);
         // A repair uses the same timeout to decide that a cell is lost.
         let pause_max = self.contact_timeout();
-        let _until_dropped = super::Finally(|| self.shared.cells.ignore_pauses());
+        let _until_dropped = super::Finally(|| self.state().ignore_pauses());
         let notice_pauses = async {
             loop {
-                self.shared.cells.note_running(pause_max);
+                self.state().note_running(pause_max);
                 sleep(pause_max / 4).await;
             }
         };
@@ -38,24 +37,24 @@ impl Consensus {
     }
 
     fn contact_timeout(&self) -> Duration {
-        self.shared.config.request_timeout / 3
+        self.config().request_timeout / 3
     }
 
     async fn contact_rounds(&self) {
-        let cells = &self.shared.cells;
+        let cells = self.state();
         let mut unled = Instant::now();
         for round in 0.. {
-            let (leader, is_first) = (self.shared.status.lock().leader, cells.is_unconfirmed());
-            if leader == MemberId(0) || leader == self.member_id() {
+            let (leader, is_first) = (self.leader(), cells.is_unconfirmed());
+            if leader == MemberId(0) || leader == self.config().member_id {
                 unled = Instant::now();
             }
-            let is_confirmed = if leader == self.member_id() {
+            let is_confirmed = if leader == self.config().member_id {
                 let done = self.contact_round(round, is_first).await;
                 done.inspect_err(|error| tracing::debug!(%error, "failed to contact the other cells")).is_ok()
             } else {
                 *cells.links.lock() = Links::default();
                 // By this time, the leader must have finished its first round of contacts.
-                unled.elapsed() > self.shared.config.request_timeout
+                unled.elapsed() > self.config().request_timeout
             };
             cells.unconfirmed.fetch_and(!(is_first && is_confirmed), Ordering::Release);
             sleep(if cells.is_unconfirmed() { UNCONFIRMED_PAUSE } else { CONTACT_INTERVAL }).await;
@@ -64,12 +63,12 @@ impl Consensus {
 
     /// Delays a client's call until the first round of contacts after a start or pause has finished. By then, a cell
     /// that was rolled back or replaced will have detached.
-    pub(in crate::handle) async fn once_confirmed<T>(
+    pub(crate) async fn once_confirmed<T>(
         &self,
         call: impl Future<Output = Result<T, ProposeError>>,
     ) -> Result<T, ProposeError> {
-        let deadline = Instant::now() + self.shared.config.request_timeout;
-        while self.shared.cells.is_unconfirmed() {
+        let deadline = Instant::now() + self.config().request_timeout;
+        while self.state().is_unconfirmed() {
             if !self.leads() || Instant::now() > deadline {
                 return Err(ProposeError::NoLeader);
             }
@@ -81,7 +80,7 @@ impl Consensus {
     async fn contact_round(&self, round: usize, is_first: bool) -> Result<(), ProposeError> {
         self.barrier().await?;
         let Some((table, own)) = self.attached().filter(|(table, _)| table.has_several()) else { return Ok(()) };
-        let cells = &self.shared.cells;
+        let cells = self.state();
         let mut links = Links::default();
         let slots = if own == Slot::HOME || is_first { table.all() } else { self.partners(&table, round) };
         let asked = slots.without(own).iter().map(async |slot| (slot, self.contact(&table[slot]).await));
@@ -105,7 +104,7 @@ impl Consensus {
         if self.current_table().is_some_and(|now| now == table) {
             *cells.links.lock() = links;
         }
-        if round.is_multiple_of(STORING_ROUNDS) && self.shared.level.load(Ordering::Relaxed) >= REPAIRS_LEVEL {
+        if round.is_multiple_of(STORING_ROUNDS) && self.status().format_level >= REPAIRS_LEVEL {
             let points = table.cells().iter().filter_map(|cell| self.last_point(cell, None)).collect();
             self.step(Change::Remember(Points { points })).await?;
         }
@@ -115,7 +114,7 @@ impl Consensus {
     /// Returns the cells to contact: the home cell and, while it is unavailable, one other cell in rotation, which may
     /// know of a new home cell.
     fn partners(&self, table: &CellTable, round: usize) -> Slots {
-        let links = self.shared.cells.links.lock();
+        let links = self.state().links.lock();
         let home = &table[Slot::HOME].name;
         let is_away = links.silent.contains(home) || links.strangers.contains_key(home);
         let other = table.all().iter().nth(round % table.all().iter().count()).filter(|_| is_away);
@@ -123,9 +122,9 @@ impl Consensus {
     }
 
     /// Whether the home cell didn't answer this leader's last contact.
-    pub(in crate::handle) fn is_home_silent(&self) -> bool {
+    pub(crate) fn is_home_silent(&self) -> bool {
         let Some(table) = self.current_table() else { return false };
-        self.shared.cells.links.lock().silent.contains(&table[Slot::HOME].name)
+        self.state().links.lock().silent.contains(&table[Slot::HOME].name)
     }
 
     /// Contacts another cell. Fails only on a local error; an unreachable cell yields `Answer::Silent`.
@@ -170,40 +169,22 @@ impl Consensus {
             told.table.as_ref().is_some_and(|its| its.id == own.id() && its.detached().refusal().is_none())
         };
         let floor = Revision(told.revision);
-        if floor > self.events.state().revision
-            && !self.archive_url().is_empty()
-            && self.attached().is_some_and(is_ours)
-        {
-            self.propose_above(floor, None, command(Change::Close(Close {}))).await?;
+        if floor > self.log_state().revision && !self.archive_url().is_empty() && self.attached().is_some_and(is_ours) {
+            self.raise_revision(floor).await?;
         }
         Ok(())
     }
 
     /// Returns the later of a cell's `stored` log point and the last one that this member received from the cell.
     pub(super) fn last_point(&self, cell: &Cell, stored: Option<Point>) -> Option<Point> {
-        let heard = self.shared.cells.points.lock().get(&(cell.cluster_id, cell.since)).copied();
+        let heard = self.state().points.lock().get(&(cell.cluster_id, cell.since)).copied();
         heard.into_iter().chain(stored).max_by_key(|point| point.position)
     }
 
     pub(super) fn links(&self) -> Result<Links, ProposeError> {
-        let links = self.leads().then(|| self.shared.cells.links.lock().clone()).ok_or(ProposeError::NoLeader)?;
-        let progress = Some(self.shared.cells.progress.lock().clone()).filter(|progress| progress.id != 0);
+        let links = self.leads().then(|| self.state().links.lock().clone()).ok_or(ProposeError::NoLeader)?;
+        let progress = Some(self.state().progress.lock().clone()).filter(|progress| progress.id != 0);
         Ok(Links { archive: self.archive_url(), absent: self.absent_members(), progress, ..links })
-    }
-
-    pub(super) fn absent_members(&self) -> Vec<String> {
-        let silent = self.shared.health.lock().as_ref().map(|health| health.silent_ticks.clone()).unwrap_or_default();
-        let is_absent =
-            |id| silent.iter().any(|(other, ticks)| *other == id && *ticks > self.shared.config.election_ticks as u64);
-        self.shared
-            .cell
-            .lock()
-            .members
-            .iter()
-            .filter(|member| is_absent(member.id))
-            // A member that has never started has no name yet.
-            .map(|member| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() })
-            .collect()
     }
 
     /// Sends a request to a cell's leader. A leader running an earlier release responds to unknown requests with
@@ -214,7 +195,7 @@ impl Consensus {
             Request::Moving(it) => it.task.is_some(),
             _ => false,
         };
-        let patience = if is_slow { self.shared.config.request_timeout } else { self.contact_timeout() };
+        let patience = if is_slow { self.config().request_timeout } else { self.contact_timeout() };
         let leader = self.dial(cell).ok_or(ProposeError::Timeout)?;
         let asking = leader.ask_leader(plane::Request::Cells(LeaderRequest { request: Some(request) }.into()));
         Ok(*Box::try_from(timeout(patience, asking).await.map_err(|_| ProposeError::Timeout)??)?)

@@ -8,24 +8,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::refused;
-use crate::{Consensus, ProposeError};
+use super::{Cells, refused};
+use crate::ProposeError;
 
 /// How long a node counts as running after its last call.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
-impl Consensus {
+impl Cells {
     /// Records a call from a node whose release doesn't support moves.
-    #[doc(hidden)]
-    pub fn note_older_node(&self, address: IpAddr) {
-        let mut seen = self.shared.cells.older_nodes.lock();
+    pub(crate) fn note_older_node(&self, address: IpAddr) {
+        let mut seen = self.state().older_nodes.lock();
         seen.retain(|_, at| at.elapsed() < REMEMBERED);
         seen.insert(address, Instant::now());
     }
 
     /// Fails if such a node has called recently. It doesn't send its name, so the error has its address.
     pub(super) fn check_no_older_nodes(&self) -> Result<(), ProposeError> {
-        let seen = self.shared.cells.older_nodes.lock();
+        let seen = self.state().older_nodes.lock();
         let recent = seen.iter().filter(|(_, at)| at.elapsed() < REMEMBERED);
         let addresses: Vec<_> = recent.map(|(address, _)| address.to_string()).collect();
         if addresses.is_empty() {
