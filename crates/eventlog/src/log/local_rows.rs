@@ -50,6 +50,10 @@ impl EventLog {
 /// Writes the allowance just before the flush of position `flushed`.
 pub(super) fn write_allowance(log: &Generation, flushed: Position) -> Result<(), StorageError> {
     let Some(bytes) = *log.allowance.lock() else { return Ok(()) };
+    // A store that has had no write must stay empty. With any other row, it would seem to have lost its counters.
+    if read(&log.engine, format::NUMBERS_KEY)?.is_none() {
+        return Ok(());
+    }
     write(&log.engine, format::ALLOWANCE_KEY, Some(format::encode_allowance(flushed, bytes)))
 }
 
@@ -71,4 +75,21 @@ fn write(engine: &Engine, key: &[u8], value: Option<Vec<u8>>) -> Result<(), Stor
         None => batch.delete_cf(engine.family(Family::State), key),
     }
     engine.write(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::log::tests::Writer;
+
+    /// A member flushes when it is stopped, even if it is still waiting for its first leader.
+    #[test]
+    fn a_store_that_was_flushed_before_its_first_write_opens_again() {
+        let home = tempfile::tempdir().unwrap();
+        for _ in 0..2 {
+            let log = Writer::open(&home.path().join("state")).log;
+            assert_eq!(log.allowance(), None);
+            log.set_allowance(0);
+            log.flush().unwrap();
+        }
+    }
 }
