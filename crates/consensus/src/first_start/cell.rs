@@ -116,8 +116,9 @@ fn replace(this: &Member, group: &GroupView, own: &Own) -> String {
     let without_leader = match group.leader {
         Some(_) => "",
         None => {
-            ". These commands need a leader, and there is none: start the other members first. If most of them have \
-             lost their data, start a member that still has its data with --force-new-cluster"
+            ". These commands need a leader, and there is none: start the other members first. If you are restoring a \
+             backup, stop the members that still have their old data, and move that away. If most members have lost \
+             their data, start a member that still has its data with --force-new-cluster"
         }
     };
     format!(

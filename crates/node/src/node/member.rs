@@ -39,8 +39,15 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 /// background.
 const ARCHIVE_CHECK_MAX: Duration = Duration::from_secs(5);
 
-const RESTORED_APART: &str = "the members were restored from different backups, or each with --bump-revision=auto; keep \
-                              one member's data directory, and empty the others";
+/// Says what to do about members that weren't restored alike.
+fn restored_apart(consensus: &Consensus) -> String {
+    let own = if consensus.log_history().restored.is_empty() { "was never restored" } else { "comes from a restore" };
+    format!(
+        "the members were restored from different backups, or each with --bump-revision=auto; keep the data directory \
+         that you restored last, and move the others away. This member's data {own}, and is at revision {}",
+        consensus.event_log().state().revision
+    )
+}
 
 /// Logs a warning every few seconds while this member has no leader, until the returned handle is dropped.
 fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &str) -> AbortOnDropHandle<()> {
@@ -59,7 +66,7 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
             let raft_term = status.term.0;
             let raft_index = status.committed.max(status.applied.0);
             let is_restored_apart = consensus.diverged_peers().iter().any(|peer| peer.difference == Difference::Backup);
-            match is_restored_apart.then(|| RESTORED_APART.to_owned()).or_else(&unreached) {
+            match is_restored_apart.then(|| restored_apart(&consensus)).or_else(&unreached) {
                 Some(remedy) => tracing::warn!(raft_term, raft_index, "waiting for a leader: {remedy}"),
                 None => tracing::warn!(
                     others,

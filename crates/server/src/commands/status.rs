@@ -27,7 +27,8 @@ const PATIENCE_FOR_HINTS: Duration = Duration::from_secs(2);
 const NODES_MAX: usize = 4096;
 /// Skips the `non_learner` check, because learners are shown with their own state.
 const READYZ: &str = "/readyz?exclude=non_learner";
-const NOSPACE: &str = "NOSPACE is raised, so writes are refused. See \"NOSPACE\" in docs/operating/runbook.md";
+const NOSPACE: &str = "NOSPACE is raised, so writes are refused. `tailwater alarm list` shows whose alarm it is; \
+                       a member that is down can't end its own. See \"NOSPACE\" in docs/operating/runbook.md";
 
 /// Flags of `tailwater status`.
 #[derive(Clone, Debug, Args)]

@@ -67,7 +67,10 @@ fn trouble(
     if let Some(alarm) = told.alarms.first() {
         return found(
             alarm,
-            &format!("it has the alarm {alarm}; `tailwater cells show -w endpoints` lists the members of all cells"),
+            &format!(
+                "it has the alarm {alarm}; see \"{alarm}\" in docs/operating/runbook.md. `tailwater cells show -w \
+                 endpoints` lists the members of all cells"
+            ),
         );
     }
     let own = told.links.as_ref()?;

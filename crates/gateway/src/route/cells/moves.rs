@@ -52,7 +52,8 @@ impl Gateway {
         }
         let text = format!(
             "tailwater: the home cell can't reach the cell {name} at its client URLs; check the \
-             --advertise-client-urls of its nodes, the firewall and the certificates"
+             --advertise-client-urls of its nodes, the firewall and the certificates. If it has just started, try \
+             again"
         );
         Err(Fault::Other(Code::FailedPrecondition, text))
     }
