@@ -8,6 +8,12 @@ pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compac
 pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
 /// The lease has expired or never existed.
 pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
+/// A lease with the requested ID exists.
+#[doc(hidden)]
+pub const LEASE_EXISTS: &str = "etcdserver: lease already exists";
+/// The request exceeds `--max-request-bytes`.
+#[doc(hidden)]
+pub const REQUEST_TOO_LARGE: &str = "etcdserver: request is too large";
 /// The server is overloaded.
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 /// The server is shutting down.

@@ -30,6 +30,7 @@ mod frame;
 mod freshness;
 mod history;
 mod load;
+mod lock;
 pub mod metrics;
 mod priority;
 mod range;
@@ -57,6 +58,8 @@ pub use frame::Frame;
 pub use freshness::{Freshness, FreshnessReport};
 pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
+#[doc(hidden)]
+pub use lock::Lock;
 pub use priority::Background;
 pub use range::{KeyRange, readable};
 pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};

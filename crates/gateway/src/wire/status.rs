@@ -145,13 +145,13 @@ faults! {
     /// No such lease.
     LeaseNotFound => NotFound, errors::LEASE_NOT_FOUND;
     /// The requested lease ID is already in use.
-    LeaseExists => FailedPrecondition, "etcdserver: lease already exists";
+    LeaseExists => FailedPrecondition, errors::LEASE_EXISTS;
     /// The TTL exceeds 9,000,000,000 s.
     LeaseTtlTooLarge => OutOfRange, "etcdserver: too large lease TTL";
     /// The client cancelled the watch stream.
     WatchCanceled => Canceled, "etcdserver: watch canceled";
     /// The request exceeds `--max-request-bytes`.
-    RequestTooLarge => InvalidArgument, "etcdserver: request is too large";
+    RequestTooLarge => InvalidArgument, errors::REQUEST_TOO_LARGE;
     /// The server is overloaded. etcd's table says ResourceExhausted, but its server returns the client-side error
     /// value, which is sent as Unknown.
     TooManyRequests => Unknown, errors::TOO_MANY_REQUESTS;

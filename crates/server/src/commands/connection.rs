@@ -141,6 +141,12 @@ pub(crate) fn reason(error: &Error) -> String {
     }
 }
 
+/// Reduces a client's error to its [`reason`].
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+pub(crate) fn plain(error: Error) -> anyhow::Error {
+    anyhow::Error::msg(reason(&error))
+}
+
 fn is_named(flags: &ClusterFlags) -> bool {
     flags.endpoints.is_some() || flags.discovery_srv.is_some()
 }

@@ -1,35 +1,39 @@
-//! `tailwater history`: shows the versions of a key since the last compaction, by watching from an earlier revision.
+//! `tailwater history`: shows the versions of a key, or the deletes under a prefix, since the last compaction.
 
+mod deletes;
 mod kubernetes;
+pub(super) mod replay;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_client::{Client, Error, api};
+use tailwater_client::{Error, api};
 use tailwater_text::size;
-use tokio::time::{Instant, timeout};
 
+use self::replay::replay;
 use super::connection::{self, Purpose};
 use super::print::{escaped, remark, say};
 use crate::commands::connection::flags::ClusterFlags;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between progress requests. They are repeated because a server only responds once the watch has caught up.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a server may spend searching its history without responding.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(super) const AFTER_A_MOVE: &str = "If some of these keys have moved between cells, the others may have more history; \
+    choose them by their own prefixes";
+const BACKUPS: &str = "use a snapshot, or `tailwater archive history` and `tailwater archive diff`";
 
 /// Flags of `tailwater history`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KeyHistoryFlags {
     /// The key
-    #[arg(value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
-    name: String,
+    #[arg(value_name = "KEY", required_unless_present = "prefix", value_parser = NonEmptyStringValueParser::new())]
+    name: Option<String>,
+    /// List the deleted keys that begin with this text, or with KEY, and the revision before the first of them went
+    #[arg(long, num_args = 0..=1, conflicts_with = "values", value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<Vec<String>>,
     /// Also print the values
     #[arg(long)]
     values: bool,
@@ -77,16 +81,24 @@ pub(crate) fn run(flags: &KeyHistoryFlags) -> ExitCode {
 }
 
 async fn history(flags: &KeyHistoryFlags) -> anyhow::Result<()> {
+    let [name] = Vec::from_iter(flags.name.iter().chain(flags.prefix.iter().flatten()))[..] else {
+        bail!("specify one key, or one prefix");
+    };
     let connection = connection::open(&flags.cluster, Purpose::Read).await?;
     connection::check_one_cluster(&connection).await?;
     let client = connection.builder(CALL_TIMEOUT).build()?;
-    let key = Bytes::from(flags.name.clone());
+    let key = Bytes::from(name.clone());
     let failed = |error: Error| anyhow!("{}: {}", connection.urls().join(","), connection::reason(&error));
     let read = |revision| client.range(api::RangeRequest { key: key.clone(), revision, ..Default::default() });
     let newest = read(0).await.map_err(failed)?.header.unwrap_or_default().revision;
+    if flags.prefix.is_some() {
+        super::prefix::warn([name]);
+        return deletes::show(&client, key, newest).await;
+    }
     let mut printer = Printer { shows_values: flags.values, ..Printer::default() };
     let mut oldest = 1;
-    while let Some(compacted) = replay(&client, &key, oldest..=newest, &mut printer).await? {
+    let watch = api::WatchCreateRequest { key: key.clone(), ..Default::default() };
+    while let Some(compacted) = replay(&client, &watch, oldest..=newest, |version, _| printer.print(version)).await? {
         oldest = compacted;
         for version in &read(compacted).await.map_err(failed)?.kvs {
             printer.print(version)?;
@@ -101,39 +113,11 @@ async fn history(flags: &KeyHistoryFlags) -> anyhow::Result<()> {
     if oldest > 1 {
         remark(&format!("The history before revision {oldest} is compacted."));
     }
-    printer
-        .before_deletion
-        .map_or(Ok(()), |before| say(&format!("Revision {before} is the last before it was deleted.")))
-}
-
-/// Prints the versions in `revisions`. If the start of the range has been compacted, returns the compacted revision.
-async fn replay(
-    client: &Client,
-    key: &Bytes,
-    revisions: std::ops::RangeInclusive<i64>,
-    printer: &mut Printer,
-) -> anyhow::Result<Option<i64>> {
-    let start_revision = *revisions.start();
-    let mut watch = client.watch(api::WatchCreateRequest { key: key.clone(), start_revision, ..Default::default() });
-    let mut heard = Instant::now();
-    loop {
-        let Ok(answer) = timeout(PROGRESS_INTERVAL, watch.next()).await else {
-            ensure!(heard.elapsed() < SILENCE_MAX, "timed out waiting for a watch response from the cluster");
-            watch.request_progress();
-            continue;
-        };
-        let answer = answer?.context("the cluster closed the watch stream")?;
-        if answer.compact_revision > start_revision {
-            return Ok(Some(answer.compact_revision));
-        }
-        ensure!(!answer.canceled, "the cluster cancelled the watch: {}", answer.cancel_reason);
-        heard = Instant::now();
-        for version in answer.events.iter().filter_map(|event| event.kv.as_ref()) {
-            printer.print(version)?;
-        }
-        let progress = answer.header.filter(|_| answer.events.is_empty()).map_or(0, |header| header.revision);
-        if progress.max(printer.last) >= *revisions.end() {
-            return Ok(None);
-        }
-    }
+    let Some(before) = printer.before_deletion.filter(|before| *before >= oldest) else {
+        ensure!(printer.is_alive, "{key} was deleted, and the revisions before that are compacted; {BACKUPS}");
+        return Ok(());
+    };
+    say(&format!("Revision {before} is the last before it was deleted."))?;
+    remark("Other keys may have been deleted earlier; --prefix lists them.");
+    Ok(())
 }

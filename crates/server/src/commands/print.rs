@@ -19,12 +19,20 @@ pub(super) fn say(line: &str) -> anyhow::Result<()> {
 }
 
 pub(super) fn say_difference(key: &[u8], difference: Difference) -> anyhow::Result<()> {
-    let sign = match difference {
+    say(&format!("{} {}", sign(difference), escaped(key)))
+}
+
+pub(super) fn sign(difference: Difference) -> char {
+    match difference {
         Difference::Added => '+',
         Difference::Changed => '~',
         Difference::Deleted => '-',
-    };
-    say(&format!("{sign} {}", escaped(key)))
+    }
+}
+
+/// Returns what follows a key in a list if it has a lease.
+pub(super) fn lease_mark(lease: i64) -> String {
+    if lease == 0 { String::new() } else { format!("  (lease {lease:016x})") }
 }
 
 /// Formats a key or a value as one line, escaped so that a terminal doesn't interpret it.

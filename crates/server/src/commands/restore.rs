@@ -1,22 +1,38 @@
 //! `tailwater restore`: finds the earlier state of some keys, which `put_back` then writes.
 
 pub(crate) mod flags;
+mod origin;
+pub(super) mod plan;
 pub(super) mod put_back;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use tailwater_api::errors::COMPACTED;
-use tailwater_model::{CellTable, OpenMove, Revision, Scope};
+use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope};
 use tailwater_node::telemetry::{self, LogConfig};
 use tailwater_snapshot::{Change, Shape};
+use tokio::time::timeout;
 
-use self::put_back::{Earlier, PutBack, Version};
+use self::origin::Origin;
+use self::plan::Version;
+use self::put_back::{Earlier, PutBack};
+use super::connection::plain;
+use super::history::AFTER_A_MOVE;
+use super::history::replay::replay_all;
 use super::print::remark;
 use super::snapshot::UNKNOWN_TTL;
 use crate::commands::restore::flags::PutBackFlags;
+
+/// How long the search for earlier deletes may delay a restore.
+const SEARCH_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the command.
 pub(crate) fn run(flags: &PutBackFlags) -> ExitCode {
@@ -30,12 +46,21 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
         return Box::pin(super::archive::put_back(flags)).await;
     }
     let put_back = PutBack::connect(&flags.keys, &flags.cluster).await?;
-    let earlier = match (&flags.snapshot, flags.revision) {
-        (Some(path), revision) => of_snapshot(path, revision, &put_back.scope, flags.keys.missing)?,
-        (None, Some(revision)) => of_history(&put_back, revision).await?,
+    let plan = match (&flags.snapshot, flags.revision) {
+        (Some(path), revision) => {
+            let (earlier, origin) = of_snapshot(path, revision, &put_back.scope, flags.keys.missing)?;
+            let plan = put_back.preview(earlier).await?;
+            origin.warn_if_foreign(&put_back, &plan).await;
+            plan
+        }
+        (None, Some(revision)) => {
+            let earlier = of_history(&put_back, revision).await?;
+            let deleted = deleted_until(&put_back, &flags.keys.prefix, revision).await;
+            put_back.preview(Earlier { deleted, ..earlier }).await?
+        }
         (None, None) => bail!("--time requires --archive"),
     };
-    put_back.finish(&put_back.preview(earlier).await?).await
+    put_back.finish(&plan).await
 }
 
 async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Earlier> {
@@ -43,13 +68,42 @@ async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Ear
     let read = put_back.each_key(revision, |found| drop(keys.insert(found.key.clone(), found.into()))).await;
     ensure!(
         !read.as_ref().is_err_and(|error| error.reason() == COMPACTED),
-        "the cluster has compacted revision {revision}; use --snapshot or --archive to restore the keys from a backup"
+        "the cluster has compacted revision {revision}; use --snapshot or --archive to restore the keys from a backup. \
+         {AFTER_A_MOVE}"
     );
-    read.with_context(|| format!("cannot read revision {revision}"))?;
-    Ok(Earlier { name: format!("revision {revision}"), keys, ttls: BTreeMap::new(), incomplete: None })
+    read.map_err(plain).with_context(|| format!("cannot read revision {revision}"))?;
+    Ok(Earlier { name: format!("revision {revision}"), keys, ..Earlier::default() })
 }
 
-fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: bool) -> anyhow::Result<Earlier> {
+/// See [`Earlier::deleted`].
+async fn deleted_until(put_back: &PutBack<'_>, prefixes: &[String], revision: i64) -> BTreeMap<Bytes, i64> {
+    let mut deleted = BTreeMap::new();
+    let mut note = |delete: &KeyValue, before: Option<&KeyValue>| {
+        if before.is_none_or(|before| before.lease == 0) {
+            deleted.insert(Bytes::copy_from_slice(&delete.key), delete.mod_revision);
+        }
+    };
+    let search = async {
+        for prefix in prefixes {
+            let (key, range_end) = KeyRange::prefixed(prefix.clone().into()).to_etcd();
+            let filters = vec![FilterType::Noput.into()];
+            let watch = WatchCreateRequest { key, range_end, filters, prev_kv: true, ..Default::default() };
+            replay_all(&put_back.client, &watch, revision, &mut note).await?;
+        }
+        anyhow::Ok(())
+    };
+    if !matches!(timeout(SEARCH_MAX, search).await, Ok(Ok(()))) {
+        remark("Warning: the search for keys that were deleted earlier failed; try `tailwater history --prefix`.");
+    }
+    deleted
+}
+
+fn of_snapshot(
+    path: &Path,
+    revision: Option<i64>,
+    scope: &Scope,
+    only_creates: bool,
+) -> anyhow::Result<(Earlier, Origin)> {
     let (reader, name) = super::snapshot::open(path, false)?;
     let mut incomplete = None;
     if let Some(mut table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
@@ -74,7 +128,8 @@ fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: 
             remark(&format!("Warning: {lack}."));
         }
     }
-    let shape = Shape::of(&reader, &reader.facts()?)?;
+    let facts = reader.facts()?;
+    let shape = Shape::of(&reader, &facts)?;
     let revision = revision.unwrap_or(shape.revision);
     let oldest = shape.compacted.max(1);
     ensure!(
@@ -83,13 +138,17 @@ fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: 
         shape.revision
     );
     let mut keys = BTreeMap::new();
+    let mut deleted = BTreeMap::new();
     let mut history = reader.history()?;
-    while let Some((_, change)) = history.next()?.filter(|(at, _)| at.main <= revision) {
+    while let Some((at, change)) = history.next()?.filter(|(at, _)| at.main <= revision) {
         match change {
             Change::Put { key_value, .. } if scope.contains(&key_value.key) => {
                 keys.insert(key_value.key.clone(), Version::from(&key_value));
             }
-            Change::Delete { key } => drop(keys.remove(key.as_slice())),
+            Change::Delete { key } => {
+                let removed = keys.remove_entry(key.as_slice()).filter(|(_, version)| version.lease == 0);
+                deleted.extend(removed.map(|(key, _)| (key, at.main)));
+            }
             Change::Put { .. } | Change::Bump => {}
         }
     }
@@ -103,7 +162,9 @@ fn of_snapshot(path: &Path, revision: Option<i64>, scope: &Scope, only_creates: 
             ttls.insert(lease.id, lease.ttl);
         }
     }
-    Ok(Earlier { name: format!("revision {revision} of {name}"), keys, ttls, incomplete })
+    let earlier = Earlier { name: format!("revision {revision} of {name}"), keys, ttls, incomplete, deleted };
+    let cells = reader.cells()?.unwrap_or_default().cells;
+    Ok((earlier, Origin { name, revision, members: facts.members, cells }))
 }
 
 /// Returns the held move if a snapshot with this table has its leftover copy instead of the owner's keys.

@@ -193,7 +193,7 @@ fn a_prefix_comes_back_into_the_running_cluster() {
         ask(server, "get / --prefix"),
     );
     let shown = archived.command(&format!("{restore} --dry-run")).unwrap();
-    assert!(shown.starts_with("~ /app/changed\n+ /app/leased\n- /app/new\n"), "{shown}");
+    assert!(shown.starts_with(&format!("~ /app/changed\n+ /app/leased  (lease {lease})\n- /app/new\n")), "{shown}");
     assert_eq!(ask(server, "get / --prefix"), before);
     archived.command(&restore).unwrap();
     assert_eq!(ask(server, "get / --prefix"), "/app/changed\n1\n/app/leased\n1\n/app/same\n1\n/other\n2\n");

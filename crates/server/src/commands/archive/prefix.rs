@@ -14,7 +14,8 @@ use super::Chosen;
 use super::cells::describe;
 use crate::commands::connection::flags::ClusterFlags;
 use crate::commands::restore::flags::KeysFlags;
-use crate::commands::restore::put_back::{Earlier, PutBack, Version};
+use crate::commands::restore::plan::Version;
+use crate::commands::restore::put_back::{Earlier, PutBack};
 
 pub(super) const FINDS_CELLS: &str =
     "--prefix finds the cells automatically; specify the home cell's archive, without --cell or --without";
@@ -47,7 +48,7 @@ pub(super) async fn run(
         name: describe(&replayed),
         keys: replayed.sink.1.iter().map(|(key, event)| (key.clone(), version(event))).collect(),
         ttls: replayed.state()?.leases.iter().map(|lease| (lease.id.0, lease.ttl)).collect(),
-        incomplete: None,
+        ..Earlier::default()
     };
     let plan = put_back.preview(earlier).await?;
     match archived_id.filter(|archived| *archived != put_back.cluster_id) {

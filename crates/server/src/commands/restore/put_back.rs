@@ -10,26 +10,25 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_archive::Difference;
 use tailwater_client::{Client, Error, api};
 use tailwater_ctl::complain;
 use tailwater_model::{KeyRange, Scope};
-use tonic::Code;
 
+use super::plan::{Plan, Reason, Repair, Version};
+use super::writes::{self, CALLS_MAX};
 use crate::commands::connection::flags::ClusterFlags;
-use crate::commands::connection::{self, Purpose};
+use crate::commands::connection::{self, Purpose, plain};
 use crate::commands::prefix;
-use crate::commands::print::{escaped, say, say_difference};
+use crate::commands::print::{escaped, lease_mark, say, sign};
 use crate::commands::question;
 use crate::commands::restore::flags::KeysFlags;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of keys to fetch per range request.
 const PAGE_KEYS: i64 = 500;
-/// Maximum number of writes in flight.
-const WRITES_MAX: usize = 64;
 
 /// The earlier state of the chosen keys.
+#[derive(Default)]
 pub(crate) struct Earlier {
     /// Describes the point in the history, such as "revision 7".
     pub(crate) name: String,
@@ -38,71 +37,17 @@ pub(crate) struct Earlier {
     pub(crate) ttls: BTreeMap<i64, i64>,
     /// A range in which `keys` may lack keys that existed. Nothing is deleted there.
     pub(crate) incomplete: Option<KeyRange>,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Version {
-    pub(crate) value: Bytes,
-    pub(crate) lease: i64,
-}
-
-impl From<&KeyValue> for Version {
-    fn from(key_value: &KeyValue) -> Self {
-        Self { value: key_value.value.clone(), lease: key_value.lease }
-    }
+    /// The keys without leases that are known to have been deleted before that point, and when.
+    pub(crate) deleted: BTreeMap<Bytes, i64>,
 }
 
 /// A connection to a cluster, and the keys to restore in it.
 pub(in crate::commands) struct PutBack<'a> {
     flags: &'a KeysFlags,
-    client: Client,
+    pub(super) client: Client,
     pub(in crate::commands) scope: Scope,
     pub(in crate::commands) endpoints: String,
     pub(in crate::commands) cluster_id: u64,
-}
-
-/// The writes that restore the earlier state.
-pub(in crate::commands) struct Plan {
-    /// See [`Earlier::name`].
-    name: String,
-    repairs: BTreeMap<Bytes, Repair>,
-    /// Expired or revoked leases, to be granted again with their original IDs and full TTLs.
-    grants: Vec<api::LeaseGrantRequest>,
-}
-
-/// The change to make to one key.
-struct Repair {
-    /// The key's current revision; 0 if it doesn't exist.
-    mod_revision: i64,
-    /// `None` deletes the key.
-    put: Option<Version>,
-}
-
-impl Repair {
-    fn difference(&self) -> Difference {
-        match (self.mod_revision, &self.put) {
-            (_, None) => Difference::Deleted,
-            (0, Some(_)) => Difference::Added,
-            (_, Some(_)) => Difference::Changed,
-        }
-    }
-
-    fn lease(&self) -> i64 {
-        self.put.as_ref().map_or(0, |put| put.lease)
-    }
-}
-
-impl Plan {
-    /// Returns the highest revision of any value that the plan overwrites or deletes.
-    pub(in crate::commands) fn newest_replaced(&self) -> i64 {
-        self.repairs.values().map(|repair| repair.mod_revision).max().unwrap_or(0)
-    }
-
-    fn counts(&self) -> String {
-        let count = |difference| self.repairs.values().filter(|repair| repair.difference() == difference).count();
-        let [added, changed, deleted] = [Difference::Added, Difference::Changed, Difference::Deleted].map(count);
-        format!("{added} to add, {changed} to change, {deleted} to delete")
-    }
 }
 
 impl<'a> PutBack<'a> {
@@ -146,36 +91,35 @@ impl<'a> PutBack<'a> {
 
     /// Prints what would change. On a terminal, also shows which cluster is affected, and how many keys would be added,
     /// changed and deleted.
-    pub(in crate::commands) async fn preview(&self, earlier: Earlier) -> anyhow::Result<Plan> {
-        let Earlier { name, keys, ttls, incomplete } = earlier;
+    pub(in crate::commands) async fn preview(&self, mut earlier: Earlier) -> anyhow::Result<Plan> {
         if self.flags.missing
-            && let Some(absent) = self.first_absent(&keys)
+            && let Some(absent) = self.first_absent(&earlier.keys)
         {
-            bail!("{absent} at {name}; nothing was written");
+            bail!("{absent} at {}; nothing was written", earlier.name);
         }
-        let chosen = keys.len();
-        let mut repairs = self.compare(keys).await.context("cannot read from the cluster")?;
-        if let Some(incomplete) = incomplete {
-            repairs.retain(|key, repair| repair.put.is_some() || !incomplete.contains(key));
-        }
+        let chosen = earlier.keys.len();
+        let mut plan = self.compare(&mut earlier).await.map_err(plain).context("cannot read from the cluster")?;
         // Only warn, because an earlier run may already have deleted the keys.
-        if chosen == 0 && repairs.is_empty() {
+        if chosen == 0 && plan.repairs.is_empty() {
             complain("warning: no key has this prefix or name, either now or at that point");
         }
-        let mut plan = Plan { name, repairs, grants: Vec::new() };
-        let left_out = self.find_leases(&mut plan, &ttls).await.context("cannot read the cluster's leases")?;
+        let is_named = |key: &Bytes| self.flags.single.iter().any(|named| key == named);
+        plan.leave_out(Reason::Lock, |key, repair| repair.changes_lock(key) && !is_named(key));
+        self.find_leases(&mut plan, &earlier.ttls).await.map_err(plain).context("cannot read the cluster's leases")?;
         for (key, repair) in &plan.repairs {
-            say_difference(key, repair.difference())?;
+            let lease = if repair.lease() == 0 { repair.held_by } else { repair.lease() };
+            say(&format!("{} {}{}", sign(repair.difference()), escaped(key), lease_mark(lease)))?;
         }
-        for key in &left_out {
-            say(&format!("! {}", escaped(key)))?;
-        }
-        if !left_out.is_empty() {
-            say(&format!(
-                "Keys left out (!), because their leases have ended and the TTLs are unknown: {}.",
-                left_out.len()
-            ))?;
-            ensure!(left_out.len() < chosen || !plan.repairs.is_empty(), "none of the selected keys can be restored");
+        plan.left_out.print()?;
+        let are_all_left_out = plan.repairs.is_empty() && plan.left_out.keys().count() >= chosen.max(1);
+        ensure!(!are_all_left_out, "none of the selected keys can be restored");
+        if let Some((first, revision)) = earlier.deleted.iter().min_by_key(|(_, revision)| **revision) {
+            complain(&format!(
+                "warning: keys that were deleted earlier don't come back: {}. The first, {}, went at revision \
+                 {revision}; `tailwater history --prefix` lists them",
+                earlier.deleted.len(),
+                escaped(first)
+            ));
         }
         if question::is_terminal() {
             let prefixes = self.flags.prefix.iter().map(|prefix| format!("Prefix:  {}\n", escaped(prefix.as_bytes())));
@@ -198,15 +142,16 @@ impl<'a> PutBack<'a> {
         if question::is_terminal() && !self.flags.yes && !repairs.is_empty() {
             ensure!(question::confirm("Write these changes?").await?, "cancelled; nothing was written");
         }
-        let overtaken = self.apply(plan).await?;
-        say(&format!("Keys restored to {name}: {}.", repairs.len() - overtaken.len()))?;
-        let first = overtaken.first().map(|key| escaped(key)).unwrap_or_default();
-        ensure!(
-            overtaken.is_empty(),
-            "clients wrote {} keys during the restore, such as {first}; those keys were not restored",
-            overtaken.len()
-        );
-        Ok(())
+        let unwritten = writes::apply(&self.client, plan).await?;
+        unwritten.print()?;
+        let restored = repairs.len() - unwritten.keys().count();
+        let left_out: Vec<_> = plan.left_out.keys().chain(unwritten.keys()).collect();
+        let Some(first) = left_out.first() else { return say(&format!("Keys restored to {name}: {restored}.")) };
+        bail!(
+            "only {restored} of {} keys were restored to {name}; the others are listed with !, such as {}",
+            restored + left_out.len(),
+            escaped(first)
+        )
     }
 
     /// Describes the first prefix or key in the flags that matches none of `keys`, and so may be a typo.
@@ -220,114 +165,45 @@ impl<'a> PutBack<'a> {
         Some(format!("there is no key {}", escaped(key.as_bytes())))
     }
 
-    /// Returns the writes needed to make the cluster's keys match `wanted`.
-    async fn compare(&self, mut wanted: BTreeMap<Bytes, Version>) -> Result<BTreeMap<Bytes, Repair>, Error> {
-        let mut repairs = BTreeMap::new();
+    /// Plans the writes that make the cluster's keys match `earlier`. Takes its keys, and keeps only those of its deleted
+    /// keys that are still gone.
+    async fn compare(&self, earlier: &mut Earlier) -> Result<Plan, Error> {
+        let mut plan = Plan { name: earlier.name.clone(), ..Plan::default() };
+        let mut wanted = std::mem::take(&mut earlier.keys);
+        earlier.deleted.retain(|key, _| !wanted.contains_key(key));
         let compare = |now: &KeyValue| {
+            earlier.deleted.remove(&now.key);
             let put = wanted.remove(&now.key);
-            if !self.flags.missing && put != Some(now.into()) {
-                repairs.insert(Bytes::copy_from_slice(&now.key), Repair { mod_revision: now.mod_revision, put });
+            let is_unknown = put.is_none() && earlier.incomplete.iter().any(|range| range.contains(&now.key));
+            if is_unknown || put == Some(now.into()) {
+                return;
+            }
+            let key = Bytes::copy_from_slice(&now.key);
+            if plan.oldest_difference.as_ref().is_none_or(|(oldest, _)| now.mod_revision < *oldest) {
+                plan.oldest_difference = Some((now.mod_revision, key.clone()));
+            }
+            if !self.flags.missing {
+                plan.repairs.insert(key, Repair { mod_revision: now.mod_revision, held_by: now.lease, put });
             }
         };
         self.each_key(0, compare).await?;
-        repairs.extend(wanted.into_iter().map(|(key, put)| (key, Repair { mod_revision: 0, put: Some(put) })));
-        Ok(repairs)
+        let create = |(key, put)| (key, Repair { mod_revision: 0, held_by: 0, put: Some(put) });
+        plan.repairs.extend(wanted.into_iter().map(create));
+        Ok(plan)
     }
 
-    /// Adds expired and revoked leases to the plan, to be granted again. If a lease's TTL is unknown, its keys are
-    /// removed from the plan and returned.
-    async fn find_leases(&self, plan: &mut Plan, ttls: &BTreeMap<i64, i64>) -> Result<Vec<Bytes>, Error> {
+    /// Adds expired and revoked leases to the plan, to be granted again. If a lease's TTL is unknown, its keys are left
+    /// out.
+    async fn find_leases(&self, plan: &mut Plan, ttls: &BTreeMap<i64, i64>) -> Result<(), Error> {
         let needed: BTreeSet<_> = plan.repairs.values().map(Repair::lease).filter(|id| *id != 0).collect();
-        let mut unknown = BTreeSet::new();
-        for id in needed {
-            if self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: false }).await?.ttl >= 0 {
-                continue;
-            }
-            if let Some(&ttl) = ttls.get(&id) {
-                plan.grants.push(api::LeaseGrantRequest { id, ttl });
-            } else {
-                unknown.insert(id);
-            }
-        }
-        Ok(plan.repairs.extract_if(.., |_, repair| unknown.contains(&repair.lease())).map(|(key, _)| key).collect())
-    }
-
-    /// Applies the repairs, and returns any keys that clients have modified in the meantime.
-    async fn apply<'p>(&self, plan: &'p Plan) -> anyhow::Result<Vec<&'p Bytes>> {
-        if let Some(key) = plan.repairs.keys().next() {
-            // No key has this revision, so the comparison fails and nothing is deleted. The call only checks the user's
-            // permissions.
-            let checked = self.client.compare_and_delete(key.clone(), i64::MAX).await;
-            checked.with_context(|| unwritable(key) + ", so nothing was written")?;
-        }
-        let writing = async {
-            // Apply the deletes first, to free up quota.
-            let mut overtaken = self.write_all(plan.repairs.iter().filter(|(_, repair)| repair.put.is_none())).await?;
-            for grant in &plan.grants {
-                self.client.lease_grant(*grant).await.context("cannot grant a lease")?;
-            }
-            overtaken.extend(self.write_all(plan.repairs.iter().filter(|(_, repair)| repair.put.is_some())).await?);
-            Ok(overtaken)
+        let find = |id| async move {
+            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: false }).await?;
+            Ok::<_, Error>((lease.ttl < 0).then_some(id))
         };
-        let written = tokio::select! {
-            written = writing => written,
-            Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
-        };
-        let Err(error) = written else { return written };
-        let Some(remedy) = error.downcast_ref().and_then(remedy) else {
-            return Err(error.context("the keys may be only partly restored; run the command again"));
-        };
-        if let Err(error) = self.revoke_unused(&plan.grants).await {
-            complain(&format!("warning: leases without keys may be left behind: {error}"));
-        }
-        Err(error.context(format!("the keys may be only partly restored; {remedy}, and run the command again")))
-    }
-
-    /// Revokes the newly granted leases that have no keys, because they count towards the user's quota.
-    async fn revoke_unused(&self, grants: &[api::LeaseGrantRequest]) -> Result<(), Error> {
-        for &api::LeaseGrantRequest { id, .. } in grants {
-            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
-            if lease.ttl >= 0 && lease.keys.is_empty() {
-                self.client.lease_revoke(api::LeaseRevokeRequest { id }).await?;
-            }
-        }
+        let found = stream::iter(needed).map(find).buffer_unordered(CALLS_MAX);
+        let ended: BTreeSet<i64> = found.try_filter_map(async |id| Ok(id)).try_collect().await?;
+        plan.grants = ended.iter().filter_map(|id| Some((*id, *ttls.get(id)?))).collect();
+        plan.leave_out(Reason::UnknownTtl, |_, it| ended.contains(&it.lease()) && !ttls.contains_key(&it.lease()));
         Ok(())
-    }
-
-    /// Returns any keys that clients have modified since we read them.
-    async fn write_all<'p>(
-        &self,
-        repairs: impl Iterator<Item = (&'p Bytes, &'p Repair)>,
-    ) -> anyhow::Result<Vec<&'p Bytes>> {
-        let writes = stream::iter(repairs)
-            .map(|(key, repair)| async move { self.write(key, repair).await.with_context(|| unwritable(key)) });
-        writes.buffer_unordered(WRITES_MAX).try_filter_map(async |key| Ok(key)).try_collect().await
-    }
-
-    /// Returns the key if a client has modified it since we read it.
-    async fn write<'p>(&self, key: &'p Bytes, repair: &Repair) -> Result<Option<&'p Bytes>, Error> {
-        let written = match repair.put.clone() {
-            Some(Version { value, lease }) => {
-                let put = api::PutRequest { key: key.clone(), value, lease, ..Default::default() };
-                self.client.compare_and_put(put, repair.mod_revision).await?
-            }
-            None => self.client.compare_and_delete(key.clone(), repair.mod_revision).await?,
-        };
-        Ok(written.is_none().then_some(key))
-    }
-}
-
-fn unwritable(key: &Bytes) -> String {
-    format!("cannot write {}", escaped(key))
-}
-
-/// Returns advice, if any, for a write that the cluster rejected.
-fn remedy(error: &Error) -> Option<&'static str> {
-    match error.code()? {
-        Code::PermissionDenied => Some("use an account that may write this key and all others on its lease"),
-        Code::ResourceExhausted if error.reason().ends_with("space exceeded") => {
-            Some("make room in the quota or the database (see `tailwater quota list` and `tailwater alarm list`)")
-        }
-        _ => None,
     }
 }

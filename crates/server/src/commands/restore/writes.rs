@@ -1,0 +1,149 @@
+//! Carries out the plan of a restore. Each write compares the key's revision, so that no client's write is lost.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use tailwater_api::errors::{LEASE_EXISTS, LEASE_NOT_FOUND, REQUEST_TOO_LARGE};
+use tailwater_client::{Client, Error, api};
+use tailwater_ctl::complain;
+use tokio::sync::OnceCell;
+use tonic::Code;
+
+use super::plan::{LeftOut, Plan, Reason, Repair, Version};
+use crate::commands::connection::{plain, reason};
+use crate::commands::print::escaped;
+
+/// Maximum number of calls in flight.
+pub(super) const CALLS_MAX: usize = 64;
+const PARTLY: &str = "the keys may be only partly restored";
+
+struct Writer<'a> {
+    client: &'a Client,
+    /// The TTL of each lease to grant. That is done just before its first key is written, or a short one would end first.
+    grants: BTreeMap<i64, (i64, OnceCell<()>)>,
+}
+
+/// Returns the keys that couldn't be written.
+pub(super) async fn apply(client: &Client, plan: &Plan) -> anyhow::Result<LeftOut> {
+    if let Some(key) = plan.repairs.keys().next() {
+        // No key has this revision, so the comparison fails and nothing is deleted. The call only checks the user's
+        // permissions.
+        let checked = client.compare_and_delete(key.clone(), i64::MAX).await.map_err(plain);
+        checked.with_context(|| format!("cannot write {}, so nothing was written", escaped(key)))?;
+    }
+    let writer =
+        Writer { client, grants: plan.grants.iter().map(|(id, ttl)| (*id, (*ttl, OnceCell::new()))).collect() };
+    let written = tokio::select! {
+        written = writer.write_all(plan) => written,
+        Ok(()) = tokio::signal::ctrl_c() => return Err(anyhow!("{PARTLY}; run the command again: interrupted")),
+    };
+    let (key, error) = match written {
+        Ok(left_out) => return Ok(left_out),
+        Err(failure) => failure,
+    };
+    let cause = format!("cannot write {}: {}", escaped(key), reason(&error));
+    let Some(remedy) = remedy(&error) else { return Err(anyhow!("{PARTLY}; run the command again: {cause}")) };
+    if let Err(error) = writer.revoke_unused().await {
+        complain(&format!("warning: leases without keys may be left behind: {}", reason(&error)));
+    }
+    Err(anyhow!("{PARTLY}; {remedy}, and run the command again: {cause}"))
+}
+
+impl Writer<'_> {
+    /// Deletes first, to free up quota. Then writes the keys without leases, and then those of one lease after another.
+    async fn write_all<'p>(&self, plan: &'p Plan) -> Result<LeftOut, (&'p Bytes, Error)> {
+        let stage = |repair: &Repair| (repair.put.is_some(), repair.lease() != 0);
+        let mut repairs = Vec::from_iter(&plan.repairs);
+        repairs.sort_by_key(|(_, repair)| (stage(repair), repair.lease()));
+        let mut left_out = LeftOut::default();
+        for repairs in repairs.chunk_by(|one, next| stage(one.1) == stage(next.1)) {
+            let writes =
+                stream::iter(repairs).map(|&(key, repair)| async move { (key, self.write(key, repair).await) });
+            let mut writes = writes.buffer_unordered(CALLS_MAX);
+            while let Some((key, written)) = writes.next().await {
+                let reason = match written {
+                    Ok(true) => continue,
+                    Ok(false) => Reason::Overtaken,
+                    Err(error) if error.reason() == LEASE_NOT_FOUND => Reason::EndedLease,
+                    Err(error) if is_too_large(&error) => Reason::TooLarge,
+                    Err(error) => return Err((key, error)),
+                };
+                left_out.add(reason, key.clone());
+            }
+        }
+        Ok(left_out)
+    }
+
+    /// Returns `false` if a client has modified the key since it was read.
+    async fn write(&self, key: &Bytes, repair: &Repair) -> Result<bool, Error> {
+        let id = repair.lease();
+        if let Some((ttl, granted)) = self.grants.get(&id) {
+            granted.get_or_try_init(|| self.grant(id, *ttl)).await?;
+        }
+        let Some(version) = &repair.put else {
+            return Ok(self.client.compare_and_delete(key.clone(), repair.mod_revision).await?.is_some());
+        };
+        match self.client.compare_and_put(put(key, version), repair.mod_revision).await {
+            Err(error) if is_too_large(&error) => self.put_without_txn(key, version, repair.mod_revision).await,
+            written => Ok(written?.is_some()),
+        }
+    }
+
+    async fn grant(&self, id: i64, ttl: i64) -> Result<(), Error> {
+        match self.client.lease_grant(api::LeaseGrantRequest { id, ttl }).await {
+            Err(error) if error.reason() == LEASE_EXISTS => Ok(()),
+            granted => granted.map(drop),
+        }
+    }
+
+    /// Writes a value that fits the request limit only in a plain put. If a client writes the key between the check and
+    /// the put, its write is put back.
+    async fn put_without_txn(&self, key: &Bytes, version: &Version, mod_revision: i64) -> Result<bool, Error> {
+        let found =
+            self.client.range(api::RangeRequest { key: key.clone(), keys_only: true, ..Default::default() }).await?;
+        if found.kvs.first().map_or(0, |found| found.mod_revision) != mod_revision {
+            return Ok(false);
+        }
+        let written = self.client.put(api::PutRequest { prev_kv: true, ..put(key, version) }).await?;
+        let replaced = written.prev_kv.as_ref();
+        if replaced.map_or(0, |replaced| replaced.mod_revision) == mod_revision {
+            return Ok(true);
+        }
+        let mod_revision = written.header.unwrap_or_default().revision;
+        let undo = Repair { mod_revision, held_by: version.lease, put: replaced.map(Version::from) };
+        Box::pin(self.write(key, &undo)).await.map(|_| false)
+    }
+
+    /// Revokes the newly granted leases that have no keys, because they count towards the user's quota.
+    async fn revoke_unused(&self) -> Result<(), Error> {
+        for &id in self.grants.keys() {
+            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
+            if lease.ttl >= 0 && lease.keys.is_empty() {
+                self.client.lease_revoke(api::LeaseRevokeRequest { id }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn put(key: &Bytes, version: &Version) -> api::PutRequest {
+    api::PutRequest { key: key.clone(), value: version.value.clone(), lease: version.lease, ..Default::default() }
+}
+
+/// Whether the request exceeds the server's limit, or the higher one of gRPC.
+fn is_too_large(error: &Error) -> bool {
+    error.reason() == REQUEST_TOO_LARGE || error.reason().contains("received message larger than max")
+}
+
+/// Returns advice, if any, for a write that the cluster rejected.
+fn remedy(error: &Error) -> Option<&'static str> {
+    match error.code()? {
+        Code::PermissionDenied => Some("use an account that may write this key and all others on its lease"),
+        Code::ResourceExhausted if error.reason().ends_with("space exceeded") => {
+            Some("make room in the quota or the database (see `tailwater quota list` and `tailwater alarm list`)")
+        }
+        _ => None,
+    }
+}
