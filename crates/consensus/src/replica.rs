@@ -29,6 +29,7 @@ pub(crate) mod question;
 pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod shared;
+pub(crate) mod sweep_allowance;
 mod timeline;
 pub(crate) mod turns;
 pub(crate) mod upkeep;

@@ -16,6 +16,7 @@ use crate::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision
 
 mod history;
 
+pub use history::counted_bytes;
 pub(crate) use history::{KeyHistory, Version};
 
 /// An index entry: one live version of a key.
@@ -43,6 +44,8 @@ pub(crate) type SharedTree = Arc<Mutex<CountedTree<KeyHistory>>>;
 pub(crate) struct IndexBytes {
     pub(crate) added: AtomicU64,
     pub(crate) dropped: AtomicU64,
+    /// The number of compactions that have visited every key.
+    pub(crate) compactions: AtomicU64,
 }
 
 /// An ordered index of all keys and their uncompacted revisions, with range counts. Owned by the apply thread.
@@ -141,6 +144,14 @@ impl KeyIndex {
         tree.range(range).filter(|(_, history, _)| history.live_at(at).is_some()).count()
     }
 
+    /// Whether a live key in `range` was put after revision `since`, which may be compacted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_live_after(&self, range: &KeyRange, since: Revision) -> bool {
+        let is_later = |history: &KeyHistory| history.live_at(Revision(i64::MAX)).is_some_and(|it| it.revision > since);
+        self.tree.lock().live_range_after(range, None).any(|(_, history, _)| is_later(history))
+    }
+
     /// The length of a live key's value.
     #[must_use]
     pub fn value_bytes(&self, key: &[u8]) -> Option<usize> {
@@ -208,6 +219,7 @@ impl KeyIndex {
             }
         }
         let done = visited < keys_max.max(1);
+        self.bytes.compactions.fetch_add(done.into(), Ordering::Release);
         self.sweep = (!done).then_some(Sweep { compacted, after });
         done
     }

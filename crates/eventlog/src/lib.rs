@@ -29,6 +29,8 @@ mod log;
 pub mod metrics;
 mod source;
 
+#[doc(hidden)]
+pub use index::counted_bytes;
 pub use index::{KeyIndex, KeyMeta};
 pub use log::{
     Backup, BackupConfig, BackupEvents, CopyError, CopyPoint, CopyStep, EventLog, EventLogConfig, Founder, HashError,

@@ -15,9 +15,10 @@ pub mod urls;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tailwater_api::cells;
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
+use tailwater_gateway::{AccessControl, AuditLevel, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport};
@@ -377,6 +378,18 @@ impl Config {
             extensive_metrics: self.extensive_metrics,
             auto_compaction: self.auto_compaction,
             auth: self.auth.clone(),
+        }
+    }
+
+    /// Returns what the plan of a move compares between two cells.
+    pub(crate) fn cell_settings(&self) -> cells::Settings {
+        let audited = |level| self.audit.iter().flat_map(|audit| audit.keys_at(level)).map(|it| (&it).into()).collect();
+        cells::Settings {
+            request_bytes_max: self.request_bytes_max as u64,
+            txn_ops_max: self.txn_ops_max as u64,
+            has_audit_log: self.audit.is_some(),
+            audited_writes: audited(AuditLevel::Writes),
+            audited_reads: audited(AuditLevel::All),
         }
     }
 

@@ -137,7 +137,7 @@ fn run_world<R>(seed: u64, kind: Kind, sink: Option<Sink>, report: fn(&World) ->
     Stage::run(seed, sink, async |stage| {
         let (bug, moves, has_accidents) = match kind {
             Kind::Fixed { bug, has_accidents } => (bug, None, has_accidents),
-            Kind::Moves { bug, has_accidents } => (None, Some(Moves::new(&stage, bug)), has_accidents),
+            Kind::Moves { bug, has_accidents } => (None, Some(Moves::new(&stage, seed, bug)), has_accidents),
         };
         // Three cells cover all roles in a move: the home, the source and the target.
         let layout = Layout { cells: 2 + stage.index(if moves.is_some() { 2 } else { 3 }) };

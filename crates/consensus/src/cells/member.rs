@@ -39,7 +39,7 @@ impl Cells {
     }
 
     pub(super) fn dial(&self, cell: &Cell) -> Option<Arc<dyn Plane>> {
-        self.state().dial.get().map(|dial| dial(cell))
+        self.state().host.get().map(|host| (host.dial)(cell))
     }
 
     pub(super) async fn barrier(&self) -> Result<Position, ProposeError> {

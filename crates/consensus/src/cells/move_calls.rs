@@ -8,12 +8,21 @@ use super::inspection::{earlier_release, from_cell, unreachable};
 use super::{Cells, refused};
 use crate::{ApplyError, ProposeError};
 
+/// How often compactions may restart the report on a range that changes.
+const RESTARTS_MAX: u32 = 10;
+
 /// Why a request failed.
 pub(super) enum Failure {
     /// Trying again may help.
     Transient(ProposeError),
     /// A cell can't take part in the move.
     Obstacle(String),
+}
+
+impl Failure {
+    pub(super) fn outrun_by_compactions() -> Self {
+        Self::Obstacle("compactions keep dropping changes that the move needs; keep a few minutes of history".into())
+    }
 }
 
 impl From<ProposeError> for Failure {
@@ -55,14 +64,18 @@ impl Cells {
         range: &KeyRange,
         mut base: Option<CopyReport>,
     ) -> Result<CopyReport, Failure> {
-        loop {
+        let mut restarts = 0;
+        while restarts < RESTARTS_MAX {
+            let reached = base.as_ref().and_then(|base| base.rest.clone());
             let task = Task::Measure(Measure { span: Some(Span::from(range)), base });
             let report = self.ask_task(table, slot, Some(task)).await?.report.unwrap_or_default();
             if report.rest.is_none() {
                 return Ok(report);
             }
+            restarts += u32::from(report.rest <= reached);
             base = Some(report);
         }
+        Err(Failure::outrun_by_compactions())
     }
 
     /// Sends a task to a cell's leader. Without a task, the cell only confirms that it has `table`.

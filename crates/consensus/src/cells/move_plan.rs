@@ -1,6 +1,9 @@
 //! The leader's side of `tailwater cells move`: its checks, its plan, and the step that begins or cancels a move.
 
-use futures_util::future::{join, try_join, try_join_all};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::{join, try_join_all};
 use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::{Cell, MoveRequest, Prepare, RangeMove, Release, RepairRequest, RepairResponse, Span};
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change};
@@ -9,16 +12,18 @@ use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot};
 use tailwater_text::size;
 
 use super::inspection::earlier_release;
+use super::move_risks::{self, Findings, Part, Side};
 use super::plan::{Repaired, allows, planned};
 use super::{Cells, refused};
 use crate::{ApplyError, ProposeError};
 
 /// What the move costs the clients of the moved keys.
-const PRICE: [&str; 4] = [
+const PRICE: [&str; 5] = [
     "Reads, writes and watches of these keys pause for the switch, which is given up if it takes over a second.",
     "Their history counts as compacted, so their watchers list them again.",
-    "Each key gets a new mod revision, so a compare with an earlier one fails once.",
+    "Each key gets a new mod revision, so a compare with an earlier one fails once, and their order is lost.",
     "A txn that writes must keep to the keys of one cell.",
+    "Later snapshots have no history from before the move, for any key.",
 ];
 
 impl Cells {
@@ -35,6 +40,9 @@ impl Cells {
             if open.target != target || !scope.covers(&open.range) {
                 return Err(refused(MOVE_UNDER_WAY));
             }
+            if !request.dry_run && !request.accepted.is_empty() {
+                self.note_accepted(request, open.id);
+            }
             return self.resume_move(request, table, open).await;
         }
         let mut parts: Vec<_> = scope.spans().iter().flat_map(|range| table.split(range)).collect();
@@ -42,10 +50,12 @@ impl Cells {
         let Some((source, first)) = parts.first() else { return Ok(planned([], false)) };
         CellTable::new(table.with_moved(first, target, Revision(0))).map_err(refused)?;
 
-        let plan = planned(self.check_parts(table, &parts, target).await?, false);
+        let plan = self.check_parts(request, table, &parts, target).await?;
         if !allows(request, &plan)? {
             return Ok(plan);
         }
+        let move_id = table.message().step + 1;
+        self.note_accepted(request, move_id);
         let upgrade = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare { upgrade: true })));
         try_join_all(table.all().iter().map(upgrade)).await?;
         let number = |slot: Slot| u32::try_from(slot.0).expect("slots are small");
@@ -53,25 +63,31 @@ impl Cells {
         let begun = RangeMove { span, source: number(*source), target: number(target), ..RangeMove::default() };
         self.step_move(table, Change::Begin(begun)).await?;
         tracing::info!(keys = first.describe(), from = table[*source].name, to = wanted.name, "began a move");
-        Ok(RepairResponse { move_id: table.message().step + 1, ..plan })
+        Ok(RepairResponse { move_id, ..plan })
     }
 
     /// Checks that all cells support moves, and that `parts` can leave their cells and fit into `target`. Returns the
     /// plan.
     async fn check_parts(
         &self,
+        request: &RepairRequest,
         table: &CellTable,
         parts: &[(Slot, KeyRange)],
         target: Slot,
-    ) -> Result<Vec<String>, ProposeError> {
+    ) -> Repaired {
         let prepare = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare::default())));
-        let (of_target, _) =
-            try_join(prepare(target), try_join_all(table.all().without(target).iter().map(prepare))).await?;
+        let prepared = try_join_all(table.all().iter().map(prepare)).await?;
+        let prepared: BTreeMap<_, _> = table.all().iter().zip(prepared).collect();
+        let side = |slot| Side { cell: &table[slot], conditions: prepared[&slot].conditions.as_ref() };
         let to = &table[target].name;
         let mut plan = Vec::new();
+        let mut findings = Findings { accepted: request.accepted.clone(), ..Findings::default() };
         let mut needed = 0;
         for (source, range) in parts {
             let report = self.measure(table, *source, range, None).await?;
+            let contents = report.contents.unwrap_or_default();
+            let part = Part { range, contents, source: side(*source), target: side(target), home: side(Slot::HOME) };
+            findings.check(&part).map_err(refused)?;
             needed += report.bytes;
             plan.push(format!(
                 "Move {} from the cell {} to the cell {to}. Keys: {}, with {}.",
@@ -81,7 +97,7 @@ impl Cells {
                 size::binary(report.bytes)
             ));
         }
-        if let Some(room) = of_target.room.filter(|room| *room < needed) {
+        if let Some(room) = prepared[&target].room.filter(|room| *room < needed) {
             return Err(refused(format!(
                 "the keys need {}, but the cell {to} has room for {}; raise its --quota-backend-bytes, or compact",
                 size::binary(needed),
@@ -92,7 +108,14 @@ impl Cells {
         if !table.has_moves() {
             plan.push("All cells go to format level 10, which 0.2.0 and earlier releases can't open.".into());
         }
-        Ok(plan)
+        plan.extend(findings.lines);
+        let risks = findings.risks.into_iter().map(str::to_owned);
+        Ok(RepairResponse { risks: risks.collect(), ..planned(plan, false) })
+    }
+
+    fn note_accepted(&self, request: &RepairRequest, move_id: u64) {
+        let accepts_locks = request.accepted.iter().any(|risk| risk == move_risks::LOCKS);
+        self.state().breaks_locks.store(if accepts_locks { move_id } else { 0 }, Ordering::Relaxed);
     }
 
     /// Answers a repeated request for the move that is under way.

@@ -5,12 +5,14 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tailwater_api::cells::{Backlog, Conditions, CopyReport, move_request::Task, move_step, step::Change};
 use tailwater_api::cells::{Carry, EventPlace, Measure, MoveRequest, MoveResponse, MoveStep, ReadChanges, Span};
-use tailwater_api::cells::{CopyReport, move_request::Task, move_step, step::Change};
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_eventlog::EventLog;
-use tailwater_model::{Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, LiveChunk, Revision};
-use tailwater_state::machine::{MOVES_LEVEL, RangeCopy};
+use tailwater_eventlog::{EventLog, counted_bytes};
+use tailwater_model::{
+    AlarmKind, Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, LiveChunk, Revision,
+};
+use tailwater_state::machine::{MOVES_LEVEL, Machine, RangeCopy};
 
 use super::{Cells, refused};
 use crate::{ApplyError, ProposeError};
@@ -63,7 +65,16 @@ impl Cells {
         }
         self.check_level(MOVES_LEVEL, "`cells move`")?;
         self.check_no_older_nodes()?;
-        Ok(MoveResponse { room: self.room_for_carries(), ..MoveResponse::default() })
+        let alarms: Vec<_> = self.read_machine(|machine| machine.alarms().map(|alarm| alarm.kind).collect()).await?;
+        let conditions = Conditions {
+            settings: self.state().host.get().and_then(|host| host.settings.clone()),
+            archive: self.archive_url(),
+            // A cell that is beyond its quota would lose the allowance for the range that it gets.
+            has_no_space: alarms.contains(&AlarmKind::NoSpace)
+                || self.space().is_some_and(|(size, quota)| size >= quota),
+            is_corrupt: alarms.contains(&AlarmKind::Corrupt),
+        };
+        Ok(MoveResponse { room: self.room_for_carries(), conditions: Some(conditions), ..MoveResponse::default() })
     }
 
     fn room_for_carries(&self) -> Option<u64> {
@@ -93,7 +104,7 @@ impl Cells {
         Ok(MoveResponse { carry: Some(carry), next, ..MoveResponse::default() })
     }
 
-    async fn read_changes(&self, ReadChanges { span, from }: ReadChanges) -> Answered {
+    async fn read_changes(&self, ReadChanges { span, from, counts_unread }: ReadChanges) -> Answered {
         let range = KeyRange::from(&span.unwrap_or_default());
         let EventPlace { revision, sub } = from.unwrap_or_default();
         let from = HistoryPoint { revision: Revision(revision), sub };
@@ -102,16 +113,25 @@ impl Cells {
             let next = Some(EventPlace { revision, sub });
             return Ok(MoveResponse { carry: Some(Carry::default()), next, ..MoveResponse::default() });
         }
-        let read = move |log: &EventLog| match log.history(&[range], from, to, false, CARRY_BYTES) {
+        let ranges = [range.clone()];
+        let read = move |log: &EventLog| match log.history(&ranges, from, to, false, CARRY_BYTES) {
             Err(HistoryError::Compacted(_)) => Ok(None),
             chunk => chunk.map(Some),
         };
         let Some(chunk) = self.read_log(read).await? else { return Ok(MoveResponse::default()) };
         let next = chunk.next.unwrap_or(HistoryPoint { revision: to.next(), sub: 0 });
+        let puts = chunk.events.iter().map(|found| &found.event).filter(|event| event.kind() == EventKind::Put);
+        let read_bytes = puts.map(|put| (put.key().len() + put.value().len()) as u64).sum();
+        let mut backlog = Backlog { read_bytes, unread_bytes: None };
+        if counts_unread {
+            let copy = self.read_machine(Machine::range_copy).await?;
+            backlog.unread_bytes = Some(self.read_log(move |_| Ok(copy.bytes_put(&range, next.revision))).await?);
+        }
         Ok(MoveResponse {
             carry: Some(self.carry_of(chunk.events.into_iter().map(|found| found.event).collect()).await?),
             next: Some(EventPlace { revision: next.revision.0, sub: next.sub }),
             has_more: chunk.next.is_some(),
+            backlog: Some(backlog),
             ..MoveResponse::default()
         })
     }
@@ -149,8 +169,8 @@ impl Cells {
     /// Proposes a step that changes this cell's copy of the range.
     async fn change_copy(&self, step: MoveStep) -> Answered {
         if let Some(move_step::Change::Carry(carry)) = &step.change {
-            let bytes: usize = carry.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-            if self.room_for_carries().is_some_and(|room| room < bytes as u64) {
+            let bytes: u64 = carry.kvs.iter().map(|kv| counted_bytes(kv.key.len(), kv.value.len())).sum();
+            if self.room_for_carries().is_some_and(|room| room < bytes) {
                 return Ok(obstacle("it is nearly full; raise its --quota-backend-bytes, or compact".into()));
             }
             let unknown = self.leases_where(carry.leases.clone(), false).await?;
@@ -194,8 +214,7 @@ fn measured(
     span: &Span,
     base: Option<CopyReport>,
 ) -> Result<CopyReport, HistoryError> {
-    let base = base.filter(|base| (copy.compacted..=copy.revision).contains(&Revision(base.revision)));
-    let mut report = base.unwrap_or_else(|| copy.begin(span));
+    let mut report = base.and_then(|base| copy.resume(base, span)).unwrap_or_else(|| copy.begin(span));
     copy.extend(&mut report, span, MEASURED_KEYS);
     if report.rest.is_some() {
         return Ok(report);

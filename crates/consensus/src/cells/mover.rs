@@ -1,6 +1,7 @@
 //! The home's leader drives the open move. It stores no progress, so a new leader goes by the phase alone: it copies
 //! from the start, thaws, or sweeps.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,10 +9,12 @@ use futures_util::future::try_join;
 use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::{Carry, CopyReport, EventPlace, Freeze, MoveProgress, ReadChanges, Span, Sweep, Switch};
 use tailwater_api::cells::{move_request::Task, move_step::Change};
-use tailwater_model::{CellTable, OpenMove};
+use tailwater_model::{CellTable, KeyRange, OpenMove};
+use tailwater_text::size;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::move_calls::Failure;
+use super::move_lag::Lag;
 use super::{Cells, refused};
 use crate::ProposeError;
 
@@ -26,6 +29,9 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a member checks whether it has become the leader. A new leader must thaw quickly.
 const LEADER_POLL: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The move is cancelled once compactions have made it copy this often.
+const COPIES_MAX: u32 = 10;
+const NEW_LOCK: &str = "the keys now include a read-write lock, which could get two holders; see the plan of the move";
 
 /// How far this leader has copied the range of one move.
 struct Copying {
@@ -36,6 +42,11 @@ struct Copying {
     changes: Option<EventPlace>,
     caught_up_at: Instant,
     passes: u32,
+    /// How many copies have lost changes to a compaction.
+    lost_copies: u32,
+    lag: Option<Lag>,
+    /// The size of the changes that have been read.
+    changed_bytes: u64,
     /// The two cells' latest reports, from which they can compute the next ones quickly.
     source: Option<CopyReport>,
     target: Option<CopyReport>,
@@ -49,9 +60,27 @@ impl Copying {
             changes: None,
             caught_up_at: Instant::now(),
             passes: 0,
+            lost_copies: 0,
+            lag: None,
+            changed_bytes: 0,
             source: None,
             target: None,
         }
+    }
+
+    /// Adds what the clients' writes have contributed to an obstacle.
+    fn explain(&self, obstacle: String) -> String {
+        match (self.lag_problem(), self.changed_bytes) {
+            (Some(rates), _) => format!("{rates}; {obstacle}"),
+            (None, 0) => obstacle,
+            (None, bytes) => {
+                format!("{obstacle}. Clients wrote at least {} to these keys during the copy", size::binary(bytes))
+            }
+        }
+    }
+
+    fn lag_problem(&self) -> Option<String> {
+        self.lag.as_ref()?.problem.clone()
     }
 }
 
@@ -77,12 +106,16 @@ impl Cells {
             let problem = match self.advance_move(table, open, copying).await {
                 Ok(()) => None,
                 Err(Failure::Obstacle(reason)) if !open.is_decided() => {
+                    let reason = copying.explain(reason);
                     tracing::warn!(keys = open.range.describe(), reason, "cancelling a move between cells");
                     self.step_move(table, Change::Cancel(reason)).await.err()
                 }
+                // Cells refuse the requests that were made before a cancellation.
+                Err(_) if !open.is_decided() && self.is_cancelled() => None,
                 Err(failure) => Some(failure.into()),
             };
-            let text = problem.as_ref().map(ToString::to_string).unwrap_or_default();
+            let lag = copying.lag_problem().filter(|_| !open.is_decided());
+            let text = problem.as_ref().map(ToString::to_string).or(lag).unwrap_or_default();
             let before = self.note_progress(open, |progress| std::mem::replace(&mut progress.problem, text.clone()));
             if problem.is_some() {
                 if text != before {
@@ -91,9 +124,16 @@ impl Cells {
                 // After a long delay, updating the reports could take longer than a request may.
                 copying.source = None;
                 copying.target = None;
+                copying.lag = None;
+                // Repeat the step that failed, so that the problem is shown until it has ended.
+                copying.caught_up_at = Instant::now();
                 sleep(RETRY_PAUSE).await;
             }
         }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.current_table().is_some_and(|table| table.open_move().is_some_and(|open| open.phase == Phase::Cancelled))
     }
 
     /// Does a bounded part of the move, so that the caller soon notices a new table.
@@ -110,7 +150,7 @@ impl Cells {
     async fn copy_keys(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<(), Failure> {
         if copying.changes.is_none() {
             let report = self.measure(table, open.source, &open.range, None).await?;
-            self.note_progress(open, |progress| *progress = counting(open, report.keys, progress.pause_ms));
+            self.note_progress(open, |progress| (progress.keys, progress.done) = (report.keys, 0));
         } else if copying.caught_up_at.elapsed() > CATCH_UP_INTERVAL {
             self.carry_changes(table, open, copying).await?;
             return Ok(());
@@ -132,20 +172,67 @@ impl Cells {
     async fn carry_changes(&self, table: &CellTable, open: &OpenMove, copying: &mut Copying) -> Result<bool, Failure> {
         let mut copied = Span::from(&open.range);
         copied.end = copying.rest.clone().unwrap_or(copied.end);
-        let task = Task::ReadChanges(ReadChanges { span: Some(copied), from: copying.changes });
+        let counts_unread = copying.lag.as_ref().is_some_and(|lag| lag.wants_measurement(Instant::now()));
+        let task = Task::ReadChanges(ReadChanges { span: Some(copied.clone()), from: copying.changes, counts_unread });
         let read = self.ask_task(table, open.source, Some(task)).await?;
         let Some(carry) = read.carry else {
-            *copying = Copying::new(open);
-            return Err(refused("a compaction dropped changes that hadn't been copied yet").into());
+            Box::pin(self.skip_compacted(table, open, &(&copied).into(), copying)).await?;
+            return Ok(true);
         };
+        let backlog = read.backlog.unwrap_or_default();
+        copying.changed_bytes += backlog.read_bytes;
         if !carry.kvs.is_empty() || !carry.deleted.is_empty() {
             self.carry(table, open, carry).await?;
         }
         copying.changes = read.next;
+        let now = Instant::now();
         if !read.has_more {
-            copying.caught_up_at = Instant::now();
+            copying.caught_up_at = now;
+            copying.lag = None;
+        } else if copying.lag.get_or_insert_with(|| Lag::new(now)).on_read(backlog, now) {
+            return Err(Failure::Obstacle("slow the writers down, or move a smaller range".into()));
         }
         Ok(!read.has_more)
+    }
+
+    /// Goes on after a compaction has passed the last carried change. The copy starts again only if the two cells differ.
+    async fn skip_compacted(
+        &self,
+        table: &CellTable,
+        open: &OpenMove,
+        copied: &KeyRange,
+        copying: &mut Copying,
+    ) -> Result<(), Failure> {
+        let (source, target) = self.measure_both(table, open, copied, copying).await?;
+        if source.digest == target.digest {
+            copying.changes = Some(EventPlace { revision: source.revision + 1, sub: 0 });
+            copying.caught_up_at = Instant::now();
+            copying.lag = None;
+            return Ok(());
+        }
+        *copying = Copying { lost_copies: copying.lost_copies + 1, ..Copying::new(open) };
+        if copying.lost_copies >= COPIES_MAX {
+            return Err(Failure::outrun_by_compactions());
+        }
+        Err(refused("a compaction dropped changes that hadn't been copied yet").into())
+    }
+
+    /// Returns the reports of the source and of the target on the keys that have been copied.
+    async fn measure_both(
+        &self,
+        table: &CellTable,
+        open: &OpenMove,
+        copied: &KeyRange,
+        copying: &mut Copying,
+    ) -> Result<(CopyReport, CopyReport), Failure> {
+        let of_source = self.measure(table, open.source, copied, copying.source.clone());
+        let of_target = self.measure(table, open.target, copied, copying.target.clone());
+        let (source, target) = try_join(of_source, of_target).await?;
+        if copying.rest.is_none() {
+            copying.source = Some(source.clone());
+            copying.target = Some(target.clone());
+        }
+        Ok((source, target))
     }
 
     /// Makes one pass over the changes, and then tries to switch if little is left to do during the freeze.
@@ -154,11 +241,7 @@ impl Cells {
         if !self.carry_changes(table, open, copying).await? {
             return Ok(());
         }
-        let of_source = self.measure(table, open.source, &open.range, copying.source.clone());
-        let of_target = self.measure(table, open.target, &open.range, copying.target.clone());
-        let (source, target) = try_join(of_source, of_target).await?;
-        copying.source = Some(source);
-        copying.target = Some(target);
+        self.measure_both(table, open, &open.range, copying).await?;
         copying.passes += 1;
         if began.elapsed() > QUICK_PASS && copying.passes < PASSES_MAX {
             return Ok(());
@@ -193,6 +276,11 @@ impl Cells {
             Ok(())
         };
         let (source, ()) = try_join(of_source, carry_rest).await?;
+        // A lock may have been taken after the plan was made.
+        let has_locks = source.contents.is_some_and(|contents| contents.read_write_locks > 0);
+        if has_locks && self.state().breaks_locks.load(Ordering::Relaxed) != open.id {
+            return Err(refused(NEW_LOCK).into());
+        }
         self.propose_at(frozen, open.target, Change::Seal(source.revision)).await?;
         let target = self.measure(frozen, open.target, &open.range, copying.target.clone()).await?;
         // The home refuses the switch in that case. Only a new copy can find the difference.
@@ -200,7 +288,11 @@ impl Cells {
             *copying = Copying::new(open);
         }
         let keys = source.keys;
-        self.step_move(frozen, Change::Switch(Switch { source: Some(source), target: Some(target) })).await?;
+        self.step_move(
+            frozen,
+            Change::Switch(Switch { source: Some(for_command(source)), target: Some(for_command(target)) }),
+        )
+        .await?;
         self.note_progress(open, |progress| *progress = counting(open, keys, 0));
         Ok(())
     }
@@ -233,7 +325,7 @@ impl Cells {
             return Ok(());
         }
         let swept = self.measure(table, open.other(), &open.range, None).await?;
-        self.step_move(table, Change::End(swept)).await?;
+        self.step_move(table, Change::End(for_command(swept))).await?;
         tracing::info!(keys = open.range.describe(), owner = table[open.owner()].name, "a move has ended");
         Ok(())
     }
@@ -249,6 +341,11 @@ impl Cells {
         }
         change(&mut progress)
     }
+}
+
+/// Leaves out what format level 10 doesn't have.
+fn for_command(report: CopyReport) -> CopyReport {
+    CopyReport { contents: None, ..report }
 }
 
 /// Returns the progress at the start of a copy or a sweep of `keys` keys.

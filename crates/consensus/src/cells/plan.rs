@@ -22,6 +22,9 @@ pub(super) fn allows(request: &RepairRequest, plan: &RepairResponse) -> Result<b
     if plan.is_lossy && !request.accept_loss && !request.dry_run {
         return Err(refused("this operation may lose keys, so it requires --accept-loss; nothing was changed"));
     }
+    if !plan.risks.is_empty() && !request.dry_run {
+        return Err(refused(format!("this move requires --accept={}; --dry-run says why", plan.risks.join(","))));
+    }
     Ok(!request.dry_run)
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, RepairRequest, RepairResponse, Table};
 use tailwater_api::cells::{MovedRange, range_move::Phase, repair_request::Action, step::Change};
-use tailwater_model::{CellTable, Slot};
+use tailwater_model::{CellTable, KeyRange, Slot};
 
 use super::distant_revision::check_within_reach;
 use super::inspection::{Inspection, revision_of, table_of};
@@ -220,6 +220,13 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
         plan.push(format!(
             "The cluster at {urls} becomes the cell {name}. Its keys, as of revision {revision}: {keys}."
         ));
+        for span in found.empty_ranges.iter().filter(|_| is_lossy) {
+            plan.push(format!(
+                "Warning: it has none of {}, which were moved to {name}. That range will be empty, however old its \
+                 keys were.",
+                KeyRange::from(span).describe()
+            ));
+        }
         if kept.contains_key(&Slot::HOME) && unknown(found) > 0 {
             plan.push(format!("Keys that are deleted, because their leases have ended: {}.", unknown(found)));
         }

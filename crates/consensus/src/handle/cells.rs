@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tailwater_api::cells::Cell;
+use tailwater_api::cells::{Cell, Settings};
 use tailwater_model::{CellTable, Slot};
 use tokio::sync::watch;
 
 use super::Consensus;
 use crate::cells::Cells;
 use crate::plane::Plane;
+use crate::replica::cells::Host;
 
 impl Consensus {
     /// Returns a watch channel for the table of cells. The value is `None` in a standalone cell.
@@ -34,7 +35,17 @@ impl Consensus {
     /// Sets the function that connects to the leader of any cell, including the home cell. Only the first call has an
     /// effect. The caller must then run [`Consensus::contact_cells`].
     pub fn connect_cells(&self, dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static) {
-        self.shared.cells.dial.get_or_init(|| Box::new(dial));
+        self.connect_cells_with(None, dial);
+    }
+
+    /// Like [`Consensus::connect_cells`], with the settings that the plan of a move compares.
+    #[doc(hidden)]
+    pub fn connect_cells_with(
+        &self,
+        settings: Option<Settings>,
+        dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static,
+    ) {
+        self.shared.cells.host.get_or_init(|| Host { dial: Box::new(dial), settings });
     }
 
     /// Periodically fetches and applies the home state while this member leads a cell other than the home cell. Runs

@@ -276,6 +276,7 @@ impl Applier {
             Some(Command::Alarm(request)) => self.shared.quota.automatic_after(&self.machine, caller.as_ref(), request),
             _ => None,
         };
+        let may_change_table = matches!(command, Some(Command::Cells(_)));
         let cost = command.as_ref().map_or(0, quota::cost);
         let began = waiter.as_ref().filter(|waiter| waiter.work.is_heavy() && self.has_clock).map(|_| Instant::now());
         let is_awaited = waiter.as_ref().is_some_and(|waiter| !waiter.answer.is_closed());
@@ -291,6 +292,9 @@ impl Applier {
             Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, is_awaited),
             Err(refused) => Err(refused.into()),
         };
+        if may_change_table {
+            self.shared.quota.sweeps.follow(self.machine.table());
+        }
         if let Some((listener, cause)) = ending {
             for lease in &self.machine.take_ended_leases() {
                 listener(lease, &cause);

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_api::cells::{Cell, Links, MoveProgress, Point};
+use tailwater_api::cells::{Cell, Links, MoveProgress, Point, Settings};
 use tailwater_model::{CellTable, Position};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
@@ -17,6 +17,12 @@ use crate::plane::Plane;
 
 /// A function that connects to a cell's leader.
 pub(crate) type Dial = Box<dyn Fn(&Cell) -> Arc<dyn Plane> + Send + Sync>;
+
+/// What the program that hosts the member provides.
+pub(crate) struct Host {
+    pub(crate) dial: Dial,
+    pub(crate) settings: Option<Settings>,
+}
 
 /// The part of a member's shared state that concerns other cells.
 pub(crate) struct CellsState {
@@ -28,7 +34,7 @@ pub(crate) struct CellsState {
     /// Held during a request to the home cell. Contains a sequence number and a position: the last response covered all
     /// callers with a lower sequence number, and was applied at that position.
     pub(crate) served: tokio::sync::Mutex<(u64, Position)>,
-    pub(crate) dial: OnceLock<Dial>,
+    pub(crate) host: OnceLock<Host>,
     /// Whether the cell has a table of cells, and hasn't confirmed its identity with the other cells since this member
     /// started or was paused.
     pub(crate) unconfirmed: AtomicBool,
@@ -41,6 +47,8 @@ pub(crate) struct CellsState {
     pub(crate) repairing: tokio::sync::Mutex<()>,
     /// What this member has done for the latest move that it drove.
     pub(crate) progress: Mutex<MoveProgress>,
+    /// The ID of the last move for which this member was told that it may break locks.
+    pub(crate) breaks_locks: AtomicU64,
     /// The addresses of nodes whose release doesn't support moves, and when each last called.
     pub(crate) older_nodes: Mutex<BTreeMap<IpAddr, Instant>>,
 }
@@ -53,13 +61,14 @@ impl CellsState {
             next_turn: AtomicU64::new(0),
             wanted: Mutex::default(),
             served: tokio::sync::Mutex::default(),
-            dial: OnceLock::new(),
+            host: OnceLock::new(),
             unconfirmed: AtomicBool::new(machine.table().is_some()),
             runs_until: OnceLock::new(),
             points: Mutex::default(),
             links: Mutex::default(),
             repairing: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
+            breaks_locks: AtomicU64::new(0),
             older_nodes: Mutex::default(),
         }
     }
@@ -67,7 +76,7 @@ impl CellsState {
     /// Whether clients must wait, because the cell may have started on old disks, or may have been replaced or removed.
     #[inline]
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.was_paused() || self.unconfirmed.load(Ordering::Acquire) && self.dial.get().is_some()
+        self.was_paused() || self.unconfirmed.load(Ordering::Acquire) && self.host.get().is_some()
     }
 
     fn was_paused(&self) -> bool {

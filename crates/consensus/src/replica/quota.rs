@@ -17,6 +17,8 @@ use tailwater_state::machine::Machine;
 
 use super::enqueue::enqueue;
 use super::shared::Shared;
+use super::sweep_allowance::SweepAllowance;
+use crate::ConsensusConfig;
 
 /// The alarm is cleared only once free space reaches the quota divided by this number, so that it isn't immediately
 /// raised again.
@@ -30,6 +32,7 @@ pub(crate) struct Quota {
     bytes: u64,
     /// The size above the quota to which this store may grow, or 0; see [`new_allowance`].
     allowance: AtomicU64,
+    pub(crate) sweeps: SweepAllowance,
     /// The members whose alarms are automatic.
     automatic: Mutex<Vec<MemberId>>,
     /// The largest cost of any command that was refused since the alarm was last cleared.
@@ -41,11 +44,12 @@ pub(crate) struct Quota {
 }
 
 impl Quota {
-    pub(crate) fn new(member: MemberId, bytes: u64) -> Self {
+    pub(crate) fn new(config: &ConsensusConfig) -> Self {
         Self {
-            member,
-            bytes,
+            member: config.member_id,
+            bytes: config.quota_bytes,
             allowance: AtomicU64::new(0),
+            sweeps: SweepAllowance::new(config.cluster_id),
             automatic: Mutex::default(),
             refused_cost: AtomicU64::new(0),
             exempts_compactor: AtomicBool::new(false),
@@ -58,9 +62,17 @@ impl Quota {
         self.bytes.max(self.allowance.load(Ordering::Relaxed))
     }
 
+    /// Returns the store's size without the deletes of moves.
+    fn charged(&self, events: &EventLog) -> u64 {
+        // A compaction lowers the size first, so read them in the other order.
+        let allowed = self.sweeps.bytes(events);
+        events.space().counted.saturating_sub(allowed)
+    }
+
     /// Whether a command with this cost would exhaust the quota.
     pub(crate) fn refuses(&self, events: &EventLog, cost: u64) -> bool {
-        let refuses = self.bytes > 0 && events.space().counted + cost >= self.limit();
+        let exceeds = |bytes| bytes + cost >= self.limit();
+        let refuses = self.bytes > 0 && exceeds(events.space().counted) && exceeds(self.charged(events));
         if refuses {
             self.refused_cost.fetch_max(cost, Ordering::Relaxed);
         }
@@ -69,7 +81,7 @@ impl Quota {
 
     /// Whether this member raised the alarm itself, and the refused writes would now fit with room to spare.
     pub(crate) fn may_end_alarm(&self, events: &EventLog) -> bool {
-        let needed = || events.space().counted + self.refused_cost.load(Ordering::Relaxed);
+        let needed = || self.charged(events) + self.refused_cost.load(Ordering::Relaxed);
         let limit = self.limit();
         self.automatic().contains(&self.member) && (limit == 0 || needed() <= limit - limit / ROOM_PART)
     }
@@ -121,7 +133,8 @@ impl Quota {
         automatic.retain(|member| alarmed.contains(member));
         *self.automatic.lock() = automatic;
 
-        let space = events.space();
+        self.sweeps.follow(machine.table());
+        let space = Space { counted: self.charged(events), ..events.space() };
         let stored = events.allowance();
         let allowance = match (stored, self.allowance.load(Ordering::Relaxed)) {
             _ if self.bytes == 0 || space.counted <= self.bytes / ALLOWED_GROWTH => 0,

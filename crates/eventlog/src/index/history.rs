@@ -11,6 +11,12 @@ use crate::{Envelope, Event, EventKind, LeaseId, Revision};
 /// data that fits within etcd's quota also fits within ours.
 const VERSION_EXTRA_BYTES: usize = 48;
 
+/// Returns what one version of a key counts against the quota. A delete counts like an empty value.
+#[must_use]
+pub fn counted_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
+    (key_bytes + value_bytes + VERSION_EXTRA_BYTES) as u64
+}
+
 /// One version of a key: either a put or a tombstone left by a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
@@ -47,7 +53,7 @@ impl Version {
 
     /// The number of bytes that this version counts against the quota.
     pub(crate) fn bytes(&self, key_bytes: usize) -> u64 {
-        (key_bytes + self.value_bytes().unwrap_or(0) + VERSION_EXTRA_BYTES) as u64
+        counted_bytes(key_bytes, self.value_bytes().unwrap_or(0))
     }
 
     pub(crate) fn kind(&self) -> EventKind {

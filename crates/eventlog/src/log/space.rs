@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Relaxed};
 
 use super::engine::{EMPTY_BYTES, Engine, Family};
 use super::{EventLog, MergeProgress, StorageError, format};
-use crate::Revision;
-use crate::index::IndexBytes;
+use crate::index::{IndexBytes, counted_bytes};
+use crate::{EventKind, KeyRange, Revision};
 
 /// Leases, users and other metadata count against the quota only to the extent that they exceed this size.
 const UNCOUNTED_STATE_BYTES: i64 = 1 << 20;
@@ -160,6 +160,26 @@ impl EventLog {
         let current = self.current.load();
         let tree = current.tree.lock();
         tree.get(key).map_or(0, |history| history.between((Revision(0), 0), Revision(i64::MAX)).count())
+    }
+
+    /// Returns what the uncompacted deletes in `range` count, once its live keys are deleted too. Visits each key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delete_bytes(&self, range: &KeyRange) -> u64 {
+        let tree = self.current().tree.lock().clone();
+        let of_keys = tree.range(range).map(|(key, history, is_live)| {
+            let versions = history.between((Revision(0), 0), Revision(i64::MAX));
+            let deletes = versions.filter(|version| version.kind() == EventKind::Delete).count() as u64;
+            (deletes + u64::from(is_live)) * counted_bytes(key.to_vec().len(), 0)
+        });
+        of_keys.sum()
+    }
+
+    /// Returns a number that changes each time [`Space::counted`] has dropped all that a compaction frees.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn finished_compactions(&self) -> u64 {
+        self.current.load().sizes.index.compactions.load(Acquire)
     }
 
     /// Frees the garbage left by merging into the base, starting with what is cheapest to free, for as long as

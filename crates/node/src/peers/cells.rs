@@ -63,7 +63,7 @@ pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peer
     let known = links.clone();
     let config = config.clone();
     let peers = peers.clone();
-    consensus.connect_cells(move |cell| {
+    consensus.connect_cells_with(Some(config.cell_settings()), move |cell| {
         let mut links = known.lock();
         let link =
             links.entry((cell.cluster_id, cell.peer_urls.clone())).or_insert_with(|| Link::to(cell, &config, &peers));

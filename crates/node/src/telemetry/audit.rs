@@ -58,6 +58,15 @@ struct Queue {
 }
 
 impl AuditConfig {
+    /// Returns the keys whose calls of `level` are logged.
+    pub(crate) fn keys_at(&self, level: AuditLevel) -> Vec<KeyRange> {
+        match &self.prefixes[..] {
+            _ if self.level < level => Vec::new(),
+            [] => vec![KeyRange::all()],
+            prefixes => prefixes.to_vec(),
+        }
+    }
+
     /// Checks the flags. Returns `None` if there is no audit log.
     pub(crate) fn from_flags(roles: Roles, flags: &Flags) -> Result<Option<Self>, String> {
         let audit = &flags.audit;

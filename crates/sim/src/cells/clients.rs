@@ -187,7 +187,7 @@ impl World {
         self.put(self.any_node(), group, 0, 0).await.map(drop)
     }
 
-    async fn compact(self: &Arc<Self>, node: usize) -> Result<(), String> {
+    pub(super) async fn compact(self: &Arc<Self>, node: usize) -> Result<(), String> {
         let request = pb::CompactionRequest { revision: self.begin(node, &self.any_groups()).least, physical: false };
         sleep(self.millis(0, 500)).await;
         self.call::<pb::CompactionResponse>(node, "/etcdserverpb.KV/Compact", &request).await?;

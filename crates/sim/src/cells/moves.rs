@@ -10,6 +10,7 @@ mod links;
 mod load;
 pub(super) mod operator;
 pub(super) mod record;
+mod space;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -30,6 +31,8 @@ use crate::stage::Stage;
 
 /// A seed that is a multiple of this number has a repair instead of a storm.
 const REPAIR_EVERY: u64 = 3;
+/// Of the other seeds, one in this many has small stores.
+const SMALL_EVERY: u64 = 5;
 const CLIENTS: usize = 3;
 const STORM_FOR: Duration = Duration::from_secs(2);
 /// Time allowed for elections to finish, and for the delayed messages of the storm to arrive.
@@ -59,11 +62,14 @@ pub(super) struct Moves {
     delay_max: u64,
     /// The revision of the last seal, kept for a planted bug.
     sealed: AtomicI64,
+    /// Whether the cells have a quota, which the home nearly fills; see `space`.
+    has_small_stores: bool,
 }
 
 impl Moves {
-    pub(super) fn new(stage: &Stage, bug: Option<MovesBug>) -> Self {
-        Self { bug, delay_max: [0, 0, 20, 150][stage.index(4)], sealed: AtomicI64::new(0) }
+    pub(super) fn new(stage: &Stage, seed: u64, bug: Option<MovesBug>) -> Self {
+        let has_small_stores = seed % SMALL_EVERY == 3 && !seed.is_multiple_of(REPAIR_EVERY);
+        Self { bug, delay_max: [0, 0, 20, 150][stage.index(4)], sealed: AtomicI64::new(0), has_small_stores }
     }
 }
 
@@ -84,7 +90,9 @@ pub(super) async fn play(world: &Arc<World>) -> Done {
         nodes::start(world, node);
     }
     layout::add_cells(world, world.layout.cells).await.then_some(())?;
-    if world.chance(60) {
+    if world.has_small_stores() {
+        space::fill(world).await?;
+    } else if world.chance(60) {
         load::put_bulk(world).await?;
     }
     if world.chance(200) {
@@ -98,6 +106,7 @@ pub(super) async fn play(world: &Arc<World>) -> Done {
     informer::start(world);
     leases::start(world, &[100]);
     load::start(world);
+    space::start_compactor(world);
     let storm = async {
         faults::storm(world, STORM_FOR).await;
         world.is_stormy.store(false, Ordering::Relaxed);
@@ -105,6 +114,9 @@ pub(super) async fn play(world: &Arc<World>) -> Done {
     join(storm, operator::run(world)).await;
     sleep(CALM_FOR).await;
     operator::await_end(world).await?;
+    if world.has_small_stores() {
+        space::move_while_compacting(world).await?;
+    }
     if world.chance(200) {
         operator::move_all(world, world.index(world.layout.cells)).await?;
     }

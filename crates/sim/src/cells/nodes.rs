@@ -181,6 +181,7 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
         election_ticks: ELECTION_TICKS,
         request_timeout: REQUEST_TIMEOUT,
         block_cache_bytes: 1 << 20,
+        quota_bytes: world.quota_bytes(),
         ..ConsensusConfig::new(world.root.join(node.to_string()), MemberId(node as u64 + 1), cluster_id(cell), members)
     };
     let any = || world.random.lock().any();

@@ -126,6 +126,10 @@ impl Plane for SimPlane {
         let Proposal { command, caller, floor, flow, .. } = proposal;
         let mut command = command.into_owned();
         self.world().spoil_repair(&mut command);
+        if let Some(alarm) = self.alarm_instead_of(&command) {
+            let raising = self.propose(Proposal::internal(alarm));
+            return Box::pin(async { raising.await.and(Err(tailwater_consensus::ApplyError::NoSpace.into())) });
+        }
         let repeat = Repeat::of(&command);
         let proposal = Proposal { command: Cow::Owned(command), caller, floor, flow, stages: None };
         self.ask(repeat, move |leader, step| step.take_at(leader, proposal.clone()).boxed())
@@ -162,8 +166,8 @@ impl Plane for SimPlane {
         })
     }
 
-    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
-        None
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        self.world().alarm_instead_of(self.from, command)
     }
 
     fn status(&self) -> ConsensusStatus {

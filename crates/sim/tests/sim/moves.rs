@@ -52,16 +52,17 @@ fn the_last_events_get_time_to_arrive() {
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
-        MovesBug::NoFloor => 37,
-        MovesBug::CountOnly => 37,
-        MovesBug::LowSeal => 10,
+        MovesBug::NoFloor => 19,
+        MovesBug::CountOnly => 107,
+        MovesBug::LowSeal => 19,
         MovesBug::LowBoundary => 2,
         MovesBug::EarlyDigest => 4,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
-        MovesBug::LateTable => 10,
-        MovesBug::CountOfCells => 50,
+        MovesBug::LateTable => 44,
+        MovesBug::CountOfCells => 100,
         MovesBug::LostSwitch => 12,
+        MovesBug::NoAllowance => 8,
     }
 }
 

@@ -133,6 +133,10 @@ pub(crate) struct MoveFlags {
     /// Name of the cell that gets the keys
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) to: Option<String>,
+    /// Move the keys despite these risks, which the plan explains; separated by commas
+    #[arg(long, requires = "to", conflicts_with_all = ["cancel", "accept_loss"], value_name = "RISKS")]
+    #[arg(value_delimiter = ',', value_parser = ["limits", "archive", "audit", "locks"])]
+    pub(crate) accept: Vec<String>,
     /// Stop the move that is under way, unless its keys have been switched to the new cell
     #[arg(long, conflicts_with_all = ["to", "prefix", "range"])]
     pub(crate) cancel: bool,

@@ -91,6 +91,7 @@ impl Run<'_> {
     async fn move_keys(&mut self, target: Cell) -> anyhow::Result<String> {
         older_nodes::check(&self.connection).await?;
         let mut request = request(Action::Move, vec![target.clone()]);
+        request.accepted.clone_from(&self.flags.accept);
         let planned = self.print_plan(&request).await?;
         if planned.plan.is_empty() {
             self.await_routes(&target).await?;
@@ -103,6 +104,11 @@ impl Run<'_> {
         if self.flags.dry_run {
             return Ok(UNCHANGED.into());
         }
+        ensure!(
+            planned.risks.is_empty(),
+            "nothing was changed, because of the risks above; remove their causes, or add --accept={}",
+            planned.risks.join(",")
+        );
         say("Moving. Ctrl-C doesn't stop the move; `tailwater cells move --cancel` does.")?;
         request.dry_run = false;
         loop {
@@ -112,6 +118,10 @@ impl Run<'_> {
             }
             match self.follow(begun.move_id, 0).await? {
                 Some(ended) if ended.phase() == Phase::Cancelled => {
+                    say(&format!(
+                        "The next compaction frees the space that the copy took in the cell {}.",
+                        target.name
+                    ))?;
                     bail!("the move was cancelled, and its keys stay where they were: {}", ended.reason);
                 }
                 Some(_) => {}

@@ -96,6 +96,9 @@ pub(crate) struct RestoreFlags {
     /// With --cell: a file with the ranges of all cells, to split the snapshot [default: the cells that it was taken of]
     #[arg(long, value_name = "FILE", requires = "cell")]
     pub(crate) layout: Option<PathBuf>,
+    /// With --layout: restore the cell even if the snapshot lacks some of its ranges
+    #[arg(long, requires = "layout")]
+    pub(crate) accept_loss: bool,
     #[command(flatten, next_help_heading = "For a separate cluster, which gets only these keys and no history")]
     pub(crate) spans: SpanFlags,
     /// Restore all keys except those of --prefix and --range, as the home needs

@@ -172,11 +172,27 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
         }
         return Ok(None);
     };
-    let table = flags.layout.as_deref().map(layout::read).transpose()?.or(saved);
+    let table = flags.layout.as_deref().map(layout::read).transpose()?.or_else(|| saved.clone());
     let table = table.context("the snapshot has no table of cells; specify the cells' key ranges with --layout")?;
     let slot = table.named(name).map_err(anyhow::Error::msg)?;
+    let lacking = saved.map(|saved| lacking_ranges(&saved, &table, slot)).unwrap_or_default().join(", and ");
+    if !lacking.is_empty() {
+        let loss =
+            format!("the snapshot lacks {lacking}. The cell {name} would have none of them, however old they are");
+        ensure!(flags.accept_loss, "{loss}. Restore a backup of all cells, or add --accept-loss");
+        tracing::warn!("{loss}");
+    }
     tracing::info!(cell = name, "the restored cell {AWAITS_PLACE}");
     Ok(Some((table, slot)))
+}
+
+/// Describes the ranges that `layout` gives to the cell in `slot`, but that a snapshot with the table `saved` leaves out.
+fn lacking_ranges(saved: &CellTable, layout: &CellTable, slot: Slot) -> Vec<String> {
+    let own = layout.split(&KeyRange::all()).into_iter().filter(|(owner, _)| *owner == slot);
+    let lacking = own.flat_map(|(_, range)| saved.split(&range)).filter(|(owner, _)| saved[*owner].is_left_out);
+    lacking
+        .map(|(owner, range)| format!("{}, which were in the cell {}", range.describe(), saved[owner].name))
+        .collect()
 }
 
 /// Opens and checks the file to restore. Also returns its name, for messages.

@@ -86,7 +86,7 @@ fn export(cell: &mut Cell) -> String {
     file
 }
 
-fn with_client<T>(cell: &Cell, call: impl AsyncFnOnce(KvClient<Channel>) -> T) -> T {
+pub(super) fn with_client<T>(cell: &Cell, call: impl AsyncFnOnce(KvClient<Channel>) -> T) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let channel = Endpoint::from_shared(cell.url()).unwrap().connect().await.unwrap();
         call(KvClient::new(channel).max_decoding_message_size(usize::MAX)).await

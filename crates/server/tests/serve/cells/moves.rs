@@ -2,6 +2,8 @@
 
 mod accidents;
 mod clients;
+mod risks;
+mod space;
 mod together;
 
 use std::fs::File;

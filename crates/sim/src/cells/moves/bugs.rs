@@ -39,11 +39,13 @@ pub enum MovesBug {
     CountOfCells,
     /// Replacing the home ignores that it may have switched a frozen range to itself, and served it.
     LostSwitch,
+    /// The deletes of a sweep count against the quota.
+    NoAllowance,
 }
 
 impl MovesBug {
     /// All planted bugs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NoFloor,
         Self::CountOnly,
         Self::LowSeal,
@@ -54,6 +56,7 @@ impl MovesBug {
         Self::LateTable,
         Self::CountOfCells,
         Self::LostSwitch,
+        Self::NoAllowance,
     ];
 }
 

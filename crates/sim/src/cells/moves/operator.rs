@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, repair_request::Action};
 use tokio::time::sleep;
 
+use super::space;
 use crate::cells::layout::{self, GROUPS, Groups};
 use crate::cells::network::REPAIR;
 use crate::cells::{Done, World, insist};
@@ -36,6 +37,9 @@ async fn command(world: Arc<World>, request: RepairRequest) {
 }
 
 fn any_request(world: &World) -> RepairRequest {
+    if world.has_small_stores() && world.chance(500) {
+        return moving(space::moved_span(), world.index(world.layout.cells));
+    }
     let groups = world.any_groups();
     let mut span = span_of(&groups);
     // Include the bare prefix, and the keys before and after all groups.

@@ -124,6 +124,9 @@ impl World {
             let record = &mut self.oracle.lock().moves;
             match fact {
                 Fact::Compacted(revision) => record.compacted = record.compacted.max(revision.0),
+                Fact::Alarms(alarms) => {
+                    self.judge(check(alarms.is_empty(), Guarantee::Live, || format!("a move has raised {alarms:?}")))
+                }
                 Fact::Cells(table) if record.note_table(table) => {
                     let message = table.message();
                     self.trace(|| {

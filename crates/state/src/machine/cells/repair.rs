@@ -1,6 +1,8 @@
 //! The steps for replacing or removing a cell, and for leaving a cluster. Each step may be delayed or duplicated.
 
-use tailwater_api::cells::{Attach, Detached, HeldLease, Init, Inspect, Inspected, Install, MovedRange, Retire, Table};
+use tailwater_api::cells::{
+    Attach, Detached, HeldLease, Init, Inspect, Inspected, Install, MovedRange, Retire, Span, Table,
+};
 use tailwater_model::{CellTable, KeyRange, LeaseId, Revision, Slot};
 
 use super::home_state::decoded_auth;
@@ -23,7 +25,9 @@ impl Machine {
                 self.place_in(&planned).map(drop)
             }
         };
-        let misfit = request.planned.and_then(|planned| checked_table(planned).and_then(check).err());
+        let planned = request.planned.map(checked_table);
+        let empty_ranges = planned.iter().flatten().flat_map(|planned| self.empty_moved_ranges(planned)).collect();
+        let misfit = planned.and_then(|planned| planned.and_then(check).err());
         let leases = self.held_leases().take_while(|_| request.with_state);
         Inspected {
             contact: Some(self.contact(0)),
@@ -31,12 +35,21 @@ impl Machine {
             keys: self.index.count(&KeyRange::all(), self.state.revision) as u64,
             misfit: misfit.map(|error| error.to_string()).unwrap_or_default(),
             left: self.left(),
+            empty_ranges,
             auth: request.with_state.then(|| self.auth.to_facts().into()),
             leases: leases
                 .map(|(id, ttl, _)| HeldLease { id: id.0, ttl, keys: self.attached.count(id) as u64 })
                 .collect(),
             ..Inspected::default()
         }
+    }
+
+    /// Returns the ranges that `planned` has moved to this cell, and in which it has no key.
+    fn empty_moved_ranges(&self, planned: &CellTable) -> Vec<Span> {
+        let own = planned.slot_of(self.cluster_id);
+        let moved = planned.message().moved.iter().filter_map(|moved| moved.span.as_ref());
+        let parts = moved.flat_map(|span| planned.split(&span.into())).filter(|(owner, _)| Some(*owner) == own);
+        parts.filter(|(_, range)| self.first_key(range).is_none()).map(|(_, range)| Span::from(&range)).collect()
     }
 
     /// Returns all leases with their TTLs, including those copied from the home cell.
@@ -208,13 +221,16 @@ fn lacks_moved_keys(own: &CellTable, planned: &CellTable) -> bool {
 /// The error for a detached cell whose table `own` gives it other ranges than it has in the cluster now.
 fn outdated_ranges(own: &CellTable) -> ApplyError {
     let restore = if own.message().detached() == Detached::Restored {
-        "and restore again".to_owned()
+        "and restore again with --layout FILE".to_owned()
     } else {
         let name = &own.message().part;
-        format!("save the cell with `tailwater snapshot save --detached`, and restore that with --cell {name} and")
+        format!(
+            "and restore a backup of all cells with --cell {name} and with --layout FILE. Without such a backup, make \
+             one of this cell with `tailwater snapshot save --detached`, which lacks any keys that have moved here since"
+        )
     };
     refused(format!(
         "the new cell has different key ranges than the cluster expects; save the output of `tailwater cells show -w \
-         layout` to a file, {restore} with --layout FILE"
+         layout` to a file, {restore}"
     ))
 }

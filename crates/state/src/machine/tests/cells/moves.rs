@@ -153,5 +153,6 @@ fn an_updated_report_equals_a_new_one() {
     home.put("a3", "new");
     home.revoke_lease(1);
     home.machine.range_copy().update(&mut report, ["a1", "a2", "a3"].map(Bytes::from));
-    assert_eq!(CopyReport { bytes: 0, ..report }, CopyReport { bytes: 0, ..home.report() });
+    let without_sizes = |report| CopyReport { bytes: 0, contents: None, ..report };
+    assert_eq!(without_sizes(report), without_sizes(home.report()));
 }
