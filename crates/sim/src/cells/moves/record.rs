@@ -121,12 +121,12 @@ impl World {
     /// Records a member's current facts.
     pub(in crate::cells) fn observe_facts(self: &Arc<Self>, facts: &[Fact]) {
         for fact in facts {
+            if let Fact::Alarms(alarms) = fact {
+                self.judge(check(alarms.is_empty(), Guarantee::Live, || format!("a move has raised {alarms:?}")));
+            }
             let record = &mut self.oracle.lock().moves;
             match fact {
                 Fact::Compacted(revision) => record.compacted = record.compacted.max(revision.0),
-                Fact::Alarms(alarms) => {
-                    self.judge(check(alarms.is_empty(), Guarantee::Live, || format!("a move has raised {alarms:?}")))
-                }
                 Fact::Cells(table) if record.note_table(table) => {
                     let message = table.message();
                     self.trace(|| {
