@@ -56,12 +56,12 @@ fn stored_seed(bug: MovesBug) -> u64 {
         MovesBug::CountOnly => 107,
         MovesBug::LowSeal => 19,
         MovesBug::LowBoundary => 2,
-        MovesBug::EarlyDigest => 4,
+        MovesBug::EarlyDigest => 11,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
         MovesBug::LateTable => 44,
         MovesBug::CountOfCells => 100,
-        MovesBug::LostSwitch => 12,
+        MovesBug::LostSwitch => 471,
         MovesBug::NoAllowance => 8,
     }
 }
