@@ -84,12 +84,12 @@ mod tests {
     /// A member flushes when it is stopped, even if it is still waiting for its first leader.
     #[test]
     fn a_store_that_was_flushed_before_its_first_write_opens_again() {
-        let home = tempfile::tempdir().unwrap();
+        let home = tempfile::tempdir().expect("a directory");
         for _ in 0..2 {
             let log = Writer::open(&home.path().join("state")).log;
             assert_eq!(log.allowance(), None);
             log.set_allowance(0);
-            log.flush().unwrap();
+            log.flush().expect("the disk has room");
         }
     }
 }
