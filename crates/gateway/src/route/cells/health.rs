@@ -68,7 +68,7 @@ fn trouble(
         return found(
             alarm,
             &format!(
-                "it has the alarm {alarm}; see \"{alarm}\" in docs/operating/runbook.md. `tailwater cells show -w \
+                "it has the alarm {alarm}; docs/operating/runbook.md has the remedy. `tailwater cells show -w \
                  endpoints` lists the members of all cells"
             ),
         );
