@@ -1,4 +1,4 @@
-//! Carries out the plan of a restore. Each write compares the key's revision, so that no client's write is lost.
+//! Carries out the plan of a restore. A write compares the key's revision, unless its value is too large for a txn.
 
 use std::collections::BTreeMap;
 
