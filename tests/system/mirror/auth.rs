@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use prost::Message;
 use tailwater_api::{authpb, errors, etcdserverpb as pb};
 use tailwater_client::Watch;
+use tailwater_mirror::Dialer as _;
 use tailwater_testkit::{PATIENCE, until};
 use tailwater_tests::RawClient;
 
@@ -280,4 +282,20 @@ async fn the_mirror_keeps_its_own_user_and_reports_a_fence_that_it_cannot_check(
     etcd.restart();
     let is_shown = async || run("move --status").await.is_err_and(|it| it.to_string().contains("can't be checked"));
     until("the status names the fence", is_shown).await;
+}
+
+/// etcd refuses a read if its roles change meanwhile. A failed poll would end the mirror's session, and fail the call
+/// that made the change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_with_a_certificate_survives_a_change_of_roles() {
+    let Some(_turn) = turn("changing roles").await else { return };
+    let site = Site::new();
+    let etcd = etcd_with_auth(&site, "").await;
+    let connection = site.dialer().dial(&etcd.tls_url).await.unwrap();
+    for number in 0..200 {
+        let role = pb::AuthRoleAddRequest { name: format!("role-{number}") };
+        let change = connection.unary("/etcdserverpb.Auth/RoleAdd", role.encode_to_vec().into());
+        let reads = (0..8).map(|_| connection.unary("/etcdserverpb.KV/Range", range("a", "").encode_to_vec().into()));
+        try_join_all(std::iter::once(change).chain(reads)).await.unwrap();
+    }
 }

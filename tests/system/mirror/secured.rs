@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tailwater_client::{Client, TlsFiles};
+use tailwater_mirror::GrpcDialer;
 use tailwater_testkit::{Node, free_port, tool};
 use tailwater_tests::cluster::{Mirrored, printed};
 use tailwater_tests::{Kind, RawClient, program, wait_until_serving};
+use tailwater_tls::{ClientTls, TlsConfig};
 use tempfile::TempDir;
 
 /// A directory with data, logs, and certificates for `server`, `root` and `carol`.
@@ -109,6 +111,13 @@ impl Site {
         let mut gateway = self.launch(program(Kind::Tailwater).unwrap(), "gateway", "", &line);
         gateway.until_serving().await;
         gateway
+    }
+
+    /// Returns what a mirror with root's certificate connects through.
+    pub(crate) fn dialer(&self) -> GrpcDialer {
+        let [trusted_ca_file, cert_file, key_file] =
+            ["ca.pem", "root.pem", "root.key"].map(|it| Some(self.0.path().join(it)));
+        GrpcDialer::new(ClientTls::new(TlsConfig { trusted_ca_file, cert_file, key_file, ..TlsConfig::default() }))
     }
 
     /// Returns a client with the certificate of `user`.

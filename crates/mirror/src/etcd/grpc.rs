@@ -38,6 +38,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const WINDOW_BYTES: u32 = 16 << 20;
 /// Delay after a rejected password, because each attempt costs etcd a tenth of a second of CPU time.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+/// How often a call is repeated after etcd has refused its credentials. etcd also refuses a valid certificate or token
+/// if users or roles change during the call.
+const AUTH_RETRIES_MAX: usize = 3;
 
 type Token = Option<MetadataValue<Ascii>>;
 
@@ -189,15 +192,15 @@ impl Connection for GrpcConnection {
     fn unary(&self, path: &'static str, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let this = self.clone();
         Box::pin(async move {
-            let token = this.token.read().await.clone();
-            match this.call(token.clone(), path, request.clone()).await {
-                Err(error) if error.wants_login() && this.login.is_some() => {
-                    let token =
-                        this.replace_token(token).await.map_err(|error| CallError::Unsent(error.to_string()))?;
-                    this.call(token, path, request).await
+            let mut token = this.token.read().await.clone();
+            for _ in 0..AUTH_RETRIES_MAX {
+                match this.call(token.clone(), path, request.clone()).await {
+                    Err(error) if error.wants_login() && !this.is_anonymous() => {}
+                    answer => return answer,
                 }
-                answer => answer,
+                token = this.replace_token(token).await.map_err(|error| CallError::Unsent(error.to_string()))?;
             }
+            this.call(token, path, request).await
         })
     }
 
