@@ -73,11 +73,12 @@ struct Reading {
     all: Usage,
     /// The usage of each process, leader first.
     each: Vec<Usage>,
-    threads: Threads,
+    /// The threads of each process, leader first.
+    threads: Vec<Threads>,
 }
 
-/// The stage and CPU seconds of each thread, by thread ID.
-type Threads = BTreeMap<u32, (Stage, f64)>;
+/// The name and CPU seconds of each thread, by thread ID.
+type Threads = BTreeMap<u32, (String, f64)>;
 
 impl Meter {
     /// Starts measuring now. The first process is the leader.
@@ -109,52 +110,73 @@ impl Meter {
         Ok(now.each.iter().zip(&start.each).map(|(now, start)| now.since(start).cpu_seconds).collect())
     }
 
+    /// Returns the CPU seconds of each process by thread name. Threads that have exited are left out.
+    #[cfg(feature = "suite")]
+    pub(crate) fn read_each_by_name(&self) -> anyhow::Result<Vec<BTreeMap<String, f64>>> {
+        let now = self.last_reading()?;
+        Ok(self.start.lock().threads.iter().zip(&now.threads).map(|(start, now)| by_name(start, now)).collect())
+    }
+
     /// Returns the usage of all members, and the leader's CPU time by stage, since the start.
     pub(crate) fn read(&self) -> anyhow::Result<(Usage, Stages)> {
         let now = self.last_reading()?;
         let start = self.start.lock();
         let total = now.each[0].since(&start.each[0]).cpu_seconds;
-        Ok((now.all.since(&start.all), split(total, &start.threads, &now.threads)))
+        Ok((now.all.since(&start.all), split(total, &start.threads[0], &now.threads[0])))
     }
 
     /// Returns the leader's CPU time by stage, excluding threads that have exited. Their CPU time is only available at
     /// 10 ms resolution, which is too coarse for a short run.
     pub(crate) fn read_threads(&self) -> anyhow::Result<Stages> {
-        Ok(split(0.0, &self.start.lock().threads, &self.last_reading()?.threads))
+        Ok(split(0.0, &self.start.lock().threads[0], &self.last_reading()?.threads[0]))
     }
 }
 
 impl Reading {
     fn take(processes: &[u32]) -> anyhow::Result<Self> {
-        let leader = *processes.first().context("there is no server to measure")?;
-        let mut threads = Threads::new();
-        for task in fs::read_dir(format!("/proc/{leader}/task"))? {
-            let task = task?;
-            let read = |name| fs::read_to_string(task.path().join(name));
-            // A thread may exit after being listed.
-            let (Ok(comm), Ok(schedstat)) = (read("comm"), read("schedstat")) else { continue };
-            threads.insert(task.file_name().to_string_lossy().parse()?, parse_thread(&comm, &schedstat)?);
-        }
+        anyhow::ensure!(!processes.is_empty(), "there is no server to measure");
+        let threads = processes.iter().copied().map(threads_of).collect::<anyhow::Result<_>>()?;
         let each = processes.iter().map(|id| usage_of_all(&[*id])).collect::<anyhow::Result<_>>()?;
         Ok(Self { all: usage_of_all(processes)?, each, threads })
     }
 }
 
+fn threads_of(process: u32) -> anyhow::Result<Threads> {
+    let mut threads = Threads::new();
+    for task in fs::read_dir(format!("/proc/{process}/task"))? {
+        let task = task?;
+        let read = |name| fs::read_to_string(task.path().join(name));
+        // A thread may exit after being listed.
+        let (Ok(comm), Ok(schedstat)) = (read("comm"), read("schedstat")) else { continue };
+        threads.insert(task.file_name().to_string_lossy().parse()?, parse_thread(&comm, &schedstat)?);
+    }
+    Ok(threads)
+}
+
 /// Parses a thread's `comm` and `schedstat` files. The first number in `schedstat` is its CPU time in nanoseconds.
-fn parse_thread(comm: &str, schedstat: &str) -> anyhow::Result<(Stage, f64)> {
+fn parse_thread(comm: &str, schedstat: &str) -> anyhow::Result<(String, f64)> {
     let nanoseconds: f64 = schedstat
         .split_whitespace()
         .next()
         .context("can't read a server thread's CPU time: its schedstat file in /proc is empty")?
         .parse()?;
-    Ok((Stage::of_thread(comm.trim_end()), nanoseconds / 1e9))
+    Ok((comm.trim_end().to_owned(), nanoseconds / 1e9))
+}
+
+/// Returns the CPU seconds that the threads of each name used between two readings.
+fn by_name(start: &Threads, end: &Threads) -> BTreeMap<String, f64> {
+    let mut used = BTreeMap::new();
+    for (id, (name, seconds)) in end {
+        *used.entry(name.clone()).or_default() += seconds - start.get(id).map_or(0.0, |(_, seconds)| *seconds);
+    }
+    used
 }
 
 /// Returns a per-stage breakdown of the CPU time that a process used between two readings.
 fn split(total_seconds: f64, start: &Threads, end: &Threads) -> Stages {
     let mut stages = Stages::new();
-    for (id, (stage, seconds)) in end {
-        *stages.entry(*stage).or_default() += seconds - start.get(id).map_or(0.0, |(_, seconds)| *seconds);
+    for (name, seconds) in by_name(start, end) {
+        *stages.entry(Stage::of_thread(&name)).or_default() += seconds;
     }
     // The total is counted in 10 ms ticks, so it can be slightly less than the sum over all threads.
     let ended = (total_seconds - stages.values().sum::<f64>()).max(0.0);

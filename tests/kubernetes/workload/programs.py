@@ -8,7 +8,7 @@ from pathlib import Path
 # The API server refuses to advertise a loopback address, so the run's namespace gets this one too.
 HOST = "10.0.0.1"
 API = "https://127.0.0.1:6443"
-SHAPES = ["etcd", "single", "tiers", "etcd-3", "tiers-3"]
+SHAPES = ["etcd", "single", "tiers", "etcd-3", "members-3", "tiers-3"]
 
 
 @dataclasses.dataclass

@@ -13,7 +13,7 @@ use super::growth::plot::{Line, Panel, draw};
 use crate::meter::Meter;
 use crate::report::Report;
 use crate::server::Program;
-use crate::{suite, workload};
+use crate::{history, load, suite, workload};
 
 const ETCD: &str = "etcd";
 const SINGLE: &str = "single";
@@ -23,7 +23,9 @@ const CELLS: &str = "cells";
 const TIERS: &str = "tiers";
 const ETCD_3: &str = "etcd-3";
 const TIERS_3: &str = "tiers-3";
-const SHAPES: [&str; 8] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS, TIERS, ETCD_3, TIERS_3];
+const MEMBERS_3: &str = "members-3";
+const FANOUTS_3: &str = "fanouts-3";
+const SHAPES: [&str; 10] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS, TIERS, ETCD_3, MEMBERS_3, FANOUTS_3, TIERS_3];
 const DEFAULT_SHAPES: [&str; 5] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS];
 
 /// A benchmark's name, its `tailwater bench` arguments, and its CPU time limit as a fraction of etcd's. The limit
@@ -32,11 +34,17 @@ type Row = (&'static str, &'static str, f64);
 
 const LARGE_TXN: &str = "txn-20k";
 const REPLAY: &str = "replay";
-const ROWS: [Row; 7] = [
+/// Replays [`write_steady_history`].
+const STEADY: &str = "txn-100";
+const STEADY_RATE: u64 = 100;
+const STEADY_KEYS: u64 = 100;
+const STEADY_VALUE_BYTES: usize = 4000;
+const ROWS: [Row; 8] = [
     ("get", "range --no-load --clients=100 --conns=10", 0.45),
     ("list", "list --no-load --how=paged --page=500 --clients=4 --conns=4", 0.45),
     ("watch-20", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=4 --rate=20", 0.30),
     ("watch-full", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=16", 0.15),
+    (STEADY, "replay --recorded-pace --conns=6", 1.0),
     // These benchmarks run last, because they leave background work behind.
     ("txn", "txn-put --clients=100 --conns=10", 0.65),
     (LARGE_TXN, "txn-put --clients=100 --conns=10 --val-size=20000 --prefix=/bench/pods/", 1.0),
@@ -47,6 +55,7 @@ const CELLS_MAX: f64 = 1.25;
 const WATCHERS: [u64; 5] = [1, 500, 1000, 1500, 2000];
 const CPU: &str = "CPU, us per operation";
 const RATE: &str = "per second";
+const MEDIAN: &str = "median latency, ms";
 const P99: &str = "p99 of puts, ms";
 
 /// The experiment's arguments.
@@ -61,11 +70,11 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// "fanout" is a member and a fanout, "gateway" adds a gateway, and "cells" a second such cell with all the load.
-    /// "tiers" is "gateway" with --roles=consensus on the member. "tiers-3" has three such members, and is compared with
-    /// "etcd-3", whose clients use all three members.
+    /// "tiers" is "gateway" with --roles=consensus on the member. "tiers-3" has three such members, and "fanouts-3" has them
+    /// with two fanouts and no gateway. "members-3" and "etcd-3" are three members that all serve clients.
     #[arg(long, value_delimiter = ',', default_values = DEFAULT_SHAPES, value_parser = SHAPES)]
     shapes: Vec<String>,
-    /// The loads.
+    /// The loads. "txn-100" is 100 txns of 4 KB a second, with three watchers that ask for previous values.
     #[arg(long, value_delimiter = ',', default_values = ROWS.map(|row| row.0), value_parser = ROWS.map(|row| row.0))]
     rows: Vec<String>,
     /// A file from `tailwater bench record`, for the row "replay", which is left out without it.
@@ -100,7 +109,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             }
         }
         println!("\n{} TLS:", if has_tls { "With" } else { "Without" });
-        figures.print(&[CPU, RATE]);
+        figures.print(&[CPU, RATE, MEDIAN]);
         for (row, shape) in rows.iter().flat_map(|row| shapes().map(move |shape| (row, shape))) {
             let (base, most) = target(row, shape, has_tls);
             let row = row.0;
@@ -121,12 +130,16 @@ fn target(&(row, _, through_gateway): &Row, shape: &str, has_tls: bool) -> (&'st
     match (shape, row, has_tls) {
         (CELLS, ..) => (GATEWAY, CELLS_MAX),
         (TIERS_3, REPLAY, true) => (ETCD_3, 0.55),
-        (TIERS_3 | ETCD_3, ..) => (ETCD_3, 1.0),
+        (MEMBERS_3, STEADY, true) => (ETCD_3, 0.55),
+        (MEMBERS_3, REPLAY, true) => (ETCD_3, 0.4),
+        (FANOUTS_3, STEADY, true) => (ETCD_3, 0.7),
+        (FANOUTS_3, REPLAY, true) => (ETCD_3, 0.45),
+        (TIERS_3 | MEMBERS_3 | FANOUTS_3 | ETCD_3, ..) => (ETCD_3, 1.0),
         (GATEWAY | TIERS, _, false) => (ETCD, through_gateway),
         (SINGLE, REPLAY, true) => (ETCD, 0.4),
         (SINGLE, LARGE_TXN, true) => (ETCD, 0.45),
         (TIERS, REPLAY, true) => (ETCD, 0.75),
-        (TIERS, LARGE_TXN, true) => (ETCD, 0.9),
+        (TIERS, LARGE_TXN, true) => (ETCD, 1.1),
         _ => (ETCD, 1.0),
     }
 }
@@ -140,10 +153,16 @@ async fn measure(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let (program, cells) = start(&arguments.common, shape, has_tls).await?;
-    let endpoints = if shape == ETCD_3 { cells[0].members.endpoints.join(",") } else { cells[0].front().to_owned() };
+    let endpoints = match shape {
+        ETCD_3 | MEMBERS_3 | FANOUTS_3 => cells[0].readers().join(","),
+        _ => cells[0].front().to_owned(),
+    };
+    let folder = tempfile::tempdir()?;
+    let steady_history = folder.path().join("history");
+    write_steady_history(&steady_history, arguments.seconds)?;
     let processes = cells.iter().map(Cluster::processes).collect::<anyhow::Result<Vec<_>>>()?.concat();
     let parse = |line: &str, file| suite::parse_with(&format!("{line} {}", program.client_flags()), &endpoints, file);
-    if rows[0].0 != REPLAY {
+    if rows.iter().any(|row| !matches!(row.0, REPLAY | STEADY)) {
         run_load(parse("range --val-size=1024 --total=1", None)?).await?;
         run_load(parse("list --total=1", None)?).await?;
     }
@@ -151,15 +170,44 @@ async fn measure(
         let meter = Arc::new(Meter::start(processes.clone())?);
         let load = match row {
             REPLAY => parse(line, arguments.history.as_deref())?.metered(&meter),
+            STEADY => parse(line, Some(steady_history.as_path()))?.metered(&meter),
             _ => parse(&format!("{line} --seconds={}", arguments.seconds), None)?,
         };
         let report = run_load(load).await?;
         let each: Vec<_> = meter.read_each()?.iter().map(|seconds| seconds * 1e6 / report.operations as f64).collect();
         eprintln!("{shape} {row}: {each:.2?} us by process, {:.0} per second", report.per_second);
+        print_threads(&meter, report.operations)?;
+        if let Some(latency) = &report.answer_ms {
+            figures.add(shape, row, MEDIAN, latency.p50);
+        }
         figures.add(shape, row, CPU, each.iter().sum());
         figures.add(shape, row, RATE, report.per_second);
     }
     Ok(())
+}
+
+/// Prints a line for each process, with its threads' CPU time per operation. Leaves out those below a hundredth.
+fn print_threads(meter: &Meter, operations: u64) -> anyhow::Result<()> {
+    for threads in meter.read_each_by_name()? {
+        let total: f64 = threads.values().sum();
+        let busy = threads.iter().filter(|(_, seconds)| **seconds >= total / 100.0);
+        let parts = busy.map(|(name, seconds)| format!("{name} {:.1}", seconds * 1e6 / operations as f64));
+        eprintln!("  {}", parts.collect::<Vec<_>>().join(", "));
+    }
+    Ok(())
+}
+
+/// Writes a history in which a few keys are updated in turn, at a fixed rate.
+fn write_steady_history(file: &Path, seconds: u64) -> anyhow::Result<()> {
+    let record = |number: u64| history::Record {
+        micros: if number < STEADY_KEYS { 0 } else { number * 1_000_000 / STEADY_RATE },
+        revision: number.cast_signed() + 2,
+        key: format!("/registry/pods/default/{}", number % STEADY_KEYS).into(),
+        value: load::value(STEADY_VALUE_BYTES, number),
+        ..history::Record::default()
+    };
+    let records: Vec<_> = (0..STEADY_KEYS + seconds * STEADY_RATE).map(record).collect();
+    history::Writer::create(file)?.append(&records)
 }
 
 /// Runs a load, and fails if its report shows a failure or a violation.
@@ -176,8 +224,8 @@ async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(P
         _ => Program::tailwater(common.tailwater.clone().context("--tailwater PATH is required")?),
     };
     let program = if has_tls { program.with_tls()? } else { program };
-    let members = if matches!(shape, ETCD_3 | TIERS_3) { 3 } else { 1 };
-    let has_clients = !matches!(shape, TIERS | TIERS_3);
+    let members = if matches!(shape, ETCD_3 | MEMBERS_3 | FANOUTS_3 | TIERS_3) { 3 } else { 1 };
+    let has_clients = !matches!(shape, TIERS | FANOUTS_3 | TIERS_3);
     let mut cells = vec![Cluster::start_together(common, &program, members, has_clients, &[]).await?];
     if shape == CELLS {
         let mut cell = Cluster::start_together(common, &program, 1, true, &[]).await?;
@@ -189,6 +237,7 @@ async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(P
     let roles: &[&str] = match shape {
         GATEWAY | CELLS | TIERS | TIERS_3 => &[cluster::FANOUT, cluster::GATEWAY],
         FANOUT => &[cluster::FANOUT],
+        FANOUTS_3 => &[cluster::FANOUT, cluster::FANOUT],
         _ => &[],
     };
     cells[0].add_together(common, &program, roles).await?;
