@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use bytes::{Buf, Bytes};
 use crossbeam::channel::TrySendError;
 use parking_lot::Mutex;
-use protobuf::Message as _;
 use raft::eraftpb::Message;
+use raft_prost::Message as _;
 use tailwater_eventlog::{EventLog, Staged};
 use tailwater_model::{MemberId, Position};
 use tailwater_raft_log::RaftLogView;
@@ -58,29 +59,37 @@ impl Consensus {
     /// Queues a raft message from another member. If the message can't be decoded or the inbox is full, it is dropped
     /// as if the network had lost it.
     pub fn receive(&self, bytes: &[u8]) {
-        let mut message = Message::default();
-        match message.merge_from_bytes(bytes) {
-            Ok(()) => self.accept(message, bytes.len()),
-            Err(error) => tracing::warn!(%error, "failed to decode a raft message"),
-        }
+        self.accept(bytes);
+        self.shared.wake();
     }
 
-    fn accept(&self, message: Message, bytes: usize) {
+    /// Like [`Consensus::receive`], but handles the messages on this thread if that is quick. It may then call the
+    /// transport, so the caller must hold none of the transport's locks.
+    #[doc(hidden)]
+    pub fn receive_batch(&self, messages: Vec<Bytes>) {
+        for message in messages {
+            self.accept(message);
+        }
+        self.shared.take_turn();
+    }
+
+    fn accept(&self, encoded: impl Buf) {
+        let bytes = encoded.remaining();
+        let message = match Message::decode(encoded) {
+            Ok(message) => message,
+            Err(error) => return tracing::warn!(%error, "failed to decode a raft message"),
+        };
         let config = &self.shared.config;
         // A member that doesn't know it was removed must not disrupt the cell.
         if message.to != config.member_id.0 || self.is_removed(MemberId(message.from)) || self.shared.stopping() {
             return;
         }
-        {
-            let mut inbox = self.shared.inbox.lock();
-            let room = inbox.messages.is_empty() || inbox.message_bytes + bytes <= INBOX_MESSAGE_BYTES_MAX;
-            if !room || inbox.messages.len() >= INBOX_ITEMS_MAX {
-                return;
-            }
+        let mut inbox = self.shared.inbox.lock();
+        let room = inbox.messages.is_empty() || inbox.message_bytes + bytes <= INBOX_MESSAGE_BYTES_MAX;
+        if room && inbox.messages.len() < INBOX_ITEMS_MAX {
             inbox.message_bytes += bytes;
             inbox.messages.push(message);
         }
-        self.shared.wake();
     }
 
     /// Whether a member was permanently removed from the cell. The transport rejects such a member.

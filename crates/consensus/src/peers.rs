@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use protobuf::Message as _;
 use raft::eraftpb::Message;
+use raft_prost::Message as _;
 use tailwater_model::{Member, MemberId};
 
 use crate::FORMAT_LEVEL;
@@ -52,10 +52,6 @@ impl PeerTransport for NoPeers {
 /// Encodes the messages and passes them to the transport.
 pub(crate) fn send_all(peers: &dyn PeerTransport, messages: Vec<Message>) {
     for message in messages {
-        match message.write_to_bytes() {
-            Ok(bytes) => peers.send(MemberId(message.to), bytes.into()),
-            // Treat the message as lost in transit.
-            Err(error) => tracing::error!(%error, "failed to encode a raft message"),
-        }
+        peers.send(MemberId(message.to), message.encode_to_vec().into());
     }
 }

@@ -311,6 +311,14 @@ impl RaftLogView {
         gauge!(RECENT_BYTES).set(shared.recent_bytes as f64);
     }
 
+    /// Whether all entries above `index` are in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_cached_above(&self, index: u64) -> bool {
+        let shared = self.shared.lock();
+        shared.recent.front().map_or(shared.last.index, |oldest| oldest.index - 1) <= index
+    }
+
     /// The first readable index, or the last index plus one if the log is empty.
     #[must_use]
     pub fn first_index(&self) -> u64 {

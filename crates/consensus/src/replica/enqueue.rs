@@ -13,15 +13,13 @@ use tokio::sync::oneshot;
 
 use crate::replica::core::{Change, Pending};
 use crate::replica::shared::{Shared, Waiter};
+use crate::replica::turns::OWN_TURN_BYTES_MAX;
 use crate::replica::work::Work;
 use crate::{Applied, ConsensusConfig, ProposeError};
 
 /// Maximum bytes that a command's envelope adds to a request: proposer, proposal and request IDs, the floor, tags,
 /// lengths and a generated lease ID.
 const ENVELOPE_BYTES_MAX: usize = 88;
-/// Raft copies a command several times. For a command above this size, the caller wakes the replica thread instead of
-/// running the driver itself, so that the copying doesn't block other clients.
-const OWN_TURN_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 

@@ -1,8 +1,8 @@
 //! Decides which thread runs the driver, and when.
 //!
 //! The replica thread generates the ticks, and runs the driver whenever no other thread does. Waking it costs more than
-//! a turn of the driver. So a thread that hands the leader a single proposal or a finished sync runs the driver itself,
-//! unless that could block.
+//! a turn of the driver. So a thread that brings a single proposal, a peer's messages or a finished sync runs the driver
+//! itself, unless that could block.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +22,9 @@ const SLOW_SYNC: Duration = Duration::from_millis(4);
 /// After a slow sync, the next batch waits for more commands. The wait is the sync's duration divided by this number.
 /// Without it, clients would split into two alternating groups, and no batch would ever include more than half of them.
 const GATHERING_PART: u32 = 4;
+/// Raft copies a command several times. A thread leaves more bytes than this to the replica thread, so that the copying
+/// doesn't hold up its other work.
+pub(super) const OWN_TURN_BYTES_MAX: usize = 128 << 10;
 
 /// Runs after each tick, on the replica thread.
 type TickObserver = Box<dyn FnMut() + Send>;
@@ -94,16 +97,19 @@ impl Running {
 
     /// Whether a turn can run without reading old entries from the disk or waiting for room in the log thread's queue.
     fn is_quick(&self) -> bool {
-        self.driver.core.has_sent_all() && self.driver.log.len() < JOBS_MAX / 4
+        let Driver { core, log, shared, .. } = &self.driver;
+        if log.len() >= JOBS_MAX / 4 || !core.is_steady(shared.applied.get()) {
+            return false;
+        }
+        let inbox = shared.inbox.lock();
+        inbox.message_bytes <= OWN_TURN_BYTES_MAX && inbox.messages.iter().all(|message| core.is_routine(message))
     }
 }
 
 impl Shared {
     /// Runs a turn of the driver on this thread if that is quick, and otherwise wakes the replica thread.
     pub(crate) fn take_turn(&self) {
-        // Handling a message may require reading old entries from the disk.
-        let has_messages = !self.inbox.lock().messages.is_empty();
-        let mut held = self.turns.running.try_lock().filter(|_| !has_messages && !self.stopping());
+        let mut held = self.turns.running.try_lock().filter(|_| !self.stopping());
         let Some(running) = held.as_mut().and_then(|held| held.as_mut()).filter(|running| running.is_quick()) else {
             drop(held);
             return self.wake();

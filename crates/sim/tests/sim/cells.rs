@@ -48,15 +48,15 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Word => 1,
         CellsBug::Grant => 2,
         CellsBug::Gateways => 1,
-        CellsBug::NoPoint => 3,
-        CellsBug::WordAfterRollback => 11,
+        CellsBug::NoPoint => 2,
+        CellsBug::WordAfterRollback => 26,
         CellsBug::NoClaim => 2,
-        CellsBug::LeasesForgotten => 3,
-        CellsBug::UsersForgotten => 3,
+        CellsBug::LeasesForgotten => 2,
+        CellsBug::UsersForgotten => 2,
         CellsBug::SentTwice => 1,
         CellsBug::QuietForgotten => 1,
-        CellsBug::SwapNeedsToken => 3,
-        CellsBug::PollingUntold => 3,
+        CellsBug::SwapNeedsToken => 2,
+        CellsBug::PollingUntold => 4,
     }
 }
 

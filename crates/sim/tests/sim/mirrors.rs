@@ -33,7 +33,7 @@ fn stored_seed(bug: MirrorBug) -> u64 {
     match bug {
         MirrorBug::NoFence => 1,
         MirrorBug::PartialFence => 1,
-        MirrorBug::EarlyRevision => 5,
+        MirrorBug::EarlyRevision => 29,
         MirrorBug::RepeatedWrite => 3,
         MirrorBug::StuckFence => 10,
         MirrorBug::LostRenewal => 2,

@@ -52,16 +52,16 @@ fn the_last_events_get_time_to_arrive() {
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
-        MovesBug::NoFloor => 19,
-        MovesBug::CountOnly => 107,
-        MovesBug::LowSeal => 19,
+        MovesBug::NoFloor => 35,
+        MovesBug::CountOnly => 16,
+        MovesBug::LowSeal => 20,
         MovesBug::LowBoundary => 2,
         MovesBug::EarlyDigest => 11,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
-        MovesBug::LateTable => 44,
+        MovesBug::LateTable => 26,
         MovesBug::CountOfCells => 100,
-        MovesBug::LostSwitch => 471,
+        MovesBug::LostSwitch => 24,
         MovesBug::NoAllowance => 8,
     }
 }

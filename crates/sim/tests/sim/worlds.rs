@@ -42,7 +42,7 @@ fn all_guarantees_hold() {
 fn stored_seed(bug: Bug) -> u64 {
     match bug {
         Bug::AnswerBeforeQuorum => 37,
-        Bug::VoteAfterCutLog => 17,
+        Bug::VoteAfterCutLog => 13,
         Bug::StaleRead => 2,
         Bug::ProgressTooEarly => 3,
         Bug::ProgressTooLow => 1,
@@ -52,7 +52,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::FrameLost => 1,
         Bug::TermUsedTwice => 1,
         Bug::CursorWithoutTerm => 1,
-        Bug::LossUntold => 18,
+        Bug::LossUntold => 13,
         Bug::EmptiedVotes => 8,
         Bug::NotCompared => 1,
         Bug::Outvoted => 1,
@@ -62,12 +62,12 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::PromoteEarly => 2,
         Bug::FoundWhenSilent => 1,
         Bug::StateStaysNew => 1,
-        Bug::NoProof => 2,
-        Bug::LeaderMeansFresh => 5,
-        Bug::HeartbeatMeansFresh => 3,
-        Bug::FollowUpAhead => 196,
+        Bug::NoProof => 6,
+        Bug::LeaderMeansFresh => 7,
+        Bug::HeartbeatMeansFresh => 9,
+        Bug::FollowUpAhead => 22,
         Bug::DeletesForgotten => 44,
-        Bug::ResumesByKey => 12,
+        Bug::ResumesByKey => 21,
     }
 }
 

@@ -13,6 +13,9 @@ pub(super) const REPEATS_PER_TICK_MAX: usize = 4;
 impl ReplicaCore {
     /// Passes a peer's message to raft.
     pub(super) fn step_raft(&mut self, message: Message) -> raft::Result<()> {
+        if message.msg_type() == MessageType::MsgAppend {
+            return self.step_append(message);
+        }
         let from = message.from;
         if !self.is_one_repeat_too_many(&message) {
             return self.call_raft(|node| node.step(message));

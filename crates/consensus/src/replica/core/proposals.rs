@@ -116,13 +116,6 @@ impl ReplicaCore {
         self.standing().is_leader && self.persisted < self.batch
     }
 
-    /// Whether this member is serving as leader, and has sent its whole log to all other members.
-    pub(crate) fn has_sent_all(&self) -> bool {
-        let raft = &self.node.raft;
-        let last = raft.raft_log.last_index();
-        self.serves() && !self.held_back && raft.prs().iter().all(|(id, peer)| *id == raft.id || peer.next_idx > last)
-    }
-
     /// Proposes queued commands, one batch at a time. Commands that arrive while a batch is being synced form the next
     /// batch.
     ///

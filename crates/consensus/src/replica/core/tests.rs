@@ -17,6 +17,7 @@ mod handover;
 mod log_history;
 mod rivals;
 mod slow_disk;
+mod steady;
 mod suspicion;
 mod terms;
 

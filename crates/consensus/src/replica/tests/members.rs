@@ -339,6 +339,7 @@ fn a_removed_member_runs_until_a_peer_confirms_the_removal() {
     cluster.broken.extend((1..=3).map(|other| (leaving, other)));
     assert_eq!(ids(cluster.ask(leader, remove(leaving))).len(), 2);
     cluster.cut_off(leaving, true);
+    cluster.settle();
     assert!(cluster.node(leaving).consensus.is_removed(MemberId(leaving)));
     cluster.ticks(30);
     assert_eq!(cluster.node(leaving).reason, None);
