@@ -17,6 +17,7 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use tonic::transport::Channel;
 
 use crate::watched::{PING_TIMEOUT, Watched, buffered};
+use crate::workers::LinkTasks;
 
 /// Traffic below this rate doesn't count as progress, because pings alone cause some traffic.
 const BYTES_PER_SECOND_MIN: u64 = 1000;
@@ -108,7 +109,7 @@ pub enum ConnectError {
 /// # Errors
 /// See [`ConnectError`].
 pub async fn connect(url: &str, config: &LinkConfig) -> Result<Channel, ConnectError> {
-    open(url, config, CancellationToken::new(), Received::default(), usize::MAX).await
+    open(url, config, Controls::default(), usize::MAX).await
 }
 
 /// Like [`connect`], but also counts the bytes received.
@@ -116,8 +117,8 @@ pub async fn connect(url: &str, config: &LinkConfig) -> Result<Channel, ConnectE
 /// # Errors
 /// See [`ConnectError`].
 pub(crate) async fn connect_counting(url: &str, config: &LinkConfig) -> Result<(Channel, Received), ConnectError> {
-    let received = Received::default();
-    Ok((open(url, config, CancellationToken::new(), received.clone(), usize::MAX).await?, received))
+    let controls = Controls::default();
+    Ok((open(url, config, controls.clone(), usize::MAX).await?, controls.received))
 }
 
 /// Like [`connect_counting`], but the channel never connects again, so all of its calls reach the same process.
@@ -125,8 +126,8 @@ pub(crate) async fn connect_counting(url: &str, config: &LinkConfig) -> Result<(
 /// # Errors
 /// See [`ConnectError`].
 pub(crate) async fn connect_once(url: &str, config: &LinkConfig) -> Result<(Channel, Received), ConnectError> {
-    let received = Received::default();
-    Ok((open(url, config, CancellationToken::new(), received.clone(), 1).await?, received))
+    let controls = Controls::default();
+    Ok((open(url, config, controls.clone(), 1).await?, controls.received))
 }
 
 /// A count of received bytes, including those of messages that are still incomplete.
@@ -165,10 +166,14 @@ impl Received {
 ///
 /// # Errors
 /// See [`ConnectError`].
-pub(crate) async fn connect_for_session(url: &str, config: &LinkConfig) -> Result<(Channel, DropGuard), ConnectError> {
+pub(crate) async fn connect_for_session(
+    url: &str,
+    config: &LinkConfig,
+    tasks: LinkTasks,
+) -> Result<(Channel, DropGuard), ConnectError> {
     let cut = CancellationToken::new();
     let guard = cut.clone().drop_guard();
-    Ok((open(url, config, cut, Received::default(), usize::MAX).await?, guard))
+    Ok((open(url, config, Controls { cut, tasks, ..Controls::default() }, usize::MAX).await?, guard))
 }
 
 /// Returns the root cause of an error. The outer errors only say that something failed.
@@ -180,11 +185,18 @@ fn innermost(error: &tonic::transport::Error) -> &(dyn Error + 'static) {
     innermost
 }
 
+/// What a channel's owner shares with its connections.
+#[derive(Clone, Default)]
+struct Controls {
+    cut: CancellationToken,
+    received: Received,
+    tasks: LinkTasks,
+}
+
 async fn open(
     url: &str,
     config: &LinkConfig,
-    cut: CancellationToken,
-    received: Received,
+    controls: Controls,
     connections_max: usize,
 ) -> Result<Channel, ConnectError> {
     let bad = |reason: String| ConnectError::Url { url: url.to_owned(), reason };
@@ -197,6 +209,7 @@ async fn open(
         full_streams: 2,
     };
     let endpoint = http2.endpoint(&target.origin()).map_err(|error| bad(error.to_string()))?;
+    let endpoint = endpoint.executor(controls.tasks.clone());
     let is_secure = target.is_secure();
     let greeted = CancellationToken::new();
     let link = config.clone();
@@ -204,7 +217,7 @@ async fn open(
     let mut connections = 0..connections_max;
     let connector = tower::service_fn(move |_: Uri| {
         let is_allowed = connections.next().is_some();
-        let dialling = dial(target.clone(), link.clone(), cut.clone(), received.clone(), greeting.clone().drop_guard());
+        let dialling = dial(target.clone(), link.clone(), controls.clone(), greeting.clone().drop_guard());
         async move { if is_allowed { dialling.await } else { Err(io::ErrorKind::NotConnected.into()) } }
     });
     let channel = endpoint.connect_with_connector(connector).await.map_err(|source| {
@@ -238,12 +251,13 @@ pub(crate) fn target_of(url: &str, config: &LinkConfig) -> Result<Target, &'stat
 async fn dial(
     target: Target,
     link: LinkConfig,
-    cut: CancellationToken,
-    received: Received,
+    controls: Controls,
     greeting: DropGuard,
 ) -> io::Result<TokioIo<Cuttable>> {
+    let Controls { cut, received, tasks } = controls;
     let stream = target.dial_within(link.tls.as_ref(), Protocol::Http2, link.connect_timeout).await?;
     let mut stream = Watched::new(buffered(stream), link.keepalive_interval.saturating_add(link.keepalive_timeout));
+    stream.count_for(tasks);
     if target.is_secure() {
         stream.allow_at_first(HANDSHAKE_MAX);
     }

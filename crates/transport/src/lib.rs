@@ -31,6 +31,7 @@ mod slow_link;
 mod standing;
 mod tail;
 mod watched;
+mod workers;
 mod write;
 
 pub use acceptor::{Acceptor, Caller, Permit};
@@ -57,4 +58,6 @@ pub use tail::{
 #[doc(hidden)]
 pub use tail::{LoginLink, Maintainer, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
+#[doc(hidden)]
+pub use workers::LinkWorkers;
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

@@ -40,6 +40,7 @@ pub use self::service::PeerService;
 use crate::endpoint::Received;
 use crate::led::find_led;
 use crate::tail::copy_counting;
+use crate::workers::{LinkTasks, LinkWorkers};
 use crate::{CopyConfig, CopyFailed, Directory, Greeter, LinkConfig, RefusalReason};
 
 /// Maximum number of refusals to remember, so that each is logged only once.
@@ -55,6 +56,14 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 pub trait PeerSink: Send + Sync {
     /// Delivers a message from another member. Must not block.
     fn receive(&self, message: &[u8]);
+
+    /// Delivers messages that arrived together. Must not block, but may send messages.
+    #[doc(hidden)]
+    fn receive_batch(&self, messages: Vec<Bytes>) {
+        for message in &messages {
+            self.receive(message);
+        }
+    }
 
     /// Reports that a message to `member` was lost.
     fn report_unreachable(&self, member: MemberId);
@@ -101,6 +110,10 @@ pub trait PeerSink: Send + Sync {
 impl PeerSink for Consensus {
     fn receive(&self, message: &[u8]) {
         Self::receive(self, message);
+    }
+
+    fn receive_batch(&self, messages: Vec<Bytes>) {
+        Self::receive_batch(self, messages);
     }
 
     fn report_unreachable(&self, member: MemberId) {
@@ -207,6 +220,8 @@ pub(crate) struct Inner {
     config: PeersConfig,
     greeter: Greeter,
     handle: Handle,
+    /// Runs the connections of the append lanes.
+    append_tasks: LinkTasks,
     sink: RwLock<Option<Arc<dyn PeerSink>>>,
     stopping: watch::Sender<bool>,
     /// The sender and reason for each refusal that has been logged.
@@ -228,6 +243,7 @@ impl Peers {
             greeter: Greeter::new(config.member_id, directory),
             config,
             handle,
+            append_tasks: LinkTasks::default(),
             sink: RwLock::default(),
             stopping: watch::channel(false).0,
             refusals: Mutex::default(),
@@ -243,6 +259,12 @@ impl Peers {
     #[doc(hidden)]
     pub fn set_reports_disconnects(&self, reports: bool) {
         self.inner.reports_disconnects.store(reports, Ordering::Relaxed);
+    }
+
+    /// Lets the append lanes move to `workers`.
+    #[doc(hidden)]
+    pub fn send_appends_on(&self, workers: &LinkWorkers) {
+        self.inner.append_tasks.allow(workers);
     }
 
     /// Starts delivering incoming messages to this replica.

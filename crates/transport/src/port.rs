@@ -13,7 +13,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tailwater_tls::{Arrival, Door};
 use tokio::sync::watch;
@@ -25,6 +25,7 @@ use crate::http_client::{CLUSTER_ID_HEADER, MemberView};
 use crate::listener::{Listener, Listening};
 use crate::peer::count_entries;
 use crate::watched::{PING_TIMEOUT, Watched, buffered};
+use crate::workers::{LinkTasks, LinkWorkers};
 use crate::{Acceptor, Caller, Directory};
 
 /// HTTP/2 receive windows, per stream and per connection. A stream carries at most one window per round trip.
@@ -35,6 +36,8 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long it takes to detect that a node's machine has died.
 const SILENCE_MAX: Duration = Duration::from_secs(7);
+/// The paths of the services that carry raft's messages.
+const RAFT_PATHS: &str = "/tailwater.peer.";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The data served at the plain HTTP paths.
@@ -103,7 +106,12 @@ impl PeerPort {
     /// Builds the server. It runs on the runtime that polls [`PortServer::serve`].
     #[must_use]
     pub fn into_server(self) -> PortServer {
-        PortServer { router: self.router, stopping: watch::channel(false).0, connections: TaskTracker::new() }
+        PortServer {
+            router: self.router,
+            stopping: watch::channel(false).0,
+            connections: TaskTracker::new(),
+            workers: None,
+        }
     }
 }
 
@@ -113,9 +121,17 @@ pub struct PortServer {
     router: Router,
     stopping: watch::Sender<bool>,
     connections: TaskTracker,
+    workers: Option<LinkWorkers>,
 }
 
 impl PortServer {
+    /// Lets connections move to `workers`, unless they only carry raft's messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_workers(self, workers: Option<LinkWorkers>) -> Self {
+        Self { workers, ..self }
+    }
+
     /// Accepts connections until the server stops.
     ///
     /// # Errors
@@ -139,7 +155,9 @@ impl PortServer {
                 let door = door.clone();
                 let router = self.router.clone();
                 let stopping = self.stopping.subscribe();
-                self.connections.spawn(permit.hold_during(connection(door, (stream, remote), router, stopping)));
+                let tasks = LinkTasks::default();
+                let serving = connection(door, (stream, remote), router, stopping, tasks.clone(), self.workers.clone());
+                self.connections.spawn(permit.hold_during(tasks.run(Box::pin(serving))));
             }
         }
     }
@@ -164,23 +182,30 @@ async fn connection(
     (stream, remote): (impl Arrival, SocketAddr),
     router: Router,
     mut stopping: watch::Receiver<bool>,
+    tasks: LinkTasks,
+    workers: Option<LinkWorkers>,
 ) {
     let entered = tokio::select! {
         entered = stream.enter(&door, remote) => entered,
         () = stopped(&mut stopping) => return,
     };
-    let stream = match entered {
+    let mut stream = match entered {
         Ok(accepted) => Watched::new(buffered(accepted.stream), SILENCE_MAX),
         Err(rejected) => return rejected.log_peer(),
     };
+    stream.count_for(tasks.clone());
+    let builder = builder(tasks.clone());
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+        if let Some(workers) = workers.as_ref().filter(|_| !request.uri().path().starts_with(RAFT_PATHS)) {
+            tasks.allow(workers);
+        }
         let mut request = request.map(Body::new);
+        request.extensions_mut().insert(tasks.clone());
         request
             .extensions_mut()
             .insert(tonic::transport::server::TcpConnectInfo { local_addr: None, remote_addr: Some(remote) });
         router.clone().oneshot(request)
     });
-    let builder = builder();
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -194,8 +219,8 @@ async fn connection(
     }
 }
 
-pub(crate) fn builder() -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+pub(crate) fn builder(tasks: LinkTasks) -> auto::Builder<LinkTasks> {
+    let mut builder = auto::Builder::new(tasks);
     builder
         .http2()
         .timer(TokioTimer::new())

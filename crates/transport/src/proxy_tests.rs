@@ -68,7 +68,11 @@ pub(crate) async fn serve(reply: Reply) -> String {
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let service = hyper::service::service_fn(move |_| ready(Ok::<_, Infallible>(reply.response())));
-            tokio::spawn(crate::port::builder().serve_connection(TokioIo::new(socket), service).into_owned());
+            tokio::spawn(
+                crate::port::builder(crate::workers::LinkTasks::default())
+                    .serve_connection(TokioIo::new(socket), service)
+                    .into_owned(),
+            );
         }
     });
     url

@@ -12,6 +12,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
+use crate::workers::LinkTasks;
+
 /// The HTTP library's ping timeout. It can't be disabled, so it is set very high.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Silence is measured in ticks, so that if this process is suspended, at most one tick counts as silence from the
@@ -48,6 +50,7 @@ pub(crate) struct Watched<S> {
     receipt: &'static [u8],
     /// Bytes that were read while a write was blocked.
     ahead: Vec<u8>,
+    tasks: LinkTasks,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
@@ -65,7 +68,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
             is_receipt_due: false,
             receipt: &[],
             ahead: Vec::new(),
+            tasks: LinkTasks::default(),
         }
+    }
+
+    /// Reports the traffic to the tasks that run this connection.
+    pub(crate) fn count_for(&mut self, tasks: LinkTasks) {
+        self.tasks = tasks;
     }
 
     /// Waits at least this long for the other side's first byte.
@@ -78,6 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
         ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
         if into.filled().len() > before {
             self.unanswered += into.filled().len() - before;
+            self.tasks.count(into.filled().len() - before);
             self.left = self.silence_max;
             self.counted = Instant::now();
         }
@@ -160,7 +170,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     ) -> Poll<io::Result<usize>> {
         self.is_http2.get_or_insert_with(|| !bytes.iter().any(|bytes| bytes.starts_with(b"HTTP/1")));
         self.unanswered = 0;
-        self.write(context, |stream, context| stream.poll_write_vectored(context, bytes))
+        let written = ready!(self.write(context, |stream, context| stream.poll_write_vectored(context, bytes)))?;
+        self.tasks.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -213,7 +225,7 @@ mod tests {
             let echo = hyper::service::service_fn(|request: http::Request<Incoming>| async {
                 request.collect().await.map(|body| http::Response::new(Full::new(body.to_bytes())))
             });
-            tokio::spawn(crate::port::builder().serve_connection(server, echo).into_owned());
+            tokio::spawn(crate::port::builder(LinkTasks::default()).serve_connection(server, echo).into_owned());
             let (mut sender, connection) =
                 hyper::client::conn::http2::handshake(TokioExecutor::new(), client).await.expect("HTTP/2");
             tokio::spawn(connection);

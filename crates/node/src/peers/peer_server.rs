@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tailwater_transport::{PeerPort, PortServer, TailService, WriteService};
+use tailwater_transport::{LinkWorkers, PeerPort, PortServer, TailService, WriteService};
 use tokio::runtime::Handle;
 
 use crate::node::host::{Bound, serve_nodes};
@@ -28,8 +28,10 @@ impl PeerServer {
         tail: TailService,
         listeners: &[Bound],
         runtime: &Handle,
+        workers: Option<LinkWorkers>,
     ) -> anyhow::Result<Self> {
         let port = port.add_service(write.clone().into_server()).add_service(tail.clone().into_grpc()).into_server();
+        let port = port.with_workers(workers);
         for Bound { listener, .. } in listeners {
             tracing::info!(address = listener.address()?, "serving peer traffic");
         }

@@ -10,11 +10,11 @@ use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
-    ClusterReport, CopyConfig, CoreWord, Directory, LinkConfig, NodeReport, PeerPort, Peers, PeersConfig, PortInfo,
-    Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
+    ClusterReport, CopyConfig, CoreWord, Directory, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig,
+    PortInfo, Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
     WriteServiceConfig,
 };
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
@@ -31,6 +31,7 @@ use crate::peers::snapshots;
 use crate::problems::Problems;
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
+use crate::startup::threads::link_workers;
 
 /// The delay between attempts to copy another member's state.
 const COPY_PAUSE: Duration = Duration::from_secs(1);
@@ -38,6 +39,9 @@ const COPY_PAUSE: Duration = Duration::from_secs(1);
 /// Serves the peer URLs on a separate runtime, so that client requests never delay a heartbeat.
 pub(crate) struct PeerSide {
     peers: Peers,
+    workers: LinkWorkers,
+    /// Declared before `runtime`, so that it shuts down first.
+    _workers_runtime: Runtime,
     runtime: Runtime,
     version: String,
     link: LinkConfig,
@@ -77,6 +81,10 @@ impl PeerSide {
         let peers_config = PeersConfig { link: config.link(), ..PeersConfig::new(MemberId(identity.member_id)) };
         let peers = Peers::new(peers_config, directory, runtime.handle().clone());
         peers.set_reports_disconnects(config.elects_early);
+        let workers_runtime =
+            Builder::new_multi_thread().worker_threads(link_workers()).thread_name("links").build()?;
+        let workers = LinkWorkers::new(workers_runtime.handle().clone());
+        peers.send_appends_on(&workers);
         let version = config.reported_version.clone();
         let announced = config.announced(MemberId(identity.member_id), identity.cluster_id);
         let standing = Standing {
@@ -88,6 +96,8 @@ impl PeerSide {
         };
         Ok(Self {
             peers,
+            workers,
+            _workers_runtime: workers_runtime,
             runtime,
             version,
             link: config.link(),
@@ -148,7 +158,8 @@ impl PeerSide {
             .add_service(self.peers.comparison().into_server())
             .add_service(healing::service(consensus, &self.healing, &self.link).into_server())
             .add_service(self.standing_service(consensus).into_server());
-        *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle())?);
+        let workers = Some(self.workers.clone());
+        *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle(), workers)?);
         self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
         self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
         self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone()));
@@ -243,18 +254,18 @@ impl PeerSide {
         move || ClusterReport { readers: readers.reports(), ..describer.describe() }
     }
 
-    /// Creates the router that sends this process's proposals and barriers to the leader.
-    pub(crate) fn router(&self, plane: &Arc<MemberPlane>, config: &Config) -> Router {
+    /// Creates a router that sends this process's proposals and barriers to the leader, over a stream on `runtime`.
+    pub(crate) fn router(&self, plane: &Arc<MemberPlane>, config: &Config, runtime: &Handle) -> Router {
         Router::with_plane(
             Some(plane.clone()),
             self.peers.greeter().clone(),
             RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },
-            self.runtime.handle().clone(),
+            runtime.clone(),
         )
     }
 
     /// Returns the runtime for streams to other nodes.
-    pub(crate) fn handle(&self) -> &tokio::runtime::Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         self.runtime.handle()
     }
 

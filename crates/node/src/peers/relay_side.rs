@@ -107,5 +107,5 @@ pub(crate) fn serve(
     let greeter = Greeter::new(MemberId(id.0), directory.clone());
     let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
-    PeerServer::start(port, write, tail, &listeners, runtime)
+    PeerServer::start(port, write, tail, &listeners, runtime, None)
 }

@@ -10,6 +10,13 @@ use crate::config::roles::Roles;
 
 /// Stack size of the trial threads, which do nothing but wait.
 const STACK_BYTES: usize = 64 << 10;
+/// More workers than this would only wait for the apply thread.
+const LINK_WORKERS_MAX: usize = 4;
+
+/// The number of threads that carry a member's links under heavy traffic.
+pub(crate) fn link_workers() -> usize {
+    available_parallelism().map_or(1, usize::from).min(LINK_WORKERS_MAX)
+}
 
 /// Tries to start as many threads as a server with these roles needs.
 ///
@@ -18,8 +25,8 @@ const STACK_BYTES: usize = 64 << 10;
 pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
     // The number of threads that each role needs, in addition to one client thread per CPU.
     let own = match roles {
-        Roles::All => 15,
-        Roles::Consensus => 9,
+        Roles::All => 15 + link_workers(),
+        Roles::Consensus => 9 + link_workers(),
         Roles::Fanout => 8,
         Roles::Gateway => 1,
     };

@@ -19,6 +19,7 @@ use crate::backoff::Backoff;
 use crate::endpoint::{ConnectError, connect_for_session};
 use crate::hello::RefusalReason;
 use crate::metrics as names;
+use crate::workers::LinkTasks;
 
 /// How long to wait for a peer to accept a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -336,8 +337,9 @@ async fn session<'a>(
 ) -> Result<Never, Broken> {
     let config = &link.inner.config;
     let lane = link.lane(kind);
+    let tasks = if kind == LaneKind::Append { link.inner.append_tasks.clone() } else { LinkTasks::default() };
     // The guard closes the connection no matter how the session ends.
-    let (channel, _cut) = connect_for_session(url, &config.link).await?;
+    let (channel, _cut) = connect_for_session(url, &config.link, tasks).await?;
     let compared = tokio::time::timeout(HELLO_TIMEOUT, log_history::ask(&link.inner, channel.clone(), link.to)).await;
     if !compared.map_err(|_| Broken::Silent)?? {
         return Err(Broken::Diverged);

@@ -23,8 +23,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member counts as disconnected if it opens no new stream within this time. A live one retries sooner. A dead one's
 /// port may never refuse, because a proxy answers for it or its address is gone.
 const RECONNECT_MAX: Duration = Duration::from_millis(100);
-/// How long an acknowledgement may be delayed so that it covers more batches.
-const ACK_DELAY: Duration = Duration::from_millis(20);
+/// How long an acknowledgement may be delayed so that it covers more batches. No write waits for it.
+const ACK_DELAY: Duration = Duration::from_millis(250);
 /// Acknowledge immediately once this many bytes are unacknowledged. Well below the sender's in-flight limit.
 const ACK_BYTES: u64 = 256 << 10;
 
@@ -127,14 +127,12 @@ struct Acks {
 
 impl Acks {
     /// Delivers a batch. Returns whether it must be acknowledged immediately.
-    fn receive(&mut self, batch: &PeerBatch) -> Result<bool, Status> {
+    fn receive(&mut self, batch: PeerBatch) -> Result<bool, Status> {
         self.inner.check_removed(self.from)?;
         let bytes: u64 = batch.messages.iter().map(|message| message.len() as u64).sum();
         // Messages are dropped until a replica is attached. Raft recovers from that.
         if let Some(sink) = self.inner.sink() {
-            for message in &batch.messages {
-                sink.receive(message);
-            }
+            sink.receive_batch(batch.messages);
         }
         self.acknowledge_soon();
         self.count_entries();
@@ -153,7 +151,8 @@ impl Acks {
 
     fn acknowledge_soon(&mut self) {
         if !std::mem::replace(&mut self.is_ack_due, true) {
-            self.delay.as_mut().reset(Instant::now() + ACK_DELAY);
+            let delay = ACK_DELAY.min(self.inner.config.ack_timeout / 16);
+            self.delay.as_mut().reset(Instant::now() + delay);
         }
     }
 
@@ -181,7 +180,7 @@ impl Stream for Acks {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while let Poll::Ready(batch) = self.batches.poll_next_unpin(context) {
             let taken = match batch {
-                Some(Ok(batch)) => self.receive(&batch),
+                Some(Ok(batch)) => self.receive(batch),
                 Some(Err(status)) => {
                     self.failures.increment(1);
                     Err(status)

@@ -30,6 +30,7 @@ use super::metrics;
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
+use crate::workers::LinkTasks;
 use follow::{Follower, Wanted};
 use hold::{Handovers, Hold};
 use secrets::{Marked, Needs};
@@ -389,6 +390,7 @@ impl Tail for TailService {
         let asked = request.metadata().get(HEARTBEAT_MS).and_then(|asked| asked.to_str().ok()?.parse().ok());
         let asked = Duration::from_millis(asked.unwrap_or(0)).min(HEARTBEAT_INTERVAL_MAX);
         let heartbeat_interval = self.inner.config.heartbeat_interval.max(asked);
+        let tasks = request.extensions().get::<LinkTasks>().cloned().unwrap_or_default();
         let level = CallerLevel::of(&request);
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
@@ -406,7 +408,7 @@ impl Tail for TailService {
         let reader = inner.topology.register(NodeReport { id: MemberId(request.reader_id), ..announced });
         let (sink, messages) = Sink::new(serving);
         let wanted = Wanted { cursor, ranges, needs, level, heartbeat_interval };
-        tokio::spawn(Follower::new(inner, reader, wanted, sink).serve());
+        tasks.spawn(Follower::new(inner, reader, wanted, sink).serve());
         Ok(Response::new(messages))
     }
 

@@ -28,6 +28,7 @@ use crate::backoff::Backoff;
 use crate::endpoint::{ConnectError, connect_for_session};
 use crate::hello::RefusalReason;
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
+use crate::workers::LinkTasks;
 use crate::{Greeter, LinkConfig};
 
 /// Requests above this size wait while `LARGE_SENT_BYTES_MAX` bytes of large requests are in flight. Otherwise they
@@ -354,7 +355,7 @@ async fn session(shared: &Arc<Shared>, way: Way, is_up: &mut bool) -> Result<Nev
     // The guard closes a dedicated connection no matter how the session ends.
     let (channel, _cut) = match way {
         Way::Url(url) => {
-            let (channel, cut) = connect_for_session(&url, &config.link).await?;
+            let (channel, cut) = connect_for_session(&url, &config.link, LinkTasks::default()).await?;
             (channel, Some(cut))
         }
         Way::Open(channel) => (channel, None),

@@ -12,6 +12,7 @@ use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AuthDelegate, Cells, Gateway};
 use tailwater_mirror::Mirror;
 use tailwater_model::Position;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -97,24 +98,21 @@ impl MemberNode {
             own_plane.bypass_mirror();
         }
         peer.serve_tail(source.clone());
-        let router = peer.router(&own_plane, config);
-        router.look_after(consensus.leader_changes());
-        let write_plane: Arc<dyn Plane> = Arc::new(router);
+        let router_on = |runtime: &Handle| -> Arc<dyn Plane> {
+            let router = peer.router(&own_plane, config, runtime);
+            router.look_after(consensus.leader_changes());
+            Arc::new(router)
+        };
+        let write_plane = router_on(peer.handle());
         let reporting = consensus.clone();
         host.control.spawn(async move { reporting.report_tenants().await });
 
         // 6. Prepare for clients. `run` starts accepting them.
-        let parts = Parts {
-            config,
-            identity,
-            host: &host,
-            peer: &peer,
-            consensus: &consensus,
-            source: &source,
-            write_plane: &write_plane,
-        };
+        let parts = Parts { config, identity, host: &host, peer: &peer, consensus: &consensus, source: &source };
         let front = parts.front(shared, metrics, &mirror);
-        let read = config.roles.serves_clients().then(|| parts.start_read_plane(&front));
+        // A separate stream on the clients' runtime saves their writes two thread switches.
+        let read =
+            config.roles.serves_clients().then(|| parts.start_read_plane(&front, router_on(host.clients.handle())));
         let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));
         if let Some(cells) = &cells {
             front.show(cells.clone());
@@ -180,7 +178,6 @@ struct Parts<'a> {
     peer: &'a PeerSide,
     consensus: &'a Consensus,
     source: &'a LocalSource,
-    write_plane: &'a Arc<dyn Plane>,
 }
 
 impl Parts<'_> {
@@ -195,8 +192,8 @@ impl Parts<'_> {
         front
     }
 
-    fn start_read_plane(&self, front: &Front) -> (Fanout, Gateway) {
-        let Self { config, identity, host, peer, consensus, source, write_plane } = *self;
+    fn start_read_plane(&self, front: &Front, write_plane: Arc<dyn Plane>) -> (Fanout, Gateway) {
+        let Self { config, identity, host, peer, consensus, source } = *self;
         let _inside = host.clients.enter();
         // Values that no client reads are kept only in the local event log. See docs/internals/design/0010.
         let fanout = FanoutConfig {
@@ -209,8 +206,7 @@ impl Parts<'_> {
         peer.tell_load_of(fanout.clone());
         let storage = Some(consensus.event_log());
         let render = Box::new(front.render_metrics());
-        let gateway =
-            Gateway::with_plane(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
+        let gateway = Gateway::with_plane(write_plane, fanout.clone(), storage, config.gateway(identity), render);
         gateway.accept_forwarded_names(&config.forwarding_secret);
         let members = maintenance::Members { directory: peer.directory(), fanout: fanout.clone(), link: config.link() };
         let own = maintenance::own(consensus.clone(), config.gateway(identity));
