@@ -10,7 +10,7 @@ use crate::config::roles::Roles;
 
 /// Stack size of the trial threads, which do nothing but wait.
 const STACK_BYTES: usize = 64 << 10;
-/// More workers than this would only wait for the apply thread.
+/// An estimate: a leader's links take about three times the CPU of its one apply thread.
 const LINK_WORKERS_MAX: usize = 4;
 
 /// The number of threads that carry a member's links under heavy traffic.

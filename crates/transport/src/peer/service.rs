@@ -23,7 +23,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member counts as disconnected if it opens no new stream within this time. A live one retries sooner. A dead one's
 /// port may never refuse, because a proxy answers for it or its address is gone.
 const RECONNECT_MAX: Duration = Duration::from_millis(100);
-/// How long an acknowledgement may be delayed so that it covers more batches. No write waits for it.
+/// How long an acknowledgement may be delayed so that it covers more batches. Raft's own answers don't wait for it.
 const ACK_DELAY: Duration = Duration::from_millis(250);
 /// Acknowledge immediately once this many bytes are unacknowledged. Well below the sender's in-flight limit.
 const ACK_BYTES: u64 = 256 << 10;
