@@ -13,6 +13,7 @@
 //! * `work`: how much work a command may cause.
 
 pub(crate) mod apply;
+mod apply_metrics;
 pub(crate) mod cells;
 pub(crate) mod core;
 pub(crate) mod driver;

@@ -74,6 +74,7 @@ pub(crate) struct Follower {
     awaited: Option<(Position, Instant)>,
     /// The history ID of the most recently discarded state.
     lost: Option<HistoryId>,
+    metrics: metrics::TailMetrics,
 }
 
 /// The thread's next step.
@@ -99,6 +100,7 @@ impl Follower {
             is_evicting: false,
             awaited: None,
             lost: None,
+            metrics: metrics::TailMetrics::register(),
         }
     }
 
@@ -418,7 +420,7 @@ impl Follower {
         let batch = Batch { events: &events, last: revision, compacted: self.store.compacted(), committed };
         let (matched, pairs) = hub.registry.lock().match_batch(batch, bounds);
         let added = events.len();
-        metrics::batch(added, pairs);
+        self.metrics.count_batch(added, pairs);
         hub.window.append(events, segment_bytes(window_bytes_max));
         let groups = self.recent.keep(matched, now);
         hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
@@ -442,7 +444,7 @@ impl Follower {
         // capped, but only a huge revision reaches the cap.
         let events_max = EVICTED_EVENTS_MAX + added.min(8 * EVICTED_EVENTS_MAX);
         self.is_evicting = self.store.evict(&self.hub.window, window_bytes_max, events_max);
-        metrics::window(self.hub.window.bytes(), self.store.cursor().revision.0);
+        self.metrics.set_window(self.hub.window.bytes(), self.store.cursor().revision.0);
     }
 
     /// Records a frame's deletes, applies its facts, and advances the cursor.

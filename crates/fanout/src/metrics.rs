@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use metrics::{counter, gauge};
+use metrics::{Counter, Gauge, counter, gauge};
 
 use crate::StreamEnd;
 use crate::hub::{Hub, WatcherState};
@@ -82,22 +82,40 @@ fn set(name: &'static str, value: usize) {
     gauge!(name).set(value as f64);
 }
 
-pub(crate) fn batch(events: usize, pairs: usize) {
-    counter!(TAIL_EVENTS_TOTAL).increment(events as u64);
-    counter!(MATCHES_TOTAL).increment(pairs as u64);
+/// The metrics that each batch of the tail updates. Looking them up by name would cost more than updating them.
+pub(crate) struct TailMetrics {
+    events: Counter,
+    matches: Counter,
+    window_bytes: Gauge,
+    revision: Gauge,
 }
 
-#[expect(clippy::cast_precision_loss, reason = "revisions stay far below 2^53 within a process's life")]
-pub(crate) fn window(bytes: usize, revision: i64) {
-    set(WINDOW_BYTES, bytes);
-    gauge!(REVISION).set(revision as f64);
+impl TailMetrics {
+    pub(crate) fn register() -> Self {
+        Self {
+            events: counter!(TAIL_EVENTS_TOTAL),
+            matches: counter!(MATCHES_TOTAL),
+            window_bytes: gauge!(WINDOW_BYTES),
+            revision: gauge!(REVISION),
+        }
+    }
+
+    pub(crate) fn count_batch(&self, events: usize, pairs: usize) {
+        self.events.increment(events as u64);
+        self.matches.increment(pairs as u64);
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "revisions stay far below 2^53 within a process's life")]
+    pub(crate) fn set_window(&self, bytes: usize, revision: i64) {
+        self.window_bytes.set(bytes as f64);
+        self.revision.set(revision as f64);
+    }
 }
 
 /// Registers all metrics at startup, because a rate query misses any increase before a metric's first sample.
 pub(crate) fn register(hub: &Hub) {
     report(hub);
-    batch(0, 0);
-    window(0, 0);
+    TailMetrics::register().set_window(0, 0);
     counter!(HISTORY_READS_TOTAL).increment(0);
 }
 

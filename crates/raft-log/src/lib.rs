@@ -177,6 +177,7 @@ pub struct RaftLog {
     synced_file: Arc<dyn DiskFile>,
     buffer: Vec<u8>,
     failed: bool,
+    metrics: metrics::WriteMetrics,
 }
 
 impl RaftLog {
@@ -414,7 +415,7 @@ impl RaftLog {
         self.current.bytes += len;
         self.dirty = true;
         self.note_bytes();
-        ::metrics::counter!(metrics::WRITTEN_BYTES).increment(len);
+        self.metrics.written_bytes.increment(len);
         Ok(())
     }
 
@@ -449,9 +450,9 @@ impl RaftLog {
         }
         self.current.file.sync().map_err(RaftLogError::io(&self.current.name, "sync"))?;
         let took = begun.elapsed();
-        ::metrics::histogram!(metrics::SYNC_SECONDS).record(took);
+        self.metrics.sync_seconds.record(took);
         #[expect(clippy::cast_precision_loss, reason = "a histogram's sample")]
-        ::metrics::histogram!(metrics::ENTRIES_PER_SYNC).record(self.unsynced_entries as f64);
+        self.metrics.entries_per_sync.record(self.unsynced_entries as f64);
         self.unsynced_entries = 0;
         self.synced = self.current.bytes;
         self.write_numbers(Kind::Mark, &[self.synced])?;

@@ -96,6 +96,7 @@ impl FoundLog {
             config,
             buffer: Vec::new(),
             failed: false,
+            metrics: crate::metrics::WriteMetrics::register(),
         };
         if has_lost {
             // Write the trim point again. Its record may have been lost too, although the segments below it have

@@ -10,14 +10,13 @@ use crossbeam::channel::{self, TryRecvError};
 use raft::eraftpb::Entry;
 use tailwater_api::write::{self, command::Command};
 use tailwater_eventlog::{EventLog, LogState, Staged};
-use tailwater_model::{
-    Cursor, EventKind, Fact, Frame, MemberId, Position, Revision, StorageError, Tail, TailConfig, Term,
-};
+use tailwater_model::{Cursor, Fact, Frame, MemberId, Position, Revision, StorageError, Tail, TailConfig, Term};
 use tailwater_raft_log::RaftLogView;
 use tailwater_state::entry::{decode, first_key, take_commands, unreadable};
-use tailwater_state::machine::{Cell, LeaseChange, Machine, MachineError, Output, quota};
+use tailwater_state::machine::{Cell, Machine, MachineError, quota};
 use tokio::sync::oneshot;
 
+use super::apply_metrics::ApplyMetrics;
 use super::core::Install;
 use super::lease_ends::LeaseEnd;
 use super::outcomes::{Applying, Outcomes};
@@ -91,6 +90,7 @@ pub(crate) struct Applier {
     /// The number of entries that are applied but not yet written. The next field is their size in bytes.
     entries: usize,
     entry_bytes: usize,
+    metrics: ApplyMetrics,
 }
 
 impl Applier {
@@ -123,6 +123,7 @@ impl Applier {
             log,
             entries: 0,
             entry_bytes: 0,
+            metrics: ApplyMetrics::register(),
         };
         applier.make_tail();
         applier
@@ -191,7 +192,7 @@ impl Applier {
         }
         self.machine.index_step(INDEX_KEYS);
         let took = began.elapsed();
-        metrics::histogram!(crate::metrics::APPLY_SECONDS).record(took);
+        self.metrics.apply_seconds.record(took);
         let expected = self.shared.config.slow_apply;
         if took > expected {
             let revision = self.machine.state().revision.0;
@@ -351,9 +352,9 @@ impl Applier {
         if std::mem::take(&mut self.entries) > 0 {
             let began = Instant::now();
             self.events.write(&output.write)?;
-            metrics::histogram!(crate::metrics::COMMIT_SECONDS).record(began.elapsed().as_secs_f64());
+            self.metrics.commit_seconds.record(began.elapsed().as_secs_f64());
             let state = output.write.log_state;
-            count(&output);
+            self.metrics.count(&output);
             if let Some((_, cell)) = self.cells.last() {
                 self.peers.set_members(&cell.members);
             }
@@ -386,7 +387,7 @@ impl Applier {
             if output.compacted {
                 self.shared.upkeep.want_merge();
             }
-            metrics::gauge!(crate::metrics::PROPOSALS_APPLIED).set(state.applied.0 as f64);
+            self.metrics.applied.set(state.applied.0 as f64);
             let was_bootstrapped = self.shared.bootstrapped.swap(self.machine.bootstrapped(), Ordering::AcqRel);
             self.shared.note_level(&self.machine);
             self.shared.note_mark(&self.machine);
@@ -487,27 +488,6 @@ impl Applier {
             answer_waiter(waiter, position, answer);
         }
         self.shared.upkeep.is_merge_awaited.store(!self.physical.is_empty(), Ordering::Relaxed);
-    }
-}
-
-/// Updates the metrics for a batch of commands.
-fn count(output: &Output) {
-    let events = &output.write.events;
-    let puts = events.iter().filter(|event| event.kind() == EventKind::Put).count();
-    // Sub-revision 1 occurs exactly once in each revision with several events.
-    let txns = events.iter().filter(|event| event.sub() == 1).count();
-    let granted = output.leases.iter().filter(|change| matches!(change, LeaseChange::Granted(..))).count();
-    let gone = output.leases.iter().filter(|change| matches!(change, LeaseChange::Gone(_))).count();
-    for (name, number) in [
-        (crate::metrics::PUTS, puts),
-        (crate::metrics::DELETES, events.len() - puts),
-        (crate::metrics::TXNS, txns),
-        (crate::metrics::LEASES_GRANTED, granted),
-        (crate::metrics::LEASES_REVOKED, gone),
-    ] {
-        if number > 0 {
-            metrics::counter!(name).increment(number as u64);
-        }
     }
 }
 
