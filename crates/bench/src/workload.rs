@@ -12,6 +12,7 @@ mod replay;
 mod watches;
 pub(crate) mod writes;
 
+use std::io::{ErrorKind, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -118,17 +119,16 @@ enum Workload {
 /// # Errors
 /// Fails if the endpoint is unreachable or returns an invalid response. If any request or validation check failed,
 /// prints the report and then returns an error.
-#[expect(clippy::print_stdout, reason = "the result of the command")]
 pub async fn run(mut arguments: Arguments) -> anyhow::Result<()> {
     if !arguments.has_endpoints() {
         arguments.common.endpoints.push("http://127.0.0.1:2379".to_owned());
     }
     let json = arguments.common.json;
     let report = measure(arguments).await?;
-    if json {
-        println!("{}", serde_json::to_string(&report)?);
-    } else {
-        println!("{}", report.text());
+    let text = if json { serde_json::to_string(&report)? } else { report.text() };
+    match writeln!(std::io::stdout(), "{text}") {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(error.into()),
+        _ => {}
     }
     anyhow::ensure!(report.is_good(), "some requests failed or returned incorrect responses");
     Ok(())
