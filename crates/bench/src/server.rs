@@ -203,6 +203,11 @@ impl Running {
         Ok(field(&format!("/proc/{id}/status"), "VmRSS:")? * 1024)
     }
 
+    /// Kills the member with this index in [`Running::peers`].
+    pub(crate) async fn kill(&mut self, member: usize) -> anyhow::Result<()> {
+        Ok(self.children[member].kill().await?)
+    }
+
     /// Kills all members. Their data is deleted when this value is dropped.
     pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         for child in &mut self.children {

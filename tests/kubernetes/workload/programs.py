@@ -8,7 +8,7 @@ from pathlib import Path
 # The API server refuses to advertise a loopback address, so the run's namespace gets this one too.
 HOST = "10.0.0.1"
 API = "https://127.0.0.1:6443"
-SHAPES = ["etcd", "single", "tiers", "etcd-3", "members-3", "tiers-3"]
+SHAPES = ["etcd", "single", "tiers", "etcd-3", "members-3", "fanouts-3", "tiers-3"]
 
 
 @dataclasses.dataclass
@@ -55,7 +55,7 @@ def make_certificates() -> None:
 
 def store(shape: str, program: Path, more_flags: list[str]) -> dict[str, Node]:
     """Returns the store's processes by name, members first. Each uses the four ports from its client port on."""
-    is_etcd, has_tiers = shape.startswith("etcd"), shape.startswith("tiers")
+    is_etcd, has_tiers = shape.startswith("etcd"), shape.startswith(("tiers", "fanouts"))
 
     def node(name: str, port: int, flags: list[str], has_clients: bool) -> Node:
         url, metrics_url = f"https://127.0.0.1:{port}", f"http://127.0.0.1:{port + 2}"
@@ -79,8 +79,11 @@ def store(shape: str, program: Path, more_flags: list[str]) -> dict[str, Node]:
         if has_tiers:
             flags.append("--roles=consensus")
         nodes[name] = node(name, ports[name], flags, not has_tiers)
-    if has_tiers:
-        upstream = "--upstream=" + ",".join(peers.values())
+    upstream = "--upstream=" + ",".join(peers.values())
+    if shape.startswith("fanouts"):
+        for name, port in (("fanout-1", 2679), ("fanout-2", 2779)):
+            nodes[name] = node(name, port, ["--roles=fanout,gateway", upstream], True)
+    elif has_tiers:
         nodes["fanout"] = node("fanout", 2679, ["--roles=fanout,gateway", upstream], False)
         nodes["gateway"] = node("gateway", 2779, ["--roles=gateway", upstream], True)
     return nodes

@@ -1,5 +1,8 @@
 //! Measures common deployment layouts (*shapes*). All processes of a shape share CPU 0, and their CPU time is added up.
 
+mod failover;
+mod watchers;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +29,7 @@ const TIERS_3: &str = "tiers-3";
 const MEMBERS_3: &str = "members-3";
 const FANOUTS_3: &str = "fanouts-3";
 const SHAPES: [&str; 10] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS, TIERS, ETCD_3, MEMBERS_3, FANOUTS_3, TIERS_3];
+const WITH_THREE_MEMBERS: [&str; 4] = [ETCD_3, MEMBERS_3, FANOUTS_3, TIERS_3];
 const DEFAULT_SHAPES: [&str; 5] = [ETCD, SINGLE, FANOUT, GATEWAY, CELLS];
 
 /// A benchmark's name, its `tailwater bench` arguments, and its CPU time limit as a fraction of etcd's. The limit
@@ -39,21 +43,26 @@ const STEADY: &str = "txn-100";
 const STEADY_RATE: u64 = 100;
 const STEADY_KEYS: u64 = 100;
 const STEADY_VALUE_BYTES: usize = 4000;
-const ROWS: [Row; 8] = [
+const ROWS: [Row; 9] = [
     ("get", "range --no-load --clients=100 --conns=10", 0.45),
     ("list", "list --no-load --how=paged --page=500 --clients=4 --conns=4", 0.45),
     ("watch-20", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=4 --rate=20", 0.30),
     ("watch-full", "watch --streams=1000 --watch-conns=100 --clients=16 --conns=16", 0.15),
+    ("consistent", "consistent-read --conns=6", 1.0),
     (STEADY, "replay --recorded-pace --conns=6", 1.0),
     // These benchmarks run last, because they leave background work behind.
     ("txn", "txn-put --clients=100 --conns=10", 0.65),
     (LARGE_TXN, "txn-put --clients=100 --conns=10 --val-size=20000 --prefix=/bench/pods/", 1.0),
     (REPLAY, suite::REPLAY, 1.0),
 ];
+/// These two rows have figures of their own, and run only if they are named.
+const FAILOVER: &str = "failover";
+const MOST_WATCHERS: &str = "most-watchers";
 /// Maximum CPU time with two cells, as a multiple of the time with one.
 const CELLS_MAX: f64 = 1.25;
 const WATCHERS: [u64; 5] = [1, 500, 1000, 1500, 2000];
 const CPU: &str = "CPU, us per operation";
+const MEMBERS_CPU: &str = "CPU of the members alone, us";
 const RATE: &str = "per second";
 const MEDIAN: &str = "median latency, ms";
 const P99: &str = "p99 of puts, ms";
@@ -75,7 +84,9 @@ pub(crate) struct Arguments {
     #[arg(long, value_delimiter = ',', default_values = DEFAULT_SHAPES, value_parser = SHAPES)]
     shapes: Vec<String>,
     /// The loads. "txn-100" is 100 txns of 4 KB a second, with three watchers that ask for previous values.
-    #[arg(long, value_delimiter = ',', default_values = ROWS.map(|row| row.0), value_parser = ROWS.map(|row| row.0))]
+    /// "failover" kills the leader of three members, beside 200 puts a second. "most-watchers" searches for the most
+    /// watchers of 20 puts a second that keep the p99 of puts and deliveries within 100 ms.
+    #[arg(long, value_delimiter = ',', default_values = ROWS.map(|row| row.0), value_parser = row_names())]
     rows: Vec<String>,
     /// A file from `tailwater bench record`, for the row "replay", which is left out without it.
     #[arg(long, value_name = "FILE")]
@@ -88,6 +99,16 @@ pub(crate) struct Arguments {
     plot: Option<PathBuf>,
 }
 
+impl Arguments {
+    fn has_row(&self, name: &str) -> bool {
+        self.rows.iter().any(|row| row == name)
+    }
+}
+
+fn row_names() -> Vec<&'static str> {
+    ROWS.iter().map(|row| row.0).chain([FAILOVER, MOST_WATCHERS]).collect()
+}
+
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     arguments.common.begin()?;
@@ -95,10 +116,15 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         return plot(&arguments, file).await;
     }
     let shapes = || SHAPES.into_iter().filter(|shape| arguments.shapes.iter().any(|it| it == shape));
-    let mut rows: Vec<_> = ROWS.into_iter().filter(|row| arguments.rows.iter().any(|it| it == row.0)).collect();
+    let mut rows: Vec<_> = ROWS.into_iter().filter(|row| arguments.has_row(row.0)).collect();
     if rows.iter().any(|row| row.0 == REPLAY) && !suite::has_history(arguments.history.as_deref(), rows.len())? {
         rows.retain(|row| row.0 != REPLAY);
     }
+    anyhow::ensure!(
+        !arguments.has_row(FAILOVER) || shapes().all(|shape| WITH_THREE_MEMBERS.contains(&shape)),
+        "the row {FAILOVER} needs three members; choose from --shapes={}",
+        WITH_THREE_MEMBERS.join(",")
+    );
     for &has_tls in &arguments.tls {
         let mut figures = Figures::default();
         for shape in (0..arguments.rounds).flat_map(|_| shapes()) {
@@ -107,9 +133,15 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             for rows in rows.chunk_by(|_, next| next.0 != REPLAY) {
                 measure(&arguments, shape, has_tls, rows, &mut figures).await?;
             }
+            measure_limits(&arguments, shape, has_tls, &mut figures).await?;
         }
         println!("\n{} TLS:", if has_tls { "With" } else { "Without" });
-        figures.print(&[CPU, RATE, MEDIAN]);
+        if !rows.is_empty() {
+            figures.print(&[CPU, RATE, MEDIAN, MEMBERS_CPU]);
+        }
+        if arguments.has_row(FAILOVER) || arguments.has_row(MOST_WATCHERS) {
+            figures.print(&[failover::FAILED, failover::PAUSE, watchers::MOST]);
+        }
         for (row, shape) in rows.iter().flat_map(|row| shapes().map(move |shape| (row, shape))) {
             let (base, most) = target(row, shape, has_tls);
             let row = row.0;
@@ -153,10 +185,7 @@ async fn measure(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let (program, cells) = start(&arguments.common, shape, has_tls).await?;
-    let endpoints = match shape {
-        ETCD_3 | MEMBERS_3 | FANOUTS_3 => cells[0].readers().join(","),
-        _ => cells[0].front().to_owned(),
-    };
+    let endpoints = endpoints(shape, &cells[0]);
     let folder = tempfile::tempdir()?;
     let steady_history = folder.path().join("history");
     write_steady_history(&steady_history, arguments.seconds)?;
@@ -177,13 +206,47 @@ async fn measure(
         let each: Vec<_> = meter.read_each()?.iter().map(|seconds| seconds * 1e6 / report.operations as f64).collect();
         eprintln!("{shape} {row}: {each:.2?} us by process, {:.0} per second", report.per_second);
         print_threads(&meter, report.operations)?;
-        if let Some(latency) = &report.answer_ms {
+        if let Some(latency) = report.answer_ms.as_ref().or(report.latency_ms.as_ref()) {
             figures.add(shape, row, MEDIAN, latency.p50);
         }
         figures.add(shape, row, CPU, each.iter().sum());
+        if let [cell] = &cells[..] {
+            figures.add(shape, row, MEMBERS_CPU, each[cell.fanouts.len()..].iter().sum());
+        }
         figures.add(shape, row, RATE, report.per_second);
     }
     Ok(())
+}
+
+/// Runs the rows that overload or kill servers. Each gets fresh ones.
+async fn measure_limits(
+    arguments: &Arguments,
+    shape: &'static str,
+    has_tls: bool,
+    figures: &mut Figures,
+) -> anyhow::Result<()> {
+    if arguments.has_row(FAILOVER) {
+        let (program, mut cells) = start(&arguments.common, shape, has_tls).await?;
+        let (failed, pause) = failover::measure(&program, &mut cells[0]).await?;
+        eprintln!("{shape} {FAILOVER}: {failed} puts failed, and the longest pause was {pause:.0?}");
+        figures.add(shape, FAILOVER, failover::FAILED, failed as f64);
+        figures.add(shape, FAILOVER, failover::PAUSE, pause.as_secs_f64() * 1e3);
+    }
+    if arguments.has_row(MOST_WATCHERS) {
+        let (program, cells) = start(&arguments.common, shape, has_tls).await?;
+        eprintln!("{shape} {MOST_WATCHERS}:");
+        let most = watchers::most(&program, &endpoints(shape, &cells[0]), arguments.seconds).await?;
+        figures.add(shape, MOST_WATCHERS, watchers::MOST, most.into());
+    }
+    Ok(())
+}
+
+/// Returns the URLs that clients use, separated by commas.
+fn endpoints(shape: &str, cell: &Cluster) -> String {
+    match shape {
+        ETCD_3 | MEMBERS_3 | FANOUTS_3 => cell.readers().join(","),
+        _ => cell.front().to_owned(),
+    }
 }
 
 /// Prints a line for each process, with its threads' CPU time per operation. Leaves out those below a hundredth.
@@ -224,7 +287,7 @@ async fn start(common: &Common, shape: &str, has_tls: bool) -> anyhow::Result<(P
         _ => Program::tailwater(common.tailwater.clone().context("--tailwater PATH is required")?),
     };
     let program = if has_tls { program.with_tls()? } else { program };
-    let members = if matches!(shape, ETCD_3 | MEMBERS_3 | FANOUTS_3 | TIERS_3) { 3 } else { 1 };
+    let members = if WITH_THREE_MEMBERS.contains(&shape) { 3 } else { 1 };
     let has_clients = !matches!(shape, TIERS | FANOUTS_3 | TIERS_3);
     let mut cells = vec![Cluster::start_together(common, &program, members, has_clients, &[]).await?];
     if shape == CELLS {
