@@ -34,7 +34,8 @@ impl Origin {
     }
 
     async fn doubt_about_members(&self, cluster: &PutBack<'_>) -> Option<String> {
-        if self.cells.iter().any(|cell| cell.cluster_id == cluster.cluster_id) {
+        // A file from a fanout's memory names no members.
+        if self.members.is_empty() || self.cells.iter().any(|cell| cell.cluster_id == cluster.cluster_id) {
             return None;
         }
         let listed = match cluster.client.member_list(api::MemberListRequest::default()).await {
