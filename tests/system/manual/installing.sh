@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/operating/installing.md for three members and a fanout, and prints what they print.
-# Each machine is one bash with its own network, /etc and home. The comment that begins a block says where it runs.
+# Each machine is one bash with its own network, /etc, /var/lib and home.
+# The comment that begins a block says where it runs.
 # Usage, in an empty directory: unshare -rnmpf --kill-child --mount-proc installing.sh PROJECT PROGRAM
 set -euo pipefail
 project=$1 work=$PWD
@@ -18,22 +19,36 @@ declare -A first_line=(
 sudo() { "$@"; }
 useradd() { echo "${!#}:x:0:" >>/etc/group; }
 systemctl() {
-  [[ $1 == enable ]] || return 0
-  local file=/etc/systemd/system/${!#}.service settings command
+  case $1 in
+    enable | start) start_unit "${!#}" ;;
+    stop) stop_unit TERM ;;
+    restart) stop_unit TERM && start_unit "$2" ;;
+  esac
+}
+start_unit() {
+  local file=/etc/systemd/system/$1.service settings command
   settings=$(sed -n 's/^EnvironmentFile=-\?//p' "$file")
-  command=$(sed -n "s|/var/lib/|$PWD/|; s|^ExecStart=/usr/bin/||p" "$file")
+  command=$(sed -n 's|^ExecStart=/usr/bin/||p' "$file")
   # shellcheck disable=SC2046,SC2086
-  env $(sed -n 's/^Environment=//p' "$file") $(cat "$settings") $command 2>log &
+  env $(sed -n 's/^Environment=//p' "$file") $(cat "$settings") $command 2>>log &
+  unit_process=$!
   until curl -sf -o /dev/null "http://${address:?}:2381/readyz"; do
-    kill -0 $! || { cat log && return 1; }
+    kill -0 "$unit_process" || { cat log && return 1; }
     sleep 0.1
   done
 }
-export -f sudo useradd systemctl
+# stop_unit SIGNAL
+stop_unit() {
+  [[ $unit_process ]] || return 0
+  kill -s "$1" "$unit_process"
+  wait "$unit_process" || true
+  unit_process=
+}
+export -f sudo useradd systemctl start_unit stop_unit
 
 # boot MACHINE ADDRESS: starts a shell that runs each file whose name is written to MACHINE/todo.
 boot() {
-  mkdir -p "$1/etc"
+  mkdir -p "$1"/{etc,lib}
   cp -rL /etc/{passwd,group,hosts} "$1/etc/"
   cp -r /etc/{alternatives,ssl} "$1/etc/" 2>/dev/null || true
   mkfifo "$1/todo" "$1/done"
@@ -42,6 +57,7 @@ boot() {
     exec 3<>todo 4<>done
     trap "echo failed >&4" EXIT
     mount --bind etc /etc
+    mount --bind lib /var/lib
     echo ok >&4
     while read -ru 3 block; do source "$block"; echo ok >&4; done') &
   local shell=$!

@@ -1,0 +1,87 @@
+#!/usr/bin/env bash
+# Follows the manual's recovery steps, in the shells that installing.sh leaves behind. It takes the same arguments.
+# shellcheck source=tests/system/manual/installing.sh
+source "$(dirname "$0")/installing.sh"
+
+# step PAGE HEADING NUMBER: prints the commands of a numbered step, with the addresses that the reader must fill in.
+# Step 0 is the text before the first one.
+step() {
+  awk -v heading="$2" -v wanted="$3" '
+    /^ *```/ { is_code = !is_code; is_shell = /```sh$/; next }
+    !is_code && sub(/^#+ /, "") { is_inside = $0 == heading; number = 0 }
+    !is_code && /^[0-9]+\. / { number = $1 + 0 }
+    is_inside && is_shell && number == wanted { print; is_found = 1 }
+    END { if (!is_found) print "echo this step has no commands; false" }' "$project/docs/operating/$1" |
+    sed -E 's#=(SURVIVORS?|127.0.0.1:2379)#=https://10.0.0.1:2379#; s#FANOUT#https://10.0.0.4:2379#'
+}
+
+# expect KEY VALUE: waits until the fanout serves this value.
+expect() {
+  run "until [[ \$(tailwater get $1 --print-value-only) == $2 ]]; do sleep 0.2; done" workstation
+}
+
+expect_three_voters() {
+  # shellcheck disable=SC2016
+  run 'until [[ $(tailwater member list | grep -c " started, .*false$") == 3 ]]; do sleep 0.2; done' workstation
+}
+
+empty_data_directories() { run "$(step installing.md 'Empty a data directory' 0)" "$@"; }
+
+undo_a_delete() {
+  local section=(undo-a-delete.md "From the cluster's history") number
+  # The installation has written revision 2, so these get the revisions of the page's example.
+  run 'tailwater put /app/colour blue; tailwater del --prefix /app/' workstation
+  for number in 1 2 3 4; do run "$(step "${section[@]}" $number)" workstation; done
+  run "$(step "${section[@]}" 4 | sed 's/--dry-run//')" workstation
+  expect /app/colour blue
+}
+
+take_a_snapshot() {
+  local number
+  for number in 1 2 3; do run "$(step backup.md 'Take a snapshot' $number)" workstation; done
+}
+
+replace_a_disk() {
+  empty_data_directories m3
+  run "$(step runbook.md 'Let a member replace itself' 1)" m3
+  expect_three_voters
+}
+
+# Afterwards only m1 is left, and only the fanout has the last write.
+lose_a_majority() {
+  ip link set m1 nomaster
+  run 'until tailwater put /app/colour green; do sleep 0.2; done' workstation
+  expect /app/colour green
+  ip link set m2 nomaster
+  ip link set m3 nomaster
+  run 'stop_unit KILL' m2 m3
+  ip link set m1 master network
+}
+
+continue_with_a_survivor() {
+  local section=(runbook.md 'Loss of a majority') number
+  for number in 2 3; do run "$(step "${section[@]}" $number)" workstation; done
+  for number in 4 5 6; do run "$(step "${section[@]}" $number)" m1; done
+  expect /app/colour blue
+  run "$(step "${section[@]}" 7)" workstation
+  run "$(step "${section[@]}" 7 | sed 's/--dry-run//')" workstation
+  expect /app/colour green
+}
+
+restore_the_snapshot() {
+  ip link set m2 master network
+  ip link set m3 master network
+  empty_data_directories m1 m2 m3
+  cp workstation/backup.db m1/
+  run "$(step backup.md 'Restore a snapshot' 2)" m1
+  run 'sudo systemctl start tailwater' m1 m2 m3
+  expect /app/colour blue
+  expect_three_voters
+}
+
+undo_a_delete
+take_a_snapshot
+replace_a_disk
+lose_a_majority
+continue_with_a_survivor
+restore_the_snapshot
