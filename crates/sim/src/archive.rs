@@ -6,8 +6,9 @@
 //!
 //! During the fault phase (the *storm*), members crash and are cut off, and the object store fails, hangs, loses
 //! responses and omits names from its listings. A model that is independent of the metadata journal tracks the client's
-//! commands. Afterwards the oracle restores random revisions and compares them with the model. Finally, it damages an
-//! object. The worlds in `accidents` also lose objects and shift clocks.
+//! commands. Afterwards the oracle restores random revisions, whose keys, leases, users and roles must equal the
+//! model's. Finally, it damages an object, which the restore must name. The worlds in `accidents` also lose objects and
+//! shift clocks.
 
 mod accidents;
 mod cell;

@@ -8,6 +8,10 @@
 //! end. In some worlds, the last cell is added during this phase. Next, one cell stays unavailable, and requests that
 //! don't involve it must still succeed. Finally, that cell returns, and the oracle compares all responses with what the
 //! cells have applied.
+//!
+//! `oracle` lists the checks, and each `CellsBug` leaves out one rule of the protocol. At the end, quiet watchers must
+//! outlive a compaction, their token and their shared watch (`BUG=QuietForgotten`, `BUG=SwapNeedsToken`). Resuming from
+//! a compacted revision would hide such bugs, so only worlds with an even seed allow it.
 
 mod accidents;
 mod bugs;

@@ -1,8 +1,9 @@
 //! Worlds in which three members keep losing their leader, while other nodes route plain puts to it.
 //!
-//! Each write puts a key of its own, so a second run shows as version 2. First come single faults, during which no write
-//! may fail. In the storm that follows, faults overlap, requests arrive seconds late, members keep few outcomes, and
-//! the cell may be restored. Then writes may fail, but every answer must still be true.
+//! Each write puts a key of its own, so a second run shows as version 2. First come single faults, during which no
+//! write may fail. In the storm that follows, faults overlap, requests arrive seconds late, members keep few outcomes,
+//! and the cell may be restored. Then writes may fail, but none may run twice, and a settled answer must equal the old
+//! leader's. `FailoverBug` lists the planted bugs.
 
 mod faults;
 mod router;

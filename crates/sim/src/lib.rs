@@ -17,6 +17,10 @@
 //! directory that loses or tears unsynced writes), OS scheduling, clocks, and the router's streams. A crash drops a
 //! member without flushing. RocksDB runs without a write-ahead log, so its state reverts to the last flush.
 //!
+//! No world covers RocksDB's files (see the system suite `crash`), permissions, HTTP/2 or the tail's wire format. None
+//! drops synced entries during a membership change, which is a known limit (see
+//! `docs/internals/design/0004-recovering-members.md`).
+//!
 //! # Running it
 //!
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range of seeds. The

@@ -9,6 +9,8 @@
 //! move. Instead, the source is restored from an older backup, or compacts revisions that the cell doesn't have yet.
 //! Some of the other worlds have a second mirror that moves at the same time as the first, and in the rest someone
 //! disarms the fence. An unrelated, empty etcd responds at one of the listed addresses.
+//!
+//! No acknowledged write may be lost or applied twice, and no read may be stale. `MirrorBug` lists the planted bugs.
 
 mod accidents;
 mod clients;

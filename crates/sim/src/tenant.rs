@@ -2,7 +2,7 @@
 //!
 //! The calls come in bursts. Between bursts, an operator compacts, and members crash or are cut off. After each burst,
 //! a member's counters must match a full recount, and be within the bounds in docs/operating/tenants.md. At the end,
-//! all members must have the same counters.
+//! all members must have the same counters. `BUG=no-ceilings` keeps the cell below format level 9, and must fail.
 
 mod calls;
 

@@ -1,4 +1,26 @@
 //! The world: virtual time, the event queue and event dispatch.
+//!
+//! # Faults
+//!
+//! * Messages are lost, repeated and reordered.
+//! * Links break, lose only large messages, work in one direction, or are very slow.
+//! * Nodes pause, crash and lose power, and their clocks drift.
+//! * Disks slow down, hang, fail, or are emptied, rolled back or swapped.
+//! * The membership changes. Emptied members heal while old disks return and duplicates claim their places.
+//! * Members hear that another one's streams have ended, after a crash and falsely at random.
+//! * Up to four fanouts and relays move between sources. The simulator chooses those sources itself.
+//!
+//! # Checks
+//!
+//! `Guarantee` lists the checks, and `Bug` lists the planted bugs that they must find. The submodules describe their
+//! own scenarios, such as slow disks in `sick`. No node may stay ready while it is stuck, or understate its age.
+//!
+//! Some watchers poll for progress, and are away during compactions. Their follow-ups must be exact, and a watch that
+//! resumes must have missed nothing (`BUG=FollowUpAhead`, `BUG=DeletesForgotten`). The same watchers try each key from
+//! just before its last event, which no fanout may skip.
+//!
+//! One fanout starts again and again, and must have the true keys after each transfer (`BUG=ResumesByKey`). Its link
+//! breaks often, and the next source may have merged more or less, or be a relay. No transfer pauses merging here.
 
 mod admin;
 mod bad_links;

@@ -1,8 +1,8 @@
 //! Worlds in which, during the storm, someone deletes random sets of objects and the members' clocks jump.
 //!
 //! Copies of the object store taken during the storm must be restorable exactly as `check` and `list` report.
-//! Afterwards, the archive must become restorable without operator intervention, and the writers must detect a hung
-//! object store.
+//! `list` is exempt where `check` finds a replaced segment. Within 90 s of the last accident, the latest point must be
+//! restorable without operator intervention. The writers must also detect a hung object store.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //!
 //! Clients keep sending requests through both gateways, and `witness` checks what they see. Leaders crash during
 //! repairs, and the operator then repeats the command.
+//!
+//! Cells are emptied, restored, rolled back, replaced, removed and moved. A rollback loses at least 1.5 s, and the
+//! gateways keep running. Only the watchers of a lost cell may have to list again.
 
 mod disks;
 mod moves;

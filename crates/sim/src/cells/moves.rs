@@ -1,8 +1,15 @@
 //! Worlds in which key ranges move between cells.
 //!
 //! Most of them have the clients and the storm of the other multi-cell worlds, while an operator begins, repeats and
-//! cancels moves. Further faults hit the cells just after a step of a move. In the remaining worlds, a cell is lost
-//! during a move and repaired; see `accidents`.
+//! cancels moves. Further faults hit the cells just after a step of a move. Leases expire, and their IDs are granted
+//! again. Every move must end without a further command, and leave no copy. One last move without faults must not end
+//! the streams that watch other keys.
+//!
+//! If the seed is a multiple of 3, a cell is instead lost during a move, and then replaced or removed. The checks of
+//! `accidents` apply, and the repaired cluster must move keys again.
+//!
+//! `MovesBug` lists the planted bugs, such as `BUG=low-seal`. These worlds don't cover tenants' quotas, snapshots,
+//! archives or `RangeStream`.
 
 mod bugs;
 mod calm;

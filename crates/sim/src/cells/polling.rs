@@ -1,5 +1,5 @@
 //! Checks that, after the storm, a polling watcher gets follow-ups, whether its watch is separate, shared or merged.
-//! The follow-ups must stop when the watcher stops polling.
+//! None may come later than 200 ms after its last request. `BUG=PollingUntold` plants a bug here.
 
 use std::sync::Arc;
 use std::time::Duration;
