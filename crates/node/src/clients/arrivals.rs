@@ -2,8 +2,8 @@
 //!
 //! The runtime serves its tasks in order, so an event would wait behind every handshake that is ready. Instead, only a
 //! few new connections run in each *round* of the runtime's tasks. Handshakes that have begun go first, so that they
-//! end in time, and then the oldest connections. A turn is one poll: a connection that waits for its client holds
-//! nothing.
+//! end in time. Connections beyond their handshakes follow in round robin, and then the oldest ones that haven't begun.
+//! A turn is one poll: a connection that waits for its client holds nothing.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -34,10 +34,23 @@ pub(super) struct Arrivals {
     count: u64,
 }
 
+/// A connection's stage and its number.
+type Place = (Stage, u64);
+
+/// How far a new connection has come, in the order of priority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Handshake,
+    Serving,
+    Accepted,
+}
+
 #[derive(Default)]
 struct Queue {
     /// The connections that wait for a turn, by [`Arrival::place`].
-    waiting: BTreeMap<(bool, u64), Waker>,
+    waiting: BTreeMap<Place, Waker>,
+    /// The number of the connection that had the last turn of the round robin.
+    last_served: u64,
     /// The turns that are left in this round.
     left: usize,
     /// Whether a task is starting rounds.
@@ -47,9 +60,20 @@ struct Queue {
 impl Queue {
     /// Removes the connections of the next round. The oldest one beyond its handshake is always among them, because it
     /// may have connected just before the crowd.
-    fn take(&mut self, turns: usize) -> Vec<((bool, u64), Waker)> {
-        let oldest = self.waiting.extract_if((true, 0).., |_, _| true).next();
-        oldest.into_iter().chain(std::iter::from_fn(|| self.waiting.pop_first())).take(turns).collect()
+    fn take(&mut self, turns: usize) -> Vec<(Place, Waker)> {
+        let oldest = self.waiting.extract_if((Stage::Serving, 0).., |_, _| true).next();
+        oldest.into_iter().chain(std::iter::from_fn(|| self.take_next())).take(turns).collect()
+    }
+
+    /// Without the round robin, a few busy connections would get all turns for as long as they are new.
+    fn take_next(&mut self) -> Option<(Place, Waker)> {
+        let mut next = *self.waiting.first_key_value()?.0;
+        if next.0 == Stage::Serving {
+            let mut later = self.waiting.range((Stage::Serving, self.last_served + 1)..(Stage::Accepted, 0));
+            next = later.next().map_or(next, |(place, _)| *place);
+            self.last_served = next.1;
+        }
+        self.waiting.remove_entry(&next)
     }
 }
 
@@ -84,9 +108,13 @@ struct Arrival {
 }
 
 impl Arrival {
-    fn place(&self) -> (bool, u64) {
-        let is_in_handshake = (1..HANDSHAKE_TURNS).contains(&self.turns);
-        (!is_in_handshake, self.number)
+    fn place(&self) -> Place {
+        let stage = match self.turns {
+            0 => Stage::Accepted,
+            1..HANDSHAKE_TURNS => Stage::Handshake,
+            _ => Stage::Serving,
+        };
+        (stage, self.number)
     }
 
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
@@ -175,10 +203,21 @@ mod tests {
 
     #[test]
     fn a_client_from_just_before_the_crowd_does_not_wait_for_all_handshakes() {
-        let waiting = (1..1000).map(|number| ((number == 1, number), Waker::noop().clone())).collect();
+        let stage = |number| if number == 1 { Stage::Serving } else { Stage::Handshake };
+        let waiting = (1..1000).map(|number| ((stage(number), number), Waker::noop().clone())).collect();
         let mut queue = Queue { waiting, ..Queue::default() };
         let numbers: Vec<_> = queue.take(3).into_iter().map(|((_, number), _)| number).collect();
         assert_eq!(numbers, [1, 2, 3]);
+    }
+
+    #[test]
+    fn busy_connections_do_not_starve_younger_ones() {
+        let mut queue = Queue::default();
+        let mut round = || {
+            queue.waiting.extend((1..=6).map(|number| ((Stage::Serving, number), Waker::noop().clone())));
+            queue.take(3).into_iter().map(|((_, number), _)| number).collect::<Vec<_>>()
+        };
+        assert_eq!([round(), round(), round()], [[1, 2, 3], [1, 4, 5], [1, 6, 2]]);
     }
 
     #[tokio::test]
