@@ -2,8 +2,9 @@
 
 import json
 import time
+from unittest import mock
 
-from harness import Case, until
+from harness import ENVIRONMENT, Case, until
 
 
 class Recovery(Case):
@@ -68,10 +69,16 @@ class Recovery(Case):
 
     def test_survivor(self):
         self.install()
+        self.tailwater("put /rescued value")
         revision = self.write("kept")
         time.sleep(1)
         self.lose(0, 2)
-        self.recover("Continue with one survivor")
+        access = {"ETCDCTL_CACERT": "ca.crt", "ETCDCTL_CERT": "client.crt", "ETCDCTL_KEY": "client.key"}
+        self.enterContext(mock.patch.dict(ENVIRONMENT, access, pod=min(self.pods())))
+        self.recover("Save a fanout's keys")
+        self.assertRegex(self.recover("Continue with one survivor"), f'pod/tailwater-fanout-.* "Revision" : {revision}')
+        self.tailwater("del /rescued")
+        self.assertIn("+ /rescued", self.recover("Put a fanout's keys back"))
         self.expect("kept", revision)
 
     def test_a_missing_claim_is_named_also_after_kubectl_scale(self):
