@@ -2,6 +2,7 @@
 //!
 //! If a plain block follows, the commands must print its lines in order, where `…` stands for anything.
 //! They may keep running until the text says "Ctrl-C". Other blocks must end with success.
+//! Within a block, the lines after [`ANOTHER_TERMINAL`] run once those before it have started a server.
 
 use std::fs::File;
 use std::io::{PipeWriter, Write as _};
@@ -25,6 +26,7 @@ const UNSHARE: [&str; 5] = ["-rn", "sh", "-c", r#"ip link set lo up && exec "$@"
 const PORTS: [u16; 5] = [2379, 2380, 3379, 12379, 13379];
 const TEST: &str = "the commands of the README and the start page";
 
+const ANOTHER_TERMINAL: &str = "# In another terminal:\n";
 const CTRL_C: &[u8] = b"\x03";
 
 /// A shell in a pseudo-terminal, which `script` provides.
@@ -72,7 +74,12 @@ fn follow(page: &str) -> anyhow::Result<usize> {
     for (at, part) in parts.iter().enumerate() {
         if at % 2 == 0 && part.contains("Ctrl-C") {
             while terminals.pop().is_some() {}
-        } else if let Some(script) = part.strip_prefix("sh\n") {
+        } else if let Some(mut script) = part.strip_prefix("sh\n") {
+            if let Some((server, client)) = script.split_once(ANOTHER_TERMINAL) {
+                terminals.push(run(server, Some("tailwater is ready"), folder.path())?);
+                blocks += 1;
+                script = client;
+            }
             let expected = parts.get(at + 2).copied().filter(|_| parts[at + 1].trim().is_empty());
             terminals.push(run(script, expected, folder.path())?);
             blocks += 1;

@@ -228,7 +228,7 @@ async fn measure_limits(
     if arguments.has_row(FAILOVER) {
         let (program, mut cells) = start(&arguments.common, shape, has_tls).await?;
         let (failed, pause) = failover::measure(&program, &mut cells[0]).await?;
-        eprintln!("{shape} {FAILOVER}: {failed} puts failed, and the longest pause was {pause:.0?}");
+        eprintln!("{shape} {FAILOVER}: {failed} puts failed, and the longest pause was {pause:.2?}");
         figures.add(shape, FAILOVER, failover::FAILED, failed as f64);
         figures.add(shape, FAILOVER, failover::PAUSE, pause.as_secs_f64() * 1e3);
     }
