@@ -25,6 +25,10 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) async fn warn_if_foreign(&self, cluster: &PutBack<'_>, plan: &Plan) {
+        // A file from a fanout's memory names no members. If that fanout was ahead, its keys are meant to differ.
+        if self.members.is_empty() && self.revision > cluster.revision {
+            return;
+        }
         if let Some(doubt) = self.doubt_about_members(cluster).await.or_else(|| self.doubt_about_keys(plan)) {
             complain(&format!(
                 "warning: {} may be from another cluster than {}: {doubt}",
@@ -34,7 +38,6 @@ impl Origin {
     }
 
     async fn doubt_about_members(&self, cluster: &PutBack<'_>) -> Option<String> {
-        // A file from a fanout's memory names no members.
         if self.members.is_empty() || self.cells.iter().any(|cell| cell.cluster_id == cluster.cluster_id) {
             return None;
         }

@@ -48,6 +48,8 @@ pub(in crate::commands) struct PutBack<'a> {
     pub(in crate::commands) scope: Scope,
     pub(in crate::commands) endpoints: String,
     pub(in crate::commands) cluster_id: u64,
+    /// The cluster's revision when the connection was made.
+    pub(super) revision: i64,
 }
 
 impl<'a> PutBack<'a> {
@@ -71,8 +73,8 @@ impl<'a> PutBack<'a> {
         let endpoints = connection.endpoints().join(",");
         let answer = client.range(api::RangeRequest { key, range_end, count_only: true, ..Default::default() }).await;
         let unread = |error| anyhow!("cannot read from the cluster at {endpoints}: {}", connection::reason(&error));
-        let cluster_id = answer.map_err(unread)?.header.unwrap_or_default().cluster_id;
-        Ok(Self { flags, client, scope: Scope::new(&ranges), endpoints, cluster_id })
+        let api::ResponseHeader { cluster_id, revision, .. } = answer.map_err(unread)?.header.unwrap_or_default();
+        Ok(Self { flags, client, scope: Scope::new(&ranges), endpoints, cluster_id, revision })
     }
 
     /// Calls `each` with every selected key as of `revision`. 0 means the current revision.
