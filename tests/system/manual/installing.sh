@@ -41,7 +41,7 @@ start_unit() {
 stop_unit() {
   [[ $unit_process ]] || return 0
   kill -s "$1" "$unit_process"
-  wait "$unit_process" || true
+  wait "$unit_process" || [[ $1 == KILL ]] || return
   unit_process=
 }
 export -f sudo useradd systemctl start_unit stop_unit
