@@ -32,7 +32,8 @@ start_unit() {
   # shellcheck disable=SC2046,SC2086
   env $(sed -n 's/^Environment=//p' "$file") $(cat "$settings") $command 2>>log &
   unit_process=$!
-  until curl -sf -o /dev/null "http://${address:?}:2381/readyz"; do
+  # A learner tells systemd that it has started, although it fails this one check.
+  until curl -sf -o /dev/null "http://${address:?}:2381/readyz?exclude=non_learner"; do
     kill -0 "$unit_process" || { cat log && return 1; }
     sleep 0.1
   done

@@ -68,9 +68,26 @@ continue_with_a_survivor() {
   expect /app/colour green
 }
 
+# example COMMAND: prints the runbook's first example of `tailwater COMMAND`.
+example() { grep -m 1 -oP "[$] \\Ktailwater $1 .*" "$project/docs/operating/runbook.md"; }
+
+# add_a_member NAME ADDRESS
+add_a_member() {
+  local add promote id
+  empty_data_directories "$1"
+  ip link set "$1" master network
+
+  add=$(example 'member add' | sed "s/m4/$1/; s/10.0.0.9/$2/")
+  run "until $add --command-timeout=60s >added; do sleep 0.5; done" workstation
+  sed -n 's/^ETCD_/TAILWATER_/p' workstation/added | tr -d '"' >>"$1/etc/tailwater/tailwater.env"
+  run 'sudo systemctl start tailwater' "$1"
+
+  read -r _ id _ <workstation/added
+  promote=$(example 'member promote' | sed -E "s/[0-9a-f]{16}/$id/")
+  run "until $promote --command-timeout=60s; do sleep 0.2; done" workstation
+}
+
 restore_the_snapshot() {
-  ip link set m2 master network
-  ip link set m3 master network
   empty_data_directories m1 m2 m3
   cp workstation/backup.db m1/
   run "$(step backup.md 'Restore a snapshot' 2)" m1
@@ -84,4 +101,7 @@ take_a_snapshot
 replace_a_disk
 lose_a_majority
 continue_with_a_survivor
+add_a_member m2 10.0.0.2
+add_a_member m3 10.0.0.3
+expect_three_voters
 restore_the_snapshot
