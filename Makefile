@@ -24,7 +24,7 @@ prepare:
 	@scripts/prepare.sh
 
 prepare-quick:
-	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 6 to 9 minutes on two cores ...'
+	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes about 10 minutes on two cores ...'
 	@scripts/prepare.sh quick
 
 prepare-release:
@@ -34,7 +34,7 @@ prepare-lint:
 	@scripts/prepare.sh lint
 
 prepare-rust-tests:
-	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 9 minutes on two cores, and 15 the first time after make run.'))
+	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 10 minutes on two cores, and 16 the first time after make run.'))
 	@scripts/prepare.sh test
 
 prepare-tests:
