@@ -115,8 +115,8 @@ async fn upgrade(released: &PathBuf, released_level: u64) -> anyhow::Result<Clus
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_from_a_release_and_a_rollback_lose_nothing() -> anyhow::Result<()> {
-    // The short run takes only the newest release.
-    for commit in releases().take(scaled(1, usize::MAX)) {
+    // The short run takes only the two newest releases.
+    for commit in releases().take(scaled(2, usize::MAX)) {
         let Some(released) = released(commit) else { continue };
         eprintln!("upgrading from {commit}");
         let released_level = if commit == FIRST_RELEASE { 1 } else { 2 };
