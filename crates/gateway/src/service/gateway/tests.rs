@@ -63,6 +63,14 @@ fn config() -> GatewayConfig {
     }
 }
 
+/// Opens a log that is never closed. A fanout's threads outlive their test, and RocksDB would abort if one of them
+/// closed the log while the process exits.
+fn open_log(dir: &tempfile::TempDir) -> EventLog {
+    let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
+    let (log, _) = EventLog::open(&log).unwrap();
+    Box::leak(Box::new(log)).clone()
+}
+
 /// Creates a gateway with this write plane and a fanout at position 10. The directory must outlive the gateway.
 pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDir) {
     let (gateway, _, dir) = gateway_with_tail(plane).await;
@@ -72,8 +80,7 @@ pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDi
 /// Like [`gateway`], with the tail that its fanout follows.
 pub(crate) async fn gateway_with_tail(plane: Arc<dyn Plane>) -> (Gateway, Tail, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
-    let (log, _) = EventLog::open(&log).unwrap();
+    let log = open_log(&dir);
     let begin = Cursor { history: HistoryId(1), revision: Revision(1), position: Position(10), ..Cursor::default() };
     let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, Vec::new());
     let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail.clone())));
@@ -149,8 +156,7 @@ impl Source for Members {
 #[tokio::test]
 async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     let dir = tempfile::tempdir().unwrap();
-    let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
-    let (log, _) = EventLog::open(&log).unwrap();
+    let log = open_log(&dir);
     let tail = |position, term| {
         let end =
             Cursor { history: HistoryId(1), revision: Revision(1), position: Position(position), term: Term(term) };
