@@ -212,6 +212,20 @@ fn fresh_store_is_at_revision_one() {
     check(&writer.log, &writer.index, &writer);
 }
 
+/// RocksDB leaves a put that fits into a memtable's first block out of that memtable's size.
+#[test]
+fn a_single_small_put_counts_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(Writer::open(dir.path()));
+    let mut writer = Writer::open(dir.path());
+    writer.log.measure_disk();
+    let before = writer.log.space().on_disk;
+    writer.record(&[("key", Some(&"v".repeat(500)))], None);
+    writer.log.measure_disk();
+    let after = writer.log.space().on_disk;
+    assert!(after >= before + 500, "{before} bytes became {after}");
+}
+
 #[test]
 fn rows_count_once_while_they_are_flushed() {
     let value: String = (0..200_000).map(|_| rand::random_range('!'..='~')).collect();

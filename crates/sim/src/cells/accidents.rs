@@ -8,6 +8,7 @@
 //! gateways keep running. Only the watchers of a lost cell may have to list again.
 
 mod disks;
+mod late_contacts;
 mod moves;
 mod witness;
 
@@ -109,6 +110,7 @@ impl Operator {
         let newest = Arc::new(Backup::take(world, self.witness.gateway()).await?);
         self.oldest.get_or_insert_with(|| newest.clone());
         let mut backup = self.oldest.take_if(|_| accident == Accident::Disaster).unwrap_or(newest);
+        let table_before = backup.table.clone();
         let copies = (accident == Accident::RolledBack).then(|| disks::copy(world, old));
         self.witness.lease_keys().await?;
         sleep(BACKUP_AGE).await;
@@ -148,6 +150,7 @@ impl Operator {
                 backup.restore(world, cluster, Some(slot));
             }
             disks::start(world, cluster);
+            self.contact_late(accident, slot, &table_before).await?;
             if accident == Accident::RolledBack || world.chance(700) {
                 self.await_detached(cluster).await?;
             }

@@ -60,6 +60,10 @@ pub struct MovesReport {
     pub repairs: [u64; 4],
     /// Frames that a replica read from the log after a move had begun, and that didn't reach the log's end.
     pub partial_frames: u64,
+    /// Emptied cells that got a table with the ranges that they had before a move.
+    pub outdated_tables: u64,
+    /// Home states that would have raised the revision of a rolled-back cell before it detached.
+    pub early_home_states: u64,
 }
 
 /// What only the worlds with moves have.

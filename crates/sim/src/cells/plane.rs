@@ -150,6 +150,11 @@ impl Plane for SimPlane {
                 self.world().spoil_move_request(self.cell, request);
                 self.world().disturb(self, request).await;
             }
+            if let Request::Cells(request) = &request
+                && let Some(leader_request::Request::Contact(_)) = request.request
+            {
+                self.world().delay_contact(self.from, self.cell).await?;
+            }
             let asked = request.clone();
             // Callers must also cope with a lost answer, so nothing is repeated for them.
             let asking =
@@ -158,6 +163,7 @@ impl Plane for SimPlane {
             if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
                 if let Some(word) = &mut answer.word {
                     self.world().spoil_word(request, word);
+                    self.world().check_home_state(self.from, word);
                 }
                 self.world().spoil_answer(answer);
                 self.world().spoil_move_answer(self.cell, answer);

@@ -1,8 +1,9 @@
 //! Runs worlds of several cells behind one endpoint.
 
 use tailwater_sim::{CellsBug, run_cell_accidents, run_cells};
-use tailwater_testkit::{scaled, seed};
+use tailwater_testkit::scaled;
 
+use crate::fresh_seeds;
 use crate::planted::assert_found;
 
 /// Each planted bug must be found within this many seeds.
@@ -17,10 +18,9 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn all_guarantees_hold() {
-    let first = seed();
     let (mut writes, mut events, mut leased) = (0, 0, 0);
     let (mut batched, mut swaps, mut follow_ups) = (0, 0, 0);
-    for seed in (1..=15).chain(first..first + 5) {
+    for seed in (1..=15).chain(fresh_seeds(5, 200)) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
         (writes, events, leased) = (writes + report.writes, events + report.events, leased + report.leased);
@@ -77,7 +77,7 @@ fn planted_bugs_of_batches_and_shared_watches_are_found() {
 #[test]
 fn lost_cells_are_repaired_and_the_others_lose_nothing() {
     assert_eq!(run_cell_accidents(1, None, None).unwrap(), run_cell_accidents(1, None, None).unwrap());
-    for seed in (2..=scaled(4, 8)).chain([501, seed()]) {
+    for seed in (2..=scaled(4, 8)).chain(fresh_seeds(2, 200)) {
         let report = run_cell_accidents(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=accidents SEED={seed}");
         assert!(report.writes > 50 && report.lists > 10 && report.events > 10, "{report:?}");

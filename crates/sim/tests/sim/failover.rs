@@ -1,14 +1,14 @@
 //! Runs worlds that keep losing their leader.
 
 use tailwater_sim::{FailoverBug, Guarantee, run_failover};
-use tailwater_testkit::seed;
 
+use crate::fresh_seeds;
 use crate::planted::assert_found;
 
 #[test]
 fn one_lost_leader_fails_no_write_and_none_runs_twice() {
     let (mut settled, mut sent_again) = (0, 0);
-    for seed in [1, 2, 3, seed()] {
+    for seed in (1..=3).chain(fresh_seeds(1, 200)) {
         let report = run_failover(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim SEED={seed} FAILOVER=1");
         settled += report.settled;

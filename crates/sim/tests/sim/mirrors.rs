@@ -1,8 +1,8 @@
 //! Runs worlds in which a cell mirrors an etcd.
 
 use tailwater_sim::{MirrorBug, run_mirror};
-use tailwater_testkit::seed;
 
+use crate::fresh_seeds;
 use crate::planted::assert_found;
 
 /// Each planted bug must be found within this many seeds.
@@ -17,9 +17,8 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn all_guarantees_hold() {
-    let first = seed();
     let (mut moves, mut returns, mut attempts, mut copies_max) = (0, 0, 0, 0);
-    for seed in (1..=6).chain(first..first + 3) {
+    for seed in (1..=6).chain(fresh_seeds(3, 200)) {
         let report = run_mirror(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim MIRROR=1 SEED={seed}");
         (moves, returns, attempts) = (moves + report.moves, returns + report.returns, attempts + report.attempts);

@@ -1,9 +1,9 @@
 //! Runs worlds in which key ranges move between cells.
 
-use tailwater_sim::{MovesBug, run_cell_moves};
-use tailwater_testkit::{scaled, seed};
+use tailwater_sim::{MovesBug, MovesReport, run_cell_moves};
 
-use crate::planted::assert_found;
+use crate::fresh_seeds;
+use crate::planted::{assert_found, search};
 
 /// Each planted bug must be found within this many seeds.
 const SEEDS_OF_A_BUG: u64 = 500;
@@ -17,9 +17,8 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn moves_keep_all_guarantees() {
-    let first = seed();
     let mut reports = Vec::new();
-    for seed in (1..=12).chain(first..first + scaled(3, 1000)) {
+    for seed in (1..=12).chain(fresh_seeds(3, 1000)) {
         let report = run_cell_moves(seed, None, None).unwrap();
         assert_eq!(report.cells.violation, None, "make sim CELLS=moves SEED={seed}");
         reports.push(report);
@@ -34,19 +33,24 @@ fn moves_keep_all_guarantees() {
 /// A cell that hadn't heard of a switch gave its table to the emptied target, which was then refused for its ranges.
 #[test]
 fn an_emptied_cell_is_accepted_after_a_contact_with_an_old_table() {
-    assert_eq!(run_cell_moves(700_050, None, None).unwrap().cells.violation, None);
+    assert_passes_case("an outdated table", 54, |report| report.outdated_tables);
 }
 
 /// The home state raised a rolled-back cell to the revision of a list that was under way, before the cell detached.
 #[test]
 fn a_rolled_back_cell_serves_no_part_of_a_list() {
-    assert_eq!(run_cell_moves(500_430, None, None).unwrap().cells.violation, None);
+    assert_passes_case("an early home state", 15, |report| report.early_home_states);
 }
 
-/// Events that were 3 ms from their watcher when the world ended were taken for lost.
-#[test]
-fn the_last_events_get_time_to_arrive() {
-    assert_eq!(run_cell_moves(27_040_106, None, None).unwrap().cells.violation, None);
+/// Runs a world with a repair, which must reach the case that `count` counts and keep all guarantees.
+fn assert_passes_case(case: &str, stored: u64, count: fn(&MovesReport) -> u64) {
+    let with_repairs = (1..=SEEDS_OF_A_BUG).map(|number| 3 * number);
+    let found = search(case, stored, with_repairs, |seed| {
+        let report = run_cell_moves(seed, None, None).unwrap();
+        assert_eq!(report.cells.violation, None, "make sim CELLS=moves SEED={seed}");
+        (count(&report) > 0).then_some(())
+    });
+    assert!(found.is_some(), "no seed reaches {case}");
 }
 
 /// Returns a seed that finds `bug`.

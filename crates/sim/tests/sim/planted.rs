@@ -16,18 +16,27 @@ pub(crate) fn assert_found<B: Copy + Debug, V: Display>(
 ) {
     let mut missed = Vec::new();
     for &bug in bugs {
-        let stored = stored_seed(bug);
-        let mut seeds = std::iter::once(stored).chain((1..=seeds_max).filter(|seed| *seed != stored));
-        let Some((seed, violation)) = seeds.find_map(|seed| Some((seed, run(bug, seed)?))) else {
-            missed.push(bug);
-            continue;
-        };
-        eprintln!("{bug:?}: {violation}");
-        if seed != stored {
-            note(&format!("NOTE: seed {seed} now finds the planted bug {bug:?}: put that into `stored_seed`\n"));
+        match search(&format!("the planted bug {bug:?}"), stored_seed(bug), 1..=seeds_max, |seed| run(bug, seed)) {
+            Some(violation) => eprintln!("{bug:?}: {violation}"),
+            None => missed.push(bug),
         }
     }
     assert!(missed.is_empty(), "{missed:?} can't be found in {seeds_max} seeds");
+}
+
+/// Returns what `run` finds with the stored seed, or else with one of the others.
+pub(crate) fn search<T>(
+    what: &str,
+    stored: u64,
+    others: impl Iterator<Item = u64>,
+    run: impl Fn(u64) -> Option<T>,
+) -> Option<T> {
+    let mut seeds = std::iter::once(stored).chain(others.filter(|seed| *seed != stored));
+    let (seed, found) = seeds.find_map(|seed| Some((seed, run(seed)?)))?;
+    if seed != stored {
+        note(&format!("NOTE: seed {seed} now finds {what}: store it in place of {stored}\n"));
+    }
+    Some(found)
 }
 
 /// Adds a line to the summary of `make test`, because test runners hide what a passing test prints.

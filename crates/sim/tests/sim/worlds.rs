@@ -1,8 +1,8 @@
 //! Runs worlds of one cell with its fanouts.
 
 use tailwater_sim::{Bug, WorldConfig, run};
-use tailwater_testkit::seed;
 
+use crate::fresh_seeds;
 use crate::planted::assert_found;
 
 /// Operations per world, sized for debug builds.
@@ -11,7 +11,7 @@ const OPERATIONS: u64 = 300;
 /// Each planted bug must be found within this many seeds.
 const SEEDS_OF_A_BUG: u64 = 300;
 
-fn config(seed: u64) -> WorldConfig {
+pub(crate) fn config(seed: u64) -> WorldConfig {
     WorldConfig { seed, operations: OPERATIONS, bug: None }
 }
 
@@ -26,9 +26,8 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn all_guarantees_hold() {
-    let first = seed();
     let (mut follow_ups, mut resumed) = (0, 0);
-    for seed in (1..=10).chain(first..first + 3) {
+    for seed in (1..=10).chain(fresh_seeds(3, 200)) {
         let report = run(config(seed), None).unwrap();
         assert_eq!(report.violation, None, "make sim SEED={seed} OPERATIONS={OPERATIONS}");
         assert!(report.answered > 0 && report.revisions > 0, "seed {seed}: {report:?}");

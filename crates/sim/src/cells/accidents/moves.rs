@@ -11,12 +11,14 @@ use super::{Accident, Operator};
 use crate::cells::layout::{self, GROUPS};
 use crate::cells::moves::{check_swept, operator};
 use crate::cells::network::REPAIR;
+use crate::cells::nodes::REQUEST_TIMEOUT;
 use crate::cells::{Done, insist};
 
 /// A move has reached the chosen phase by then, unless it has skipped that phase.
 const PHASE_WITHIN: Duration = Duration::from_secs(2);
-/// By then, the other cells have applied the last messages of a stopped cell.
-const LAST_MESSAGES_WITHIN: Duration = Duration::from_millis(400);
+/// By then, the other cells have applied the last messages of a stopped cell. A cell that was paused holds a home
+/// state back until it has tried to contact the others, for at most the timeout of a request.
+const LAST_MESSAGES_WITHIN: Duration = REQUEST_TIMEOUT;
 
 impl Operator {
     pub(super) async fn run_with_move(mut self) -> Done {

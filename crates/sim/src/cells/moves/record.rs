@@ -26,6 +26,10 @@ pub(in crate::cells) struct Record {
     compacted: i64,
     repairs: [u64; 4],
     pub(in crate::cells) partial_frames: u64,
+    pub(in crate::cells) outdated_tables: u64,
+    pub(in crate::cells) early_home_states: u64,
+    /// The rolled-back cell whose contacts are being delayed.
+    pub(in crate::cells) rolled_back: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -91,6 +95,8 @@ impl Record {
             cancels: self.moves.values().filter(|it| it.phase() == Phase::Cancelled).count() as u64,
             repairs: self.repairs,
             partial_frames: self.partial_frames,
+            outdated_tables: self.outdated_tables,
+            early_home_states: self.early_home_states,
         }
     }
 
