@@ -7,7 +7,7 @@
 //! * [`wait_until`], [`until`] and [`eventually`] wait for a condition, for at most [`PATIENCE`].
 //! * [`tool`] and [`built`] find programs, and [`left_out`] reports a test that can't run without one.
 //! * [`seed`] and [`acceptance`] select between the short, repeatable run and the full, randomized run of `make
-//!   acceptance`.
+//!   acceptance`. Only the full run enforces a [`time_limit`].
 //!
 //! Everything works both with a process per test (cargo-nextest) and with a thread per test (`cargo test`).
 
@@ -24,5 +24,5 @@ pub use node::Node;
 pub use ports::{free_port, free_url, own_peer_flags, reserve_dev_ports};
 pub use process::{Process, READY, signal};
 pub use programs::{built, lacks, left_out, tool};
-pub use settings::{acceptance, number, scaled, seed};
+pub use settings::{acceptance, number, scaled, seed, time_limit};
 pub use wait::{PATIENCE, eventually, until, wait_until};

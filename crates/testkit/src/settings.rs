@@ -1,5 +1,9 @@
 //! Reads the size and the seed of a run from the environment.
 
+use std::time::Duration;
+
+use crate::PATIENCE;
+
 /// The seed of every short run. It is large so that it differs from the seeds of tests that count up from zero.
 const FIXED_SEED: u64 = 1 << 20;
 
@@ -12,6 +16,13 @@ pub fn acceptance() -> bool {
 /// Returns `full` in a full run, and `short` otherwise.
 pub fn scaled<T>(short: T, full: T) -> T {
     if acceptance() { full } else { short }
+}
+
+/// Returns an upper limit on time. A short run may be on a slow or busy machine, so it gets [`PATIENCE`] on top, and
+/// only notices a hang. Don't use this for a lower limit, which holds on any machine.
+#[must_use]
+pub fn time_limit(full: Duration) -> Duration {
+    scaled(full + PATIENCE, full)
 }
 
 /// Returns the number in an environment variable, if it is set.

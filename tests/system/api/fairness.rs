@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use tailwater_testkit::time_limit;
+
 use crate::api::client::{Api, WatchStream, full, watch_prefix};
 
 /// Busy watch streams must not starve other calls on the same connection.
@@ -28,5 +30,5 @@ async fn timed_etcd_15402_large_watch_streams_leave_room_for_unary_calls() {
     for reader in readers {
         assert_eq!(reader.await.unwrap(), events);
     }
-    assert!(slowest < Duration::from_secs(3), "a read took {slowest:?} beside the watches");
+    assert!(slowest < time_limit(Duration::from_secs(3)), "a read took {slowest:?} beside the watches");
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::time_limit;
 use tailwater_tests::cluster::{Cluster, Setup};
 use tailwater_tests::{Kind, WallClock};
 
@@ -63,8 +64,8 @@ async fn write_everywhere(cluster: &Cluster) -> anyhow::Result<()> {
         let begin = tokio::time::Instant::now();
         let (action, keys) = (Action::Put { value: String::new() }, ["key".to_owned()]);
         while let Err(error) = ask(cluster.channel(slot)?, &action, &keys).await {
-            if begin.elapsed() > REFUSED_MAX {
-                return Err(error.context(format!("no write goes through member {slot} for {REFUSED_MAX:?}")));
+            if begin.elapsed() > time_limit(REFUSED_MAX) {
+                return Err(error.context(format!("no write goes through member {slot} for {:?}", begin.elapsed())));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -83,7 +84,7 @@ async fn change_leader(cluster: &mut Cluster) -> anyhow::Result<usize> {
         // On a busy machine the successor may be too far behind at first.
         match client.move_leader(pb::MoveLeaderRequest { target_id }).await {
             Ok(_) => return Ok(successor),
-            Err(status) if begin.elapsed() > REFUSED_MAX => return Err(status.into()),
+            Err(status) if begin.elapsed() > time_limit(REFUSED_MAX) => return Err(status.into()),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
-use tailwater_testkit::{left_out, scaled, seed, tool};
+use tailwater_testkit::{left_out, scaled, seed, time_limit, tool};
 use tailwater_tests::cluster::{Cluster, Fanout};
 use tailwater_tests::s3::{BUCKET, S3};
 use tailwater_tests::{Kind, metric};
@@ -144,7 +144,7 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize, random: &mut StdRng
         killed - asked,
     );
     ensure!(asked - oldest <= shown, "more is missing than the lag had shown");
-    ensure!(is_faulty || lost <= LOSS_MAX, "more than {LOSS_MAX:?} is missing");
+    ensure!(is_faulty || lost <= time_limit(LOSS_MAX), "more than {LOSS_MAX:?} is missing");
     check_keys(cluster, &written, last, round).await
 }
 

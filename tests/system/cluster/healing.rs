@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, cluster_client::ClusterClient, kv_client::KvClient};
-use tailwater_testkit::{scaled, seed};
+use tailwater_testkit::{scaled, seed, time_limit};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::Cluster;
 use tokio::task::JoinSet;
@@ -91,7 +91,10 @@ async fn lose(cluster: &mut Cluster, slot: usize) -> anyhow::Result<Duration> {
         if members.iter().all(|member| member.id != old && !member.is_learner) {
             return Ok(lost.elapsed());
         }
-        ensure!(lost.elapsed() < HEALED_WITHIN && cluster.is_running(slot), "member {slot} isn't healed: {members:?}");
+        ensure!(
+            lost.elapsed() < time_limit(HEALED_WITHIN) && cluster.is_running(slot),
+            "member {slot} isn't healed: {members:?}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -123,8 +126,10 @@ async fn rounds(cluster: &mut Cluster, random: &mut StdRng) -> anyhow::Result<()
         avoided.store(slot, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_secs(1)).await;
         let led = cluster.leader().await? == slot;
-        elections.extend(led.then(Instant::now));
+        let died = Instant::now();
         let took = lose(cluster, slot).await?;
+        // A slow machine may need longer for the election, but it is over once the member has been replaced.
+        elections.extend(led.then(|| died..died + scaled(took.max(ELECTION), ELECTION)));
         println!("round {round}: member {slot}{} votes again after {took:.1?}", if led { ", the leader," } else { "" });
         cluster.wait_until_serving(slot).await?;
     }
@@ -132,7 +137,7 @@ async fn rounds(cluster: &mut Cluster, random: &mut StdRng) -> anyhow::Result<()
     let written = writers.join_all().await;
     let failures: Vec<_> = written.iter().flat_map(|written| &written.failures).collect();
     for (begun, ended, error) in &failures {
-        let is_excused = elections.iter().any(|died| ended >= died && *begun <= *died + ELECTION);
+        let is_excused = elections.iter().any(|election| *ended >= election.start && *begun <= election.end);
         ensure!(is_excused, "a write failed outside of an election: {error}");
     }
     let keys: Vec<String> = written.iter().flat_map(|written| written.keys.clone()).collect();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::scaled;
+use tailwater_testkit::{scaled, time_limit};
 use tailwater_tests::cluster::{Cluster, connect};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::transport::Channel;
@@ -20,13 +20,10 @@ use crate::cluster::workload::ask;
 const WRITERS: usize = 200;
 /// Timeout for a write. After it, the writer switches to another member.
 const WRITE_MAX: Duration = Duration::from_secs(1);
-/// Limit on the median time for writes to resume, with default timeouts. The short run has a looser limit, because it
-/// has only three rounds and may share the machine.
+/// Limit on the median time for writes to resume, with default timeouts.
 const RESUME_MEDIAN_MAX: Duration = Duration::from_secs(2);
-const RESUME_MEDIAN_MAX_SHORT: Duration = Duration::from_secs(5);
 /// Maximum wait for reads and watches on the surviving members. This allows for a busy machine, but not for an
-/// election, which takes at least a second. The full run applies it to every probe in every round. The short run may
-/// share the machine, so it checks the median: if readers needed a leader, all of them would wait.
+/// election, which takes at least a second.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
 /// How long the probes run before the leader is killed.
 const BEFORE: Duration = Duration::from_millis(300);
@@ -209,10 +206,10 @@ async fn rounds(cluster: &mut Cluster) -> anyhow::Result<()> {
     for (kind, mut longest) in waits {
         longest.sort_unstable();
         report(&format!("{kind}: the longest waits when the leader died: {longest:?}"));
-        let counts = scaled(longest[longest.len() / 2], longest[longest.len() - 1]);
-        anyhow::ensure!(counts <= PAUSE_MAX, "{kind}: pauses when the leader died: {longest:?}");
+        let worst = longest[longest.len() - 1];
+        anyhow::ensure!(worst <= time_limit(PAUSE_MAX), "{kind}: pauses when the leader died: {longest:?}");
     }
-    let limit = scaled(RESUME_MEDIAN_MAX_SHORT, RESUME_MEDIAN_MAX);
+    let limit = time_limit(RESUME_MEDIAN_MAX);
     anyhow::ensure!(median <= limit, "writes resumed after {median:?} in the median of {times:?}");
     Ok(())
 }
@@ -222,8 +219,8 @@ fn report(line: &str) {
     println!("{line}");
 }
 
-/// Writes must resume within a median of 5 s (full run: 2 s). Serializable reads and watches on the other members may
-/// wait at most 0.8 s.
+/// Writes must resume, and no serializable read or watch on the other members may fail. In the full run, writes resume
+/// within a median of 2 s, and readers wait at most 0.8 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timed_writes_resume_soon_and_readers_notice_nothing() {
     let Some((_turn, setup)) = turn_alone("leader loss", 3).await else { return };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::{acceptance, scaled};
+use tailwater_testkit::{acceptance, scaled, time_limit};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::Cluster;
 use tokio::sync::mpsc;
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::cluster::history::{Action, Clock, is_put, kv, text};
-use crate::cluster::run::turn;
+use crate::cluster::run::turn_alone;
 use crate::cluster::watchers::Stream;
 use crate::cluster::workload::ask;
 
@@ -273,16 +273,13 @@ async fn lose_leader(
             wait_for_write(cluster, leader).await?;
         }
     }
-    let late = elected + nanoseconds(TTL + EXPIRY_GRACE + spread(cluster));
+    let limit = time_limit(TTL + EXPIRY_GRACE + spread(cluster));
+    let late = elected + nanoseconds(limit);
     while expired.count(first..first + count) < count && clock.now() < late {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let in_time = (first..first + count).filter(|number| expired.at(*number).is_some_and(|at| at <= late)).count();
-    anyhow::ensure!(
-        in_time == count,
-        "{in_time} of {count} leases have expired {:?} after the election",
-        TTL + EXPIRY_GRACE + spread(cluster)
-    );
+    anyhow::ensure!(in_time == count, "{in_time} of {count} leases have expired {limit:?} after the election");
     none_early(&Mutex::new(unkept), expired, false)?;
     Ok(first + count)
 }
@@ -336,7 +333,7 @@ async fn scenario(cluster: &mut Cluster) -> anyhow::Result<()> {
     tasks.abort_all();
     let mut last = JoinSet::new();
     last.spawn(expired.clone().watch(channels(cluster)?, clock));
-    let deadline = clock.now() + nanoseconds(TTL + EXPIRY_GRACE + spread(cluster) + LAST_GRACE);
+    let deadline = clock.now() + nanoseconds(time_limit(TTL + EXPIRY_GRACE + spread(cluster) + LAST_GRACE));
     while expired.count(0..kept_count) < kept_count && clock.now() < deadline {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -361,10 +358,11 @@ async fn pause_all(cluster: &Cluster, pause: Duration) -> anyhow::Result<()> {
 }
 
 /// 500 leases of 5 s (full run: 10,000) must survive a killed leader, a paused leader and a pause of all members.
-/// Unrenewed leases must expire within TTL + election + 2 s, but never early. Keepalives must add no raft entries.
+/// Unrenewed leases must expire, but never early (full run: within TTL + election + 2 s). Keepalives must add no raft
+/// entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timed_leases_expire_only_when_keepalives_stop() {
-    let Some((_turn, setup)) = turn("leases", 3).await else { return };
+    let Some((_turn, setup)) = turn_alone("leases", 3).await else { return };
     let mut cluster = Cluster::start(setup).await.expect("a cluster");
     if let Err(error) = scenario(&mut cluster).await {
         panic!("{error:?}");

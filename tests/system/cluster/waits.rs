@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tailwater_testkit::{left_out, scaled};
+use tailwater_testkit::{left_out, scaled, time_limit, until};
 use tailwater_tests::cluster::{Cluster, Setup, Sickness};
 use tailwater_tests::{Kind, program};
 use tokio::task::JoinSet;
@@ -92,6 +92,11 @@ async fn round(cluster: &mut Cluster) -> anyhow::Result<Waits> {
     while let Some(done) = clients.join_next().await {
         calls.extend(done?);
     }
+    if cluster.kind() == Kind::Tailwater {
+        let healthy = cluster.channel((leader + 1) % cluster.size())?;
+        let (put, keys) = (Action::Put { value: String::new() }, ["waits/last".to_owned()]);
+        until("a write succeeds while the disk hangs", async || ask(healthy.clone(), &put, &keys).await.is_ok()).await;
+    }
     cluster.heal().await?;
     Ok(longest(&calls, begin, end))
 }
@@ -115,8 +120,8 @@ async fn measure(setup: Setup) -> anyhow::Result<()> {
         "{kind:?}, clients of healthy members while the leader's disk hangs: longest time without an acknowledged write \
          {without_write:.2?}, longest write {write:.2?}, longest linearizable read {read:.2?}"
     ));
-    // In the best round, writes must resume while the disk still hangs. etcd is only measured.
-    let resumed = without_write[0] < scaled(HANGS.0, HANGS.1) - BEFORE;
+    // In the best round, writes must resume while the clients still call. etcd is only measured.
+    let resumed = without_write[0] < time_limit(HANGS.1 - BEFORE);
     anyhow::ensure!(resumed || kind == Kind::Etcd, "no write for {without_write:.2?}");
     Ok(())
 }
@@ -130,7 +135,8 @@ fn report(line: &str) {
 async fn timed_a_hung_leader_disk_only_briefly_delays_clients_of_healthy_members() {
     const TEST: &str = "waits for a hanging disk";
     let Some((_turn, _)) = turn_alone(TEST, 3).await else { return };
-    for kind in [Kind::Tailwater, Kind::Etcd] {
+    // etcd is only measured, so the short run leaves it out.
+    for kind in scaled(vec![Kind::Tailwater], vec![Kind::Tailwater, Kind::Etcd]) {
         if let Err(error) = program(kind) {
             left_out(TEST, &format!("{error:#}"));
             continue;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tailwater_client::{Change, Error, KeyRange, Phase, RelistCause};
-use tailwater_testkit::PATIENCE;
+use tailwater_testkit::{PATIENCE, time_limit};
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server};
 
@@ -47,7 +47,7 @@ async fn timed_a_consistent_read_sees_earlier_writes_without_waiting_for_changes
             // This write is outside the range, so only a progress notification can advance the cache.
             let (elsewhere, begin) = (put(&client, "/other", "").await, Instant::now());
             assert!(informer.consistent().await.unwrap().revision() >= elsewhere);
-            assert!(begin.elapsed() < Duration::from_secs(2), "{kind:?}: {:?}", begin.elapsed());
+            assert!(begin.elapsed() < time_limit(Duration::from_secs(2)), "{kind:?}: {:?}", begin.elapsed());
         }
         let error = informer.wait_for(i64::MAX).await.unwrap_err();
         assert!(matches!(error, Error::Behind { wanted: i64::MAX, is_held_back: false, .. }), "{error}");

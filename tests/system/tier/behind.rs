@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use tailwater_api::mvccpb::Event;
-use tailwater_testkit::{acceptance, left_out, scaled};
+use tailwater_testkit::{acceptance, left_out, scaled, time_limit};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tailwater_tests::{Kind, program};
 
@@ -73,7 +73,8 @@ fn row(name: &str, caught_up: &CaughtUp) {
     ));
 }
 
-/// A watch of all revisions on a fanout with a 1 MiB window must miss nothing and be live within 60 s, under writes.
+/// A watch of all revisions on a fanout with a 1 MiB window must miss nothing and become live, under writes. The
+/// full run allows 60 s for that.
 ///
 /// It starts 5,000 revisions back (full run: 200,000; or `TIER_REVISIONS=n`). The full run also prints etcd's rate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,7 +90,7 @@ async fn timed_a_watch_far_back_is_soon_live() -> anyhow::Result<()> {
         beside_etcd().await?;
     }
     anyhow::ensure!(
-        ours.after <= LIVE_MAX,
+        ours.after <= time_limit(LIVE_MAX),
         "a watch {} revisions back was live after {:?}",
         ours.revisions,
         ours.after

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::scaled;
+use tailwater_testkit::{scaled, time_limit};
 use tailwater_tests::cluster::{Fanout, Link};
 use tonic::transport::Channel;
 
@@ -80,9 +80,11 @@ async fn events(writer: &Channel, reader: &Channel, count: usize) -> anyhow::Res
     Ok((typical(answers), typical(arrivals)))
 }
 
-/// In the region, serializable reads and new or resumed watches must take less than 20 ms. Linearizable reads, puts and
-/// their events need one round trip, and must take less than 2 (full run: 1.5). Local reads must continue while the
-/// link is held for a second. Each time is the fastest of 11 samples (full run: the median of 101).
+/// In the region, serializable reads and new or resumed watches must continue while the link is held for a second. A
+/// linearizable read takes at least one round trip.
+///
+/// In the full run, local calls must take less than 20 ms. Linearizable reads, puts and their events must take less
+/// than 1.5 round trips. Each time is the fastest of 11 samples (full run: the median of 101).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timed_a_region_reads_and_watches_locally() -> anyhow::Result<()> {
     // If members replace the fanouts, clients connect directly to the one remote member.
@@ -125,10 +127,9 @@ async fn timed_a_region_reads_and_watches_locally() -> anyhow::Result<()> {
         say(&format!("| {name} | {:.1} |", time.as_secs_f64() * 1000.0));
     }
     for (name, time) in [("serializable read", serializable), ("new watch", created), ("resumed watch", resumed)] {
-        anyhow::ensure!(time < LOCAL_MAX, "a {name} takes {time:?}: it is not local");
+        anyhow::ensure!(time < time_limit(LOCAL_MAX), "a {name} takes {time:?}: it is not local");
     }
-    // The short run allows two round trips, for a debug build on a busy machine.
-    let most = ROUND_TRIP * scaled(4, 3) / 2;
+    let most = time_limit(ROUND_TRIP * 3 / 2);
     anyhow::ensure!(
         linearizable >= ROUND_TRIP,
         "a linearizable read takes only {linearizable:?}: there is no distance"
@@ -137,7 +138,7 @@ async fn timed_a_region_reads_and_watches_locally() -> anyhow::Result<()> {
         anyhow::ensure!(time < most, "a {name} takes {time:?}, more than one round trip of {ROUND_TRIP:?}");
     }
     anyhow::ensure!(
-        arrival < ROUND_TRIP / 2 + LOCAL_MAX * scaled(4, 2),
+        arrival < time_limit(ROUND_TRIP / 2 + LOCAL_MAX * 2),
         "an event takes {arrival:?} for half a round trip"
     );
     silence(&tier, relay, &region, from).await?;
@@ -154,7 +155,7 @@ async fn silence(tier: &Tier, relay: usize, region: &Channel, from: i64) -> anyh
         let (created, resumed) = watches(region, 3, from, 20).await?;
         for time in [serializable, created, resumed] {
             // A request that needed the members would block until the link reopens.
-            anyhow::ensure!(time < Duration::from_millis(500), "cut off, the region reads in {time:?}");
+            anyhow::ensure!(time < time_limit(Duration::from_millis(500)), "cut off, the region reads in {time:?}");
         }
     }
     tier.cluster.links().open_all();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::scaled;
+use tailwater_testkit::{scaled, time_limit};
 use tailwater_tests::cluster::Fanout;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -67,8 +67,8 @@ async fn same(a: &Channel, b: &Channel, keys: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A new fanout must be ready within 15 s while writes continue at half the maximum rate. No write may fail, and the
-/// fanout must end up with the same data as a member.
+/// A new fanout must become ready (full run: within 15 s) while writes continue at half the maximum rate. No write may
+/// fail, and the fanout must end up with the same data as a member.
 ///
 /// Uses 20,000 keys of 512 bytes with 3 uncompacted updates each. The full run uses 1,000,000 keys with 10 updates, and
 /// needs 20 GB of disk. `TIER_KEYS=n` sets the number of keys.
@@ -101,7 +101,7 @@ async fn timed_a_fanout_starts_under_writes() -> anyhow::Result<()> {
     );
     say(&format!("| {keys} | {updates} | {:.2} | {} | {answered} | {failures} |", ready.as_secs_f64(), greatest / 2));
     anyhow::ensure!(failed.is_empty(), "writes failed: {failed:?}");
-    anyhow::ensure!(ready <= READY_MAX, "a fanout of {keys} keys was ready only after {ready:?}");
+    anyhow::ensure!(ready <= time_limit(READY_MAX), "a fanout of {keys} keys was ready only after {ready:?}");
     tier.cluster.finish();
     Ok(())
 }

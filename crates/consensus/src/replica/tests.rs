@@ -145,7 +145,8 @@ fn timed_a_thousand_concurrent_writes_share_few_syncs() {
         }
     });
     let syncs = consensus.shared.syncs.load(Ordering::Relaxed) - before;
-    assert!(syncs * 400 <= rounds * 1000, "{syncs} syncs for {} writes", rounds * 1000);
+    // A slow machine proposes fewer writes during one sync.
+    assert!(syncs * tailwater_testkit::scaled(10, 400) <= rounds * 1000, "{syncs} syncs for {} writes", rounds * 1000);
     consensus.stop();
 }
 

@@ -1,3 +1,5 @@
+use tailwater_testkit::time_limit;
+
 use super::table::{render, render_cells};
 use super::*;
 
@@ -120,7 +122,7 @@ async fn timed_unresponsive_node_times_out() {
     own.members[1].client_urls = vec![url; 8];
     let begun = Instant::now();
     let cluster_status = ask_all(Vec::new(), Some(own), Vec::new(), &asking(true)).await;
-    assert!(begun.elapsed() < Duration::from_millis(700), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < time_limit(Duration::from_millis(700)), "{:?}", begun.elapsed());
     let answered: Vec<_> =
         cluster_status.nodes.iter().map(|listed_node| (&*listed_node.node.id, listed_node.answered)).collect();
     assert_eq!(answered, [("1", true), ("a", false), ("2", false)]);

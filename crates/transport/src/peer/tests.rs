@@ -11,7 +11,7 @@ use tailwater_api::peer::peer_server::{Peer, PeerServer};
 use tailwater_api::peer::{PeerAck, PeerBatch};
 use tailwater_api::wire;
 use tailwater_model::{Position, Term};
-use tailwater_testkit::{PATIENCE, free_port, until};
+use tailwater_testkit::{PATIENCE, free_port, time_limit, until};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Request, Response, Streaming};
 
@@ -238,7 +238,7 @@ async fn timed_a_stalled_peer_uses_bounded_memory_and_does_not_block_others() {
             one.peers.send(MemberId(2), message(APPEND, i, 10_000));
         }
     }
-    assert!(start.elapsed() < Duration::from_secs(5), "sending waits for nobody");
+    assert!(start.elapsed() < time_limit(Duration::from_secs(5)), "sending waits for nobody");
     assert!(one.peers.held_bytes(MemberId(3)) <= (1 << 20) + 10_000, "20 MB were sent to it");
     until("the other peer has all of its own", async || two.sink.of_kind(APPEND).last() == Some(&last)).await;
     assert_eq!(two.sink.of_kind(APPEND).len(), 20);
@@ -347,7 +347,7 @@ async fn timed_a_link_comes_back_after_its_peer_does() {
         i += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(start.elapsed() < Duration::from_secs(5), "the pause between attempts is bounded");
+    assert!(start.elapsed() < time_limit(Duration::from_secs(5)), "the pause between attempts is bounded");
     one.stop().await;
     two.stop().await;
 }

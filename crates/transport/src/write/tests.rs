@@ -19,7 +19,7 @@ use tailwater_consensus::{
     ProposeError, Reply, Right, WritePlane,
 };
 use tailwater_model::{LeaseId, Member, MemberId, Position};
-use tailwater_testkit::{PATIENCE, free_port, until};
+use tailwater_testkit::{PATIENCE, free_port, time_limit, until};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -372,7 +372,7 @@ async fn timed_unsent_requests_go_to_the_next_leader() {
     for outcome in join_all(proposals).await {
         outcome.expect("no panic").expect("answered by the next leader");
     }
-    assert!(start.elapsed() < Duration::from_secs(2), "as soon as it is known");
+    assert!(start.elapsed() < time_limit(Duration::from_secs(2)), "as soon as it is known");
     assert_eq!(three.keys().len(), 5);
     served.stop().await;
 }

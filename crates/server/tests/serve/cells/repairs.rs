@@ -3,6 +3,8 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use tailwater_testkit::time_limit;
+
 use super::{Cell, assemble, assert_refused, replace, two_cells};
 use crate::support::{command, get, request, tailwater};
 
@@ -255,7 +257,7 @@ fn timed_a_paused_cell_does_not_slow_down_calls_that_can_do_without_it() {
     for line in [&format!("lease revoke {}", home.grant(60)), "compact 2", "alarm list", "put a 2"] {
         let began = Instant::now();
         home.ok(line);
-        assert!(began.elapsed() < Duration::from_millis(1500), "{line} has waited for the cell");
+        assert!(began.elapsed() < time_limit(Duration::from_millis(1500)), "{line} has waited for the cell");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use tailwater_api::health::HealthCheckRequest;
 use tailwater_api::health::health_client::HealthClient;
+use tailwater_testkit::time_limit;
 
 use super::*;
 
@@ -215,6 +216,6 @@ async fn timed_a_frozen_member_does_not_hold_up_a_hash() {
         member.signal("CONT");
         hashed.unwrap();
         // A connection to a frozen member fails after 5 s.
-        assert!(took.as_secs() < 4, "the hash took {took:?}");
+        assert!(took < time_limit(Duration::from_secs(4)), "the hash took {took:?}");
     }
 }

@@ -8,6 +8,7 @@ use tailwater_api::tail as wire;
 use tailwater_model::{
     History, HistoryError, HistoryPoint, KeyRange, Member, MemberId, Source, SourceError, StateQuery, TailError,
 };
+use tailwater_testkit::time_limit;
 
 use super::*;
 use crate::LinkConfig;
@@ -94,7 +95,7 @@ fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
         assert!(!events.is_empty());
         cursor = reached;
         assert_eq!(path(), [1, 50]);
-        assert!(remote.silence().is_some_and(|silence| silence < Duration::from_secs(1)));
+        assert!(remote.silence().is_some_and(|silence| silence < time_limit(Duration::from_secs(1))));
     }
     ready.store(true, Ordering::SeqCst);
     wait_until("the better source is followed", || {
