@@ -1,4 +1,4 @@
-# `make run` starts one node on localhost; `make test` runs the Rust tests; `make test-all` runs every suite in its short
+# `make run` starts one node on localhost; `make test` runs the quick tests; `make test-all` runs every suite in its short
 # form. `make help` lists the rest.
 
 SHELL := /bin/bash
@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -33,8 +33,10 @@ prepare-release:
 prepare-lint:
 	@scripts/prepare.sh lint
 
+prepare-quick-tests:
+	@scripts/prepare.sh nextest
+
 prepare-rust-tests:
-	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 10 minutes on two cores, and 16 the first time after make run.'))
 	@scripts/prepare.sh test
 
 prepare-tests:
@@ -62,11 +64,14 @@ cluster: quick ## Build, then serve three members and two fanouts on localhost w
 dist: prepare-release ## The files of a release, for amd64 and arm64, in target/dist; ARCHITECTURES=amd64 for one of them (needs Debian).
 	@scripts/dist.sh $(ARCHITECTURES)
 
-test: prepare-rust-tests ## The Rust tests, beside a real etcd. CRATE=fanout: one crate; ONLY=cluster::faults: system tests by name.
-	@$(ROCKSDB) scripts/test.sh $(if $(CRATE)$(ONLY),some,rust)
+# Only the system tests and those of crates/snapshot compare with etcd, which needs Go.
+TEST_NEEDS = $(if $(filter tests snapshot,$(or $(CRATE),$(if $(ONLY),tests))),prepare-rust-tests,prepare-quick-tests)
 
-test-all: prepare-tests ## Every suite, short form: also other clients, deploy, the browser, Kubernetes, upgrades.
-	@$(ROCKSDB) scripts/test.sh rust rest
+test: $(TEST_NEEDS) ## The quick tests. CRATE=fanout: all tests of one crate; ONLY=cluster::faults: system tests by name.
+	@$(ROCKSDB) scripts/test.sh $(if $(CRATE)$(ONLY),some,quick)
+
+test-all: prepare-tests ## Every suite, short form: also faults, comparisons with etcd, other clients, deploy, the browser, Kubernetes, upgrades.
+	@$(ROCKSDB) scripts/test.sh quick rest
 
 test-rest: prepare-tests ## Only what test-all adds to test.
 	@$(ROCKSDB) scripts/test.sh rest

@@ -5,7 +5,8 @@
 #   scripts/prepare.sh quick     for `make run`, whose build it begins while RocksDB is compiled
 #   scripts/prepare.sh release   for the build of a release
 #   scripts/prepare.sh lint      for the build and `make lint`
-#   scripts/prepare.sh test      for the build and `make test`
+#   scripts/prepare.sh nextest   for the build and `make test`
+#   scripts/prepare.sh test      for the build and the Rust tests that compare with etcd
 #   scripts/prepare.sh all       also for `make test-all`, which runs clients of other languages and a browser
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -57,6 +58,8 @@ needs() { packages+=("$@"); }
 has c++ || needs g++
 # raft-rs compiles its .proto files with protoc.
 has protoc || needs protobuf-compiler
+# Without curl, scripts/tool.sh would have to compile cargo-nextest.
+if [ "${1:-}" = nextest ] && ! has curl && installs; then needs curl ca-certificates; fi
 
 if installs && { [ ${#packages[@]} -gt 0 ] || ! has_clang || ! at_least "$(cargo_version)" "$rust"; }; then
   echo 'looking for packages ...' >&2
@@ -125,11 +128,19 @@ has_go() { at_least "$(go_version)" 1.21; }
 has curl || tools+=(curl ca-certificates)
 # scripts/go.sh unpacks with it.
 has_go || has python3 || tools+=(python3)
-if [ "$1" = lint ]; then has shellcheck || tools+=(shellcheck); fi
+if [ "$1" = lint ]; then
+  has shellcheck || tools+=(shellcheck)
+  # rustup installs these with the compiler, and Debian doesn't.
+  if ! has cargo-fmt || ! has cargo-clippy; then
+    if dpkg -s cargo-web >/dev/null 2>&1; then tools+=(rustfmt-web rust-web-clippy); else tools+=(rustfmt rust-clippy); fi
+  fi
+fi
 if [ "$1" != test ]; then python3 -c 'import ensurepip, venv' 2>/dev/null || tools+=(python3-venv); fi
 if [ "$1" = all ]; then
   has node && has npm || tools+=(nodejs npm)
   has chromium || has google-chrome || tools+=(chromium fonts-dejavu-core)
+  # The manual makes its certificates with it.
+  has openssl || tools+=(openssl)
   has valgrind || tools+=(valgrind)
   # A release's files are tried in a network of their own.
   has ip || tools+=(iproute2)

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs the tests, for the Makefile. docs/internals/testing.md describes the tiers.
 # Usage: test.sh [PART…]
-#   rust   `make test`: the Rust tests that need at most a real etcd
-#   rest   what `make test-all` adds
+#   quick  `make test`: the tests that the default filter of .config/nextest.toml selects, and the examples in the docs
+#   rest   `make test-rest`: all others
 #   some   the tests of the crate CRATE (default: the system tests) whose names contain ONLY
-# The default is `rust rest`. ACCEPTANCE=1 runs the full counts, with fresh seeds.
+# The default is `quick rest`. ACCEPTANCE=1 runs the full counts, with fresh seeds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/test/steps.sh
@@ -28,15 +28,25 @@ install_azurite() {
     ln -sf "$target/azurite/node_modules/.bin/azurite-blob" "$reference/"
 }
 
-build() {
-  step 'build: etcd and the Go helpers' 150 build_reference
-  step 'build: Rust' 600 cargo build --locked --workspace --bins --examples --tests
+# The full counts measure too, so they take what users run.
+use_release_build() {
+  step 'build: release' 0 cargo build --release -p tailwater -p tailwater-bench
+  export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
 }
 
 build_released() { step 'build: released programs' 900 tests/upgrade/build.sh "$reference"; }
 
-# nextest PROFILE ARGUMENTS…
-nextest() { cargo nextest run --cargo-quiet --profile "$@"; }
+# nextest ARGUMENTS…: runs Rust tests, and then prints the seconds of each suite.
+nextest() {
+  local profile=default status=0
+  if is_acceptance; then profile=acceptance; fi
+  # nextest keeps its reports here, whatever CARGO_TARGET_DIR says.
+  local report=target/nextest/$profile/junit.xml
+  rm -f "$report"
+  in_memory cargo nextest run --cargo-quiet --profile "$profile" "$@" || status=$?
+  if [[ -f $report ]]; then awk -f scripts/test/suites.awk "$report"; fi
+  return "$status"
+}
 
 # in_memory COMMAND…: keeps the command's temporary files in memory, where there is room and TMPDIR isn't set. Dozens of
 # servers would otherwise wait for each other's syncs. The suites about durability stay on the disk, in DISK_TMPDIR.
@@ -61,21 +71,14 @@ doctests() {
 
 package_in() { sed -n '0,/^name/s/^name = "\(.*\)"/\1/p' "$1/Cargo.toml"; }
 
-run_rust() {
-  build
-  if is_acceptance; then
-    step 'install: S3 server' 0 install_s3
-    step 'install: Azurite' 0 install_azurite
-    build_released
-    check 'test: Rust, full counts' 0 nextest acceptance --workspace
-  else
-    check 'test: Rust' 540 in_memory nextest default --workspace
-  fi
+run_quick() {
+  step 'build: the tests of the crates' 600 cargo build --locked --tests
+  check 'test: Rust, quick' 150 nextest --locked --tests
   check 'test: examples in the documentation' 30 doctests
 }
 
 run_some() {
-  local folder=crates/${CRATE:-tests} selection
+  local folder=crates/${CRATE:-tests} selection names
   if [[ $folder == crates/tests ]]; then folder=tests; fi
   if [[ ! -f $folder/Cargo.toml ]]; then
     echo "CRATE=$CRATE is not a folder of crates/" >&2
@@ -85,17 +88,38 @@ run_some() {
   if [[ $folder == tests || $folder == crates/snapshot ]]; then step 'build: etcd and the Go helpers' 150 build_reference; fi
   if [[ $folder == tests ]]; then
     step 'build: Rust' 600 cargo build --locked --workspace --bins --examples --test system
+    if is_acceptance; then use_release_build; fi
   else
     step 'build: Rust' 600 cargo build "${selection[@]}"
   fi
-  if [[ ${ONLY:-} == *disaster* ]]; then step 'install: S3 server' 90 install_s3; fi
-  if [[ ${ONLY:-} == *azurite* ]]; then step 'install: Azurite' 120 install_azurite; fi
-  local profile=default
-  if is_acceptance; then profile=acceptance; fi
-  check "test: $folder ${ONLY:-}" 360 in_memory nextest "$profile" "${selection[@]}" --ignore-default-filter --status-level pass -- ${ONLY:+"$ONLY"}
+  selection+=(--ignore-default-filter -- ${ONLY:+"$ONLY"})
+  if [[ $folder == tests ]]; then
+    names=$(cargo nextest list --cargo-quiet "${selection[@]}")
+    if [[ $names == *cluster::disaster::* ]]; then step 'install: S3 server' 90 install_s3; fi
+    if [[ $names == *_in_azurite* ]]; then step 'install: Azurite' 120 install_azurite; fi
+    if [[ $names == *' upgrade::'* ]]; then build_released; fi
+  fi
+  check "test: $folder ${ONLY:-}" 360 nextest --status-level pass "${selection[@]}"
+}
+
+run_rest_of_rust() {
+  local filter='not default()'
+  step 'build: etcd and the Go helpers' 150 build_reference
+  step 'build: Rust' 600 cargo build --locked --workspace --bins --examples --tests
+  step 'install: S3 server' 90 install_s3
+  build_released
+  if is_acceptance; then
+    use_release_build
+    step 'install: Azurite' 0 install_azurite
+  else
+    # Azurite takes over a minute to install.
+    filter+=' and not test(/_in_azurite$/)'
+  fi
+  check 'test: Rust, the rest' 1080 nextest --workspace --ignore-default-filter -E "$filter"
 }
 
 run_rest() {
+  run_rest_of_rust
   export TAILWATER_BIN=${TAILWATER:-$target/debug/tailwater} TARGET_DIR=$target
   if has_go; then export ETCD_BIN=${ETCD:-$reference/etcd} ETCDCTL=${ETCDCTL:-$reference/etcdctl}; fi
   if is_acceptance; then
@@ -104,7 +128,8 @@ run_rest() {
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
     check 'test: instruction counts' 0 scripts/instructions.sh
     check 'test: released items of the crates' 0 tests/upgrade/api.py
-    check 'test: differential, through a gateway' 0 env GATEWAY=1 cargo nextest run --profile acceptance --workspace differential::
+    check 'test: differential, through a gateway' 0 \
+      env GATEWAY=1 cargo nextest run --profile acceptance --workspace --ignore-default-filter differential::
     check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
     check 'test: Kubernetes, through a gateway' 0 env GATEWAY=1 FULL= tests/kubernetes/run.sh
     check 'test: chart' 0 tests/chart/run.sh
@@ -112,10 +137,7 @@ run_rest() {
   else
     # The page's limit of a second is for a release build.
     export SHORT=1 LOAD_MAX_MS=3000
-    build
-    build_released
     leave_kubernetes_unoptimised
-    check 'test: upgrades' 30 nextest upgrade --workspace
   fi
   if has_go; then
     check 'build: Go suites' 270 go_compile -C tests list -export -test -deps -f '{{""}}' ./...
@@ -133,16 +155,14 @@ if [[ -n ${TAILWATER_RELEASED:-} ]]; then export RELEASE_8AD819A=$TAILWATER_RELE
 if is_acceptance; then
   export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RANDOM$RANDOM}
   echo "Property tests ran with PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" >>"$TEST_REPORT"
-  # The full counts measure too, so they take what users run.
-  step 'build: release' 0 cargo build --release -p tailwater -p tailwater-bench
-  export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
 fi
-(($#)) || set -- rust rest
+(($#)) || set -- quick rest
+if [[ $* == quick ]]; then closing_line="These were the quick tests. 'make test-all' runs every suite, and compares with etcd."; fi
 for part; do
   case $part in
-    rust) run_rust ;;
+    quick) run_quick ;;
     rest) run_rest ;;
     some) run_some ;;
-    *) echo "$0: $part is not rust, rest or some" >&2 && exit 2 ;;
+    *) echo "$0: $part is not quick, rest or some" >&2 && exit 2 ;;
   esac
 done

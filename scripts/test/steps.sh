@@ -66,11 +66,13 @@ finish() {
       status=1
     fi
     rm "$TEST_REPORT"
+    if [[ -n $closing_line ]]; then echo "$closing_line"; fi
   fi
   exit "$status"
 }
 
-has_failed=0 is_outermost=0 outputs=()
+# A script may set closing_line, which follows its summary.
+closing_line='' has_failed=0 is_outermost=0 outputs=()
 if [[ -z ${TEST_REPORT:-} ]]; then
   TEST_REPORT=$(mktemp -t tailwater-report.XXXXXX)
   export TEST_REPORT

@@ -17,9 +17,9 @@ use tailwater_tests::{Kind, program};
 
 use super::{read, root};
 
-/// The program is built already, and this is a part of `make test`.
+/// The program is built already, and the quick tests run on their own.
 const PRELUDE: &str =
-    r#"make() { command make -o quick -o prepare-rust-tests $([ "$1" != test ] || echo --dry-run) "$@"; }"#;
+    r#"make() { command make -o quick -o prepare-quick-tests $([ "$1" != test ] || echo --dry-run) "$@"; }"#;
 const ISOLATED: &str = "MANUAL_HAS_OWN_NETWORK";
 const UNSHARE: [&str; 5] = ["-rn", "sh", "-c", r#"ip link set lo up && exec "$@""#, "-"];
 /// The ports that the pages name or imply.

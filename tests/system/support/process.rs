@@ -213,7 +213,7 @@ pub fn program(kind: Kind) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Returns the folder for temporary data whose syncs must reach a disk. `make test` keeps other data in memory.
+/// Returns the folder for temporary data whose syncs must reach a disk. Other data may be kept in memory.
 pub(crate) fn disk_folder() -> PathBuf {
     std::env::var_os("DISK_TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from)
 }

@@ -37,6 +37,24 @@ async fn a_draining_node_closes_its_port_and_ends_keepalive_streams() {
 }
 
 #[test]
+fn a_killed_leader_loses_no_write_and_catches_up_after_its_restart() {
+    let (mut cluster, home) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let [mut leader, others @ ..] = started(&mut cluster, &[]);
+    wait_until("a write succeeds", || leader.command("put key/1 before").is_ok());
+    kill(&mut leader);
+    wait_until("writes resume", || others[0].command("put key/2 after").is_ok());
+    let restarted = leader.again(home.path().join("log"));
+    for server in others.iter().chain([&restarted]) {
+        let mut listed = None;
+        wait_until("a read succeeds", || {
+            listed = server.command("get --prefix key/").ok();
+            listed.is_some()
+        });
+        assert_eq!(Vec::from_iter(listed.unwrap().lines()), ["key/1", "before", "key/2", "after"]);
+    }
+}
+
+#[test]
 fn the_end_of_the_leaders_connections_begins_an_election_unless_that_is_turned_off() {
     for is_early in [true, false] {
         let mut cluster = Cluster::new();
