@@ -1,4 +1,4 @@
-# Runs the lints and all tests for each pull request, for main, and before a release.
+# Runs the lints and all tests for each pull request, for main, and before a release. .ci/run does the same on one machine.
 name: ci
 on:
   pull_request:
@@ -8,24 +8,51 @@ on:
 permissions:
   contents: read
 jobs:
-  run:
+  make:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [lint, test, test-rest]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # Without a cache, test-rest also builds every released program.
+    timeout-minutes: 150
     container:
       image: rust:1.95.0-bookworm
-      # Tests mount small disks, and make networks of their own.
-      options: --privileged --init
+      # Tests mount small disks, make networks of their own, and keep their data in /dev/shm.
+      options: --privileged --init --shm-size=4g
+    env:
+      TEST_NO_SKIPS: '1'
     steps:
+      - name: Install git and make
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends ca-certificates git make zstd
+          git config --global --add safe.directory "$PWD"
       - uses: actions/checkout@v4
         with:
           # The upgrade tests build the released programs from the history.
           fetch-depth: 0
-      - uses: actions/cache@v4
+      - uses: actions/cache/restore@v4
+        id: cache
         with:
-          # RocksDB, the tools, etcd and the released programs.
-          path: |
+          # RocksDB and the tools, Go's modules and builds, and Rust's, with etcd and the released programs.
+          path: &cached |
             ~/.cache/tailwater
-            ~/.cache/tailwater-ci/target/reference
-          key: ci-${{ hashFiles('Cargo.lock', 'scripts/rocksdb.sh', 'scripts/tool.sh', 'tests/etcd/go.mod', 'tests/upgrade/build.sh', 'tests/upgrade/releases.txt') }}
-      - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+            ~/.cache/go-build
+            ~/go/pkg/mod
+            /usr/local/cargo/registry
+            target
+          key: ${{ matrix.target }}-${{ hashFiles('rust-toolchain.toml', 'scripts/tool.sh') }}-${{ hashFiles('Cargo.*', 'tests/**/go.sum', 'scripts/rocksdb.sh', 'tests/upgrade/releases.txt') }}
+          restore-keys: ${{ matrix.target }}-${{ hashFiles('rust-toolchain.toml', 'scripts/tool.sh') }}-
+      - name: Install the tools
+        run: make prepare-lint prepare-tests
+      - run: make ${{ matrix.target }}
+      - name: Keep the cache small
+        if: ${{ !cancelled() }}
+        run: rm -rf target/debug/incremental
+      - uses: actions/cache/save@v4
+        if: ${{ !cancelled() && steps.cache.outputs.cache-hit != 'true' }}
+        with:
+          path: *cached
+          # A failed run may have built only a part, so it leaves the exact key to a later run.
+          key: ${{ steps.cache.outputs.cache-primary-key }}${{ job.status != 'success' && '-partial' || '' }}
