@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests, for the Makefile. docs/internals/testing.md describes the tiers.
 # Usage: test.sh [PART…]
-#   quick  `make test`: the tests that the default filter of .config/nextest.toml selects, and the examples in the docs
+#   quick  `make test`: the tests that the default filter of .config/nextest.toml selects
 #   rest   `make test-rest`: all others
 #   some   the tests of the crate CRATE (default: the system tests) whose names contain ONLY
 # The default is `quick rest`. ACCEPTANCE=1 runs the full counts, with fresh seeds.
@@ -72,9 +72,10 @@ doctests() {
 package_in() { sed -n '0,/^name/s/^name = "\(.*\)"/\1/p' "$1/Cargo.toml"; }
 
 run_quick() {
-  step 'build: the tests of the crates' 600 cargo build --locked --tests
-  check 'test: Rust, quick' 150 nextest --locked --tests
-  check 'test: examples in the documentation' 30 doctests
+  # The filter leaves out the same packages.
+  local selection=(--locked --workspace --tests --exclude=tailwater-{bench,micro,tests})
+  step 'build: the tests of the crates' 600 cargo build "${selection[@]}"
+  check 'test: Rust, quick' 150 nextest "${selection[@]}"
 }
 
 run_some() {
@@ -116,6 +117,7 @@ run_rest_of_rust() {
     filter+=' and not test(/_in_azurite$/)'
   fi
   check 'test: Rust, the rest' 1080 nextest --workspace --ignore-default-filter -E "$filter"
+  check 'test: examples in the documentation' 30 doctests
 }
 
 run_rest() {
