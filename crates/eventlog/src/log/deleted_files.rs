@@ -50,8 +50,12 @@ impl DeletedFiles {
         }
     }
 
+    fn backlog(&self) -> u64 {
+        self.deleted.iter().map(|(_, bytes)| bytes).sum()
+    }
+
     fn step(&mut self) {
-        let backlog: u64 = self.deleted.iter().map(|(_, bytes)| bytes).sum();
+        let backlog = self.backlog();
         let Some((file, bytes)) = self.deleted.last_mut() else { return };
         *bytes = bytes.saturating_sub(STEP_BYTES.max(backlog / BACKLOG_PART));
         if *bytes == 0 || file.set_len(*bytes).is_err() {
@@ -78,6 +82,7 @@ impl EventLog {
         } else {
             files.deleted.clear()
         }
+        current.sizes.set_deleted(files.backlog());
         !files.deleted.is_empty()
     }
 }

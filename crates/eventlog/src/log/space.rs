@@ -24,7 +24,7 @@ const UNCOUNTED_STATE_BYTES: i64 = 1 << 20;
 pub struct Space {
     /// The size that counts against the quota.
     pub counted: u64,
-    /// The size of all files and memtables at the last measurement.
+    /// The size of all files and memtables at the last measurement, including deleted files that aren't freed yet.
     pub on_disk: u64,
     /// The size of their rows before compression, including garbage.
     pub uncompressed: u64,
@@ -41,6 +41,8 @@ pub(super) struct Sizes {
     files: AtomicU64,
     rows: AtomicU64,
     memtables: AtomicU64,
+    /// What is left of the [deleted files](super::deleted_files).
+    deleted: AtomicU64,
     /// The bytes that had been dropped from the index when all garbage was last freed. It may wrap around.
     freed: AtomicU64,
     /// RocksDB's background errors that the metric already counts.
@@ -60,6 +62,10 @@ impl Sizes {
 
     pub(super) fn file_bytes(&self) -> u64 {
         self.files.load(Relaxed)
+    }
+
+    pub(super) fn set_deleted(&self, bytes: u64) {
+        self.deleted.store(bytes, Relaxed);
     }
 
     pub(super) fn grow_state(&self, bytes: i64) {
@@ -86,7 +92,7 @@ impl Sizes {
         let memtables = self.memtables.load(Relaxed);
         Space {
             counted: EMPTY_BYTES + added.saturating_sub(dropped) + state,
-            on_disk: self.files.load(Relaxed) + memtables,
+            on_disk: self.files.load(Relaxed) + self.deleted.load(Relaxed) + memtables,
             uncompressed: self.rows.load(Relaxed) + memtables,
             dropped: dropped.wrapping_sub(freed),
         }
@@ -286,6 +292,40 @@ mod tests {
         let space = restarted.space();
         assert!(space.on_disk < 2 * VALUE_BYTES && space.dropped == 0, "{space:?}");
         check(&restarted, &index, &writer);
+    }
+
+    #[test]
+    fn a_deleted_file_counts_until_it_is_freed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(dir.path());
+        put_all(&mut writer, &(0..120).map(|number| format!("key{number}")).collect::<Vec<_>>());
+        compact(&mut writer);
+        let log = &writer.log;
+        log.defragment().unwrap();
+        assert!(!log.free_deleted_files());
+        put_all(&mut writer, &["key0".to_owned(), "other".to_owned()]);
+        compact(&mut writer);
+        let log = &writer.log;
+        log.defragment().unwrap();
+        let named = log.space().on_disk;
+        log.limit_merges(Some(1 << 30));
+        assert!(log.free_deleted_files());
+        assert!(log.space().on_disk > named + (4 << 20), "{:?}", log.space());
+        while log.free_deleted_files() {}
+        assert_eq!(log.space().on_disk, named);
+    }
+
+    #[test]
+    fn no_file_is_rewritten_periodically() {
+        let dir = tempfile::tempdir().unwrap();
+        let _writer = Writer::open(dir.path());
+        let files = std::fs::read_dir(config(dir.path()).path).unwrap().map(|file| file.unwrap().path());
+        let options = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
+        let options = std::fs::read_to_string(options).unwrap();
+        let mut periods: Vec<_> =
+            options.lines().filter_map(|line| line.trim().strip_prefix("periodic_compaction_seconds=")).collect();
+        periods.dedup();
+        assert_eq!(periods, ["0"]);
     }
 
     #[test]

@@ -82,6 +82,7 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
             assert!(began.elapsed() < PATIENCE, "the raft log still holds deleted values");
             std::thread::sleep(Duration::from_millis(20));
         }
+        while source.log.free_deleted_files() {}
         let (bytes, in_use) = (source.log.space().on_disk, source.log.disk_bytes().1);
         assert!(bytes < quota_bytes / 8 && in_use < quota_bytes / 8, "{bytes} bytes, {in_use} in use");
         let (action, alarm) = (AlarmAction::Deactivate as i32, pb::AlarmType::Nospace as i32);

@@ -115,6 +115,8 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
     options.set_level_zero_slowdown_writes_trigger(STALL_FILES);
     options.set_level_zero_stop_writes_trigger(2 * STALL_FILES);
     options.set_max_compaction_bytes(FILE_MERGE_BYTES_MAX);
+    // RocksDB would rewrite every file of a family that has a compaction filter after 30 days.
+    options.set_periodic_compaction_seconds(0);
     match family {
         // Files can be deleted by range only once they have left level 0. Those of the log move without being rewritten.
         Family::Log => options.set_level_zero_file_num_compaction_trigger(1),
