@@ -1,6 +1,6 @@
 //! Tests the storage quota beside release 0.3.0, which counted a compressed store with the size of its files.
 
-use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
+use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient, maintenance_client::MaintenanceClient};
 
 use super::quotas::{assert_equal_hashes, fits};
 use super::*;
@@ -33,11 +33,28 @@ async fn a_store_that_grew_beyond_its_quota_gets_one_allowance() -> anyhow::Resu
         cluster.restart(0).await?;
     }
     let status = fetch_text(cluster.url(0), "/status", PATIENCE, &LinkConfig::default()).await?;
-    assert!(status.contains("may exceed its quota"), "{status}");
+    assert!(status.contains("may exceed its quota") && status.contains("A new member may not get"), "{status}");
     for mib in 37..=49 {
         assert_eq!(fits(&cluster, "key", 1 << 20).await?, mib <= 48, "{mib} MiB");
     }
     cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_start_on_an_older_store_warns_however_small_it_is() -> anyhow::Result<()> {
+    let Some(released) = released("037f824") else { return Ok(()) };
+    for (program, warnings) in [(Some(released), 1), (None, 0)] {
+        let mut cluster = cluster_of(&[program]).await?;
+        assert!(fits(&cluster, "key", 1).await?);
+        // This flushes the store, as a member soon does by itself.
+        MaintenanceClient::new(cluster.channel(0)?).defragment(pb::DefragmentRequest {}).await?;
+        cluster.stop(0).await?;
+        cluster.set_program(0, None);
+        cluster.restart(0).await?;
+        assert_eq!(cluster.log(0).matches("Triple --quota-backend-bytes").count(), warnings);
+        cluster.finish();
+    }
     Ok(())
 }
 

@@ -136,6 +136,14 @@ impl Quota {
         self.sweeps.follow(machine.table());
         let space = Space { counted: self.charged(events), ..events.space() };
         let stored = events.allowance();
+        if stored.is_none() && !is_copy && self.bytes > 0 {
+            tracing::warn!(
+                quota_bytes = self.bytes,
+                "this store may come from release 0.3.0 or earlier. The quota now counts data before compression, so \
+                 the same load can need three times as much. Triple --quota-backend-bytes, unless you already have; \
+                 see docs/operating/upgrade-checklist.md"
+            );
+        }
         let allowance = match (stored, self.allowance.load(Ordering::Relaxed)) {
             _ if self.bytes == 0 || space.counted <= self.bytes / ALLOWED_GROWTH => 0,
             (Some(stored), _) => stored,

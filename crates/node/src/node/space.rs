@@ -29,7 +29,12 @@ pub(super) async fn report(consensus: Consensus, problems: Problems) {
         let is_stalled = events.is_stalled();
         metrics::gauge!("tailwater_eventlog_write_stall").set(u8::from(is_stalled));
         show("write-stall", STALLED, is_stalled.then(|| SLOWED_REMEDY.to_owned()));
-        let remedy = |bytes| format!("it may grow to {bytes} bytes; set --quota-backend-bytes to at least that");
+        let remedy = |bytes| {
+            format!(
+                "it may grow to {bytes} bytes. A new member may not get this allowance, and its alarm would stop all \
+                 writes; set --quota-backend-bytes to at least that on all members"
+            )
+        };
         show("quota-allowance", ALLOWED, consensus.allowance().map(remedy));
         next_round(PERIOD).await;
     }
