@@ -21,7 +21,7 @@ use crate::node::{archiving, loading};
 use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
-use crate::peers::upstream::{Found, Upstream};
+use crate::peers::upstream::{Contact, Found, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, snapshots};
 use crate::problems::Problems;
@@ -142,7 +142,11 @@ impl FanoutNode {
         self.front.open(started.gateway.clone());
         let _archiving =
             archiving::start(&self.config, &self.problems, Arc::new(routes.router.clone()), started.fanout.source())?;
-        let is_followed = || started.is_ready.load(Ordering::Relaxed);
+        let contact = || match (started.is_ready.load(Ordering::Relaxed), started.remote.uses_fallback()) {
+            (false, _) => Contact::Lost,
+            (true, true) => Contact::Fallback,
+            (true, false) => Contact::Live,
+        };
         tokio::select! {
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),
@@ -150,7 +154,7 @@ impl FanoutNode {
             () = loading::report(&self.config, &self.problems, &started.fanout, &started.remote, &found) => bail!("internal error: the task that logs progress stopped unexpectedly"),
             () = self.front.rebalance(&self.config) => bail!("internal error: the task that rebalances clients stopped unexpectedly"),
             ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
-            moved = upstream.moved(&found, is_followed) => {
+            moved = upstream.moved(&found, contact) => {
                 moved?;
                 Ok(Ending::Again)
             }

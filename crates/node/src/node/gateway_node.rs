@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::node::describe::node_load;
 use crate::node::host::{Ending, Host, told_to_end};
 use crate::peers::discovery;
-use crate::peers::upstream::Upstream;
+use crate::peers::upstream::{Contact, Upstream};
 use crate::problems::Problems;
 use crate::shared::Shared;
 use crate::{peers, telemetry};
@@ -139,12 +139,14 @@ impl GatewayNode {
             }
         };
         let at = (&self.upstream, found.cluster_id);
+        let has_leader = || cells.told().iter().flatten().any(|told| told.has_leader);
+        let contact = || if has_leader() { Contact::Live } else { Contact::Lost };
         tokio::select! {
             () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway has no tail to tell it that the cluster is gone, so it polls the upstreams whenever no cell is
             // serving.
-            moved = self.upstream.moved(&found, || cells.told().iter().flatten().any(|told| told.has_leader)) => {
+            moved = self.upstream.moved(&found, contact) => {
                 moved?;
                 Ok(Ending::Again)
             }

@@ -239,6 +239,13 @@ impl RemoteSource {
         self.shared.uplink.set_fallbacks(urls);
     }
 
+    /// Whether the current source is one of the fallbacks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uses_fallback(&self) -> bool {
+        self.shared.uplink.uses_fallback()
+    }
+
     /// Returns the cluster's format level as reported by the source at connection time, or 0 if unknown.
     #[must_use]
     pub fn format_level(&self) -> u32 {

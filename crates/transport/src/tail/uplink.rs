@@ -108,8 +108,11 @@ impl Uplink {
 
     /// Whether there is a source to switch to: several are configured, or a fallback is in use.
     pub(super) fn has_others(&self) -> bool {
-        self.configured.len() > 1
-            || self.connected.borrow().as_ref().is_some_and(|it| !self.configured.contains(&it.url))
+        self.configured.len() > 1 || self.uses_fallback()
+    }
+
+    pub(super) fn uses_fallback(&self) -> bool {
+        self.connected.borrow().as_ref().is_some_and(|it| !self.configured.contains(&it.url))
     }
 
     /// Sets the sources to use while none of the configured ones answers.

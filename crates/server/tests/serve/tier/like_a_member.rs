@@ -44,3 +44,24 @@ fn a_fanout_follows_another_member_until_its_upstream_is_back() {
     members.restart(0, &[]);
     wait_until("it returns", || source() == upstream);
 }
+
+#[test]
+fn a_fanout_that_has_fallen_back_leaves_only_if_most_upstreams_name_another_cluster() {
+    let mut members = Members::start(5);
+    let two_upstreams = format!("{},{}", members.url(0), members.url(1));
+    let mut staying = fanout(members.home.path(), "staying", &two_upstreams, &[]);
+    let mut leaving = fanout(members.home.path(), "leaving", &members.url(1), &[]);
+    staying.wait_ready();
+    leaving.wait_ready();
+    members.kill(0);
+    members.kill(1);
+    for node in [&staying, &leaving] {
+        wait_until("it falls back", || node.log().contains("no upstream answers") && node.command("put old 1").is_ok());
+    }
+    let other =
+        Members { home: tempfile::tempdir().unwrap(), peer_ports: vec![members.peer_ports[1]], servers: Vec::new() };
+    let _other = other.spawn(0, &[]);
+    wait_until("it follows the other cluster", || leaving.command("get old").is_ok_and(|found| found.is_empty()));
+    staying.wait_for("another cluster answers at some");
+    wait_until("it serves its own cluster", || staying.command("get old").is_ok_and(|found| found == "old\n1\n"));
+}
