@@ -1,6 +1,7 @@
 //! Serves one client connection, from its first byte until it closes.
 
 mod buffers;
+mod first_answer;
 mod gateway_watches;
 mod options;
 mod renewals;
@@ -31,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use self::buffers::{Buffers, Tuned};
 use self::gateway_watches::GatewayWatches;
 use self::unread::Unread;
+use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
 use crate::clients::watching::{Watches, Watching};
 use crate::config::connections::ConnectionLimits;
@@ -44,6 +46,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const HELLO_MAX: Duration = Duration::from_secs(120);
 /// Protocol detection stops reading a request's first line after this many bytes.
 const FIRST_LINE_MAX: usize = 4096;
+const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The services that a listener offers.
 #[derive(Clone, Copy, Debug)]
@@ -70,11 +73,12 @@ pub(crate) enum Draining {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(
+pub(super) async fn serve(
     front: Front,
     surface: Surface,
     limits: ConnectionLimits,
     (mut draining, tracker): (watch::Receiver<Draining>, TaskTracker),
+    arrived: Arrived,
     (door, stream, peer): (Door, impl Arrival, SocketAddr),
 ) {
     let buffers = Buffers::new(&SockRef::from(&stream), front.share_for_socket());
@@ -124,6 +128,7 @@ pub(crate) async fn serve(
         peer,
         is_secure,
         identity,
+        arrived,
         watches,
         open_watches,
         drain_turn,
@@ -165,6 +170,7 @@ struct Answering {
     peer: SocketAddr,
     is_secure: bool,
     identity: PeerIdentity,
+    arrived: Arrived,
     /// See [`End::drain_turn`].
     drain_turn: CancellationToken,
     of_gateway: Arc<GatewayWatches>,
@@ -173,7 +179,11 @@ struct Answering {
 }
 
 impl Answering {
-    fn answer(&self, mut request: Request<Body>) -> Call<Body> {
+    fn answer(&self, request: Request<Body>) -> Call<Body> {
+        first_answer::serve(request, &self.arrived, |request| self.dispatch(request))
+    }
+
+    fn dispatch(&self, mut request: Request<Body>) -> Call<Body> {
         // Only watches and plain HTTP need the client's address as a request extension. Adding it to KV calls would
         // cost three allocations per call.
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
@@ -209,7 +219,7 @@ impl Service<Body> for Answering {
         if request.uri().path() == renewals::PATH {
             return renewals::serve(request.map(Body::new), &self.drain_turn, |request| self.answer(request));
         }
-        if request.uri().path() != "/etcdserverpb.Watch/Watch" {
+        if request.uri().path() != WATCH_PATH {
             return self.answer(request.map(Body::new));
         }
         let is_of_gateway = is_forwarded_for_client(request.headers());
@@ -342,7 +352,7 @@ impl<F: FnOnce()> End<F> {
                 () = watches.end() => {}
             }
         }
-        // This also ends the internal watches of calls that are waiting for a lock.
+        // If the node drains, this also ends the calls that are waiting for a lock.
         if !self.watches.as_ref().is_some_and(|watches| watches.rebalanced.is_cancelled()) {
             (self.end_streams)();
         }

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::error::Elapsed;
 use tokio_util::task::TaskTracker;
 
-use crate::clients::arrivals::Arrivals;
+use crate::clients::arrivals::{Arrivals, Arrived};
 use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
 use crate::config::connections::ConnectionLimits;
@@ -148,13 +148,15 @@ impl Connections {
                 _ = self.draining.wait_for(|draining| matches!(draining, Draining::Within(_))) => return,
             };
             let (counted, held, addresses) = self.front.addresses.open(peer.ip());
+            let arrived = Arrived::default();
             if let Some(permit) = acceptor.admit_fairly(&stream, peer, held, addresses) {
-                let serving = permit.hold_during(self.serve(self.surface, (door.clone(), stream, peer)));
-                self.tracker.spawn(arrivals.admit(serving).map(|()| drop(counted)));
+                let serving =
+                    permit.hold_during(self.serve(self.surface, arrived.clone(), (door.clone(), stream, peer)));
+                self.tracker.spawn(arrivals.admit(arrived, serving).map(|()| drop(counted)));
             } else if self.surface.is_for_both()
                 && let Some(permit) = Caller::Probe.admit(&stream)
             {
-                let serving = permit.hold_during(self.serve(Surface::Full, (door.clone(), stream, peer)));
+                let serving = permit.hold_during(self.serve(Surface::Full, arrived, (door.clone(), stream, peer)));
                 brief.add(self.tracker.spawn(tokio::time::timeout(BRIEF_TIME_MAX, serving))).await;
             }
         }
@@ -163,9 +165,17 @@ impl Connections {
     fn serve<S: Arrival>(
         &self,
         surface: Surface,
+        arrived: Arrived,
         entering: (Door, S, SocketAddr),
     ) -> impl Future<Output = ()> + use<S> {
-        serve(self.front.clone(), surface, self.limits, (self.draining.clone(), self.tracker.clone()), entering)
+        serve(
+            self.front.clone(),
+            surface,
+            self.limits,
+            (self.draining.clone(), self.tracker.clone()),
+            arrived,
+            entering,
+        )
     }
 }
 
