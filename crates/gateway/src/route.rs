@@ -495,11 +495,16 @@ impl Forwarder {
 
     fn headers(&self, of_client: &HeaderMap) -> HeaderMap {
         let mut headers = call_headers(of_client);
+        self.answered().ask(&mut headers);
+        headers
+    }
+
+    /// Returns the highest position served so far, including the calls that this node has served itself.
+    fn answered(&self) -> &Answered {
         if let Some(place) = self.gateway_here().map(Gateway::place) {
             self.shared.answered.shown(place);
         }
-        self.shared.answered.ask(&mut headers);
-        headers
+        &self.shared.answered
     }
 
     /// Prepares a replica's response for the client.

@@ -19,6 +19,7 @@ mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod member_tasks;
 mod members;
+mod queue;
 pub(crate) mod range;
 mod request_ids;
 mod rpc;

@@ -64,6 +64,7 @@ enum Step {
 /// One of the two servers.
 pub(crate) struct Side {
     pub(crate) client: RawClient,
+    pub(crate) is_etcd: bool,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) observers: Vec<Observer>,
     /// Leases that the server granted automatically, in order.
@@ -112,6 +113,12 @@ impl Side {
                     .await
             }
             Step::Lock { name, lease } => {
+                if self.is_etcd {
+                    // A known difference: a repeated call writes its key again. This put fails if there is no key.
+                    let key = own_key(name, *lease).into();
+                    let again = pb::PutRequest { key, ignore_value: true, ignore_lease: true, ..Default::default() };
+                    self.call("/etcdserverpb.KV/Put", &again).await.ok();
+                }
                 let request = LockRequest { name: (*name).into(), lease: *lease };
                 let tell = |answer| text(answer, |m: &mut LockResponse| &mut m.header);
                 self.waiting.push(Waiting::begin(
@@ -286,8 +293,8 @@ impl Generator {
         let (name, lease) = match step {
             Step::Lock { name, lease } | Step::Campaign { name, lease, .. } => (name, *lease),
             Step::Observe(_) => return side.observers.len() < OBSERVERS_MAX,
-            Step::Abandon(at) => return side.waiting[*at].has_key(keys),
-            // Above, a call is only abandoned while its key exists, so that the server's cleanup deletes the right key.
+            Step::Abandon(at) => return side.waiting[*at].owns_key(keys),
+            // Above, a call is only abandoned while it owns its key, so that the server's cleanup deletes the right key.
             _ => return true,
         };
         let prefix = format!("{name}/").into_bytes();
@@ -299,6 +306,10 @@ impl Generator {
         let key = own_key(name, lease);
         let waits = side.waiting.iter().any(|waiting| waiting.key == key);
         let is_there = keys.kvs.iter().any(|kv| kv.key == key);
+        // If the lease is gone, etcd cleans up after the failed campaign by deleting the leader's key.
+        if matches!(step, Step::Campaign { .. }) && keys.kvs.iter().any(|kv| kv.key == key && kv.lease != lease) {
+            return false;
+        }
         match (lease, first) {
             (_, None) => !waits,
             (0, Some(_)) => false,
@@ -332,11 +343,13 @@ pub(crate) async fn run_within(
 ) -> anyhow::Result<()> {
     // Both servers start empty and at the same revision.
     drop(Run::start(reference, subject).await?);
-    let side = |url: &str| {
+    let side = async |url: &str| {
         let client = RawClient::new(url)?;
-        anyhow::Ok(Side { client, waiting: Vec::new(), observers: Vec::new(), assigned: Vec::new() })
+        let own_method = client.unary("/tailwater.tenants.v1.Tenants/Usage", Bytes::new()).await;
+        let is_etcd = own_method.is_err_and(|failure| failure.code == tonic::Code::Unimplemented as i32);
+        anyhow::Ok(Side { client, is_etcd, waiting: Vec::new(), observers: Vec::new(), assigned: Vec::new() })
     };
-    let mut sides = [side(reference)?, side(subject)?];
+    let mut sides = [side(reference).await?, side(subject).await?];
     let mut generator = Generator { random: StdRng::seed_from_u64(seed), leaders: Vec::new(), values: 0 };
     let mut keys = sides[0].keys().await?;
     let mut renewed = Instant::now();

@@ -50,8 +50,18 @@ impl Waiting {
         Self { key: own_key(name, lease), prefix: format!("{name}/").into_bytes(), value, create_revision: None, task }
     }
 
+    /// Whether the call's key exists, and no other call has written it.
+    pub(crate) fn owns_key(&self, keys: &pb::RangeResponse) -> bool {
+        self.has_key(keys) && keys.kvs.iter().any(|kv| kv.key == self.key && kv.version == 1)
+    }
+
+    /// Whether this is a campaign whose key was deleted while it waited.
+    fn is_lost_campaign(&self, keys: &pb::RangeResponse) -> bool {
+        self.value.is_some() && self.create_revision.is_some() && !self.has_key(keys)
+    }
+
     /// Whether the call's key still exists.
-    pub(crate) fn has_key(&self, keys: &pb::RangeResponse) -> bool {
+    fn has_key(&self, keys: &pb::RangeResponse) -> bool {
         keys.kvs.iter().any(|kv| kv.key == self.key && Some(kv.create_revision) == self.create_revision)
     }
 
@@ -158,7 +168,12 @@ pub(crate) async fn rest(side: &mut Side, limit: Duration) -> anyhow::Result<(Ve
         for mut call in std::mem::take(&mut side.waiting) {
             if call.task.is_finished() {
                 let key = String::from_utf8_lossy(&call.key).into_owned();
-                told.push(format!("{key}: {}", (&mut call.task).await?));
+                let mut answer = (&mut call.task).await?;
+                if side.is_etcd && call.is_lost_campaign(&keys) {
+                    // A known difference: etcd elects such a candidate.
+                    answer = format!("{:?}", Failure::from(tonic::Status::unknown("election: not leader")));
+                }
+                told.push(format!("{key}: {answer}"));
                 // The call may have changed its key after `keys` was read.
                 is_at_rest = false;
                 continue;

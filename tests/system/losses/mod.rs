@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod locks;
+mod streams;
 pub(crate) mod writers;
 
 use futures_util::future::{join_all, select_all};

@@ -50,7 +50,7 @@ struct Renewals {
 struct Upstream {
     requests: RequestSender,
     answers: Answers,
-    unready: Pin<Box<OwnedNotified>>,
+    moved: Pin<Box<OwnedNotified>>,
 }
 
 pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
@@ -150,7 +150,7 @@ impl Renewals {
                 _ if !answers.is_empty() => return Poll::Ready(Ok(answers.into())),
                 Poll::Ready(end) => return Poll::Ready(Err(end.err().unwrap_or(Fault::Stopped))),
                 Poll::Pending => {
-                    return upstream.unready.as_mut().poll(cx).map(|()| Err(Unanswered::Unreached.fault()));
+                    return upstream.moved.as_mut().poll(cx).map(|()| Err(Unanswered::Unreached.fault()));
                 }
             }
         }
@@ -167,7 +167,7 @@ impl Upstream {
             let call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
             let retry = Retry::after(Ok(call.verdict), true);
             let answers = Answers::of(forwarder.deliver(call)).map_err(|fault| (fault, retry))?;
-            Ok(Self { requests, answers, unready: Box::pin(replica.found_unready()) })
+            Ok(Self { requests, answers, moved: Box::pin(replica.renewals_moved()) })
         };
         forwarder.open_stream(&[], open_at).await
     }

@@ -85,6 +85,7 @@ pub(super) struct Replica {
     is_member: AtomicBool,
     is_ready: AtomicBool,
     unready: Arc<Notify>,
+    renewals_moved: Arc<Notify>,
     /// See [`super::silence`].
     is_silent: AtomicBool,
     silent: Notify,
@@ -178,6 +179,7 @@ impl Replica {
             too_old: Once::new(),
             position_checks: PositionChecks::default(),
             unready: Arc::default(),
+            renewals_moved: Arc::default(),
             is_silent: AtomicBool::new(false),
             silent: Notify::new(),
             takes_ids: AtomicBool::new(false),
@@ -247,6 +249,16 @@ impl Replica {
     /// Makes the watches and renewals at this replica go on elsewhere.
     pub(super) fn end_streams(&self) {
         self.unready.notify_waiters();
+        self.move_renewals();
+    }
+
+    /// Makes the renewals at this replica choose a replica again. Their clients notice nothing.
+    pub(super) fn move_renewals(&self) {
+        self.renewals_moved.notify_waiters();
+    }
+
+    pub(super) fn renewals_moved(&self) -> OwnedNotified {
+        Arc::clone(&self.renewals_moved).notified_owned()
     }
 
     pub(super) fn set_silent(&self, is_silent: bool) {

@@ -3,6 +3,10 @@
 //! The member's forwarder for its own cell usually knows only the local fanout. During a stall it also knows the other
 //! replicas, and the local one counts as not ready. Each side raises the other's position, so no client sees the state
 //! go back when the member switches.
+//!
+//! A short stall ends no stream. Open watches wait for the disk, and those that are opened meanwhile stay at the other
+//! replica. A long stall ends the local watches, and its end the forwarded ones. Their clients resume on the same
+//! connections, and so get to the other side.
 
 use std::net::SocketAddr;
 
@@ -11,7 +15,7 @@ use http::Response;
 use http::request::Parts;
 use tailwater_model::KeyRange;
 
-use super::{Forwarder, WeakCells};
+use super::{Forwarder, Replica, WeakCells};
 use crate::Gateway;
 use crate::wire::call::refusal;
 use crate::wire::methods::Method;
@@ -32,14 +36,22 @@ impl Gateway {
     pub fn set_stalled(&self, is_stalled: bool) -> bool {
         let Some(forwarder) = self.stall_forwarder() else { return false };
         let forwards = is_stalled && forwarder.pick(&[KeyRange::all()], &[self.config().member_id]).is_some();
-        self.stall().set(forwards);
-        // Clients resume their watches on the same connections, and so get to the other side.
         if forwards {
-            self.fanout().end_streams();
+            self.stall().begin();
         } else {
-            forwarder.shared.replicas.read().iter().for_each(|replica| replica.end_streams());
+            let bring_back = if self.stall().end() { Replica::end_streams } else { Replica::move_renewals };
+            forwarder.shared.replicas.read().iter().for_each(|replica| bring_back(replica));
         }
         forwards
+    }
+
+    /// Ends the local watches, if calls are forwarded. Call it regularly during a long stall.
+    #[doc(hidden)]
+    pub fn move_watches(&self) {
+        if self.stall().is_on() {
+            self.stall().mark_as_long();
+            self.fanout().end_streams();
+        }
     }
 
     pub(crate) async fn forward_in_stall(

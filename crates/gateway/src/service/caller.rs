@@ -34,6 +34,11 @@ impl Caller {
         Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }
     }
 
+    /// Whether this node is stopping, so that the client must go on at another one.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.gateway.is_draining()
+    }
+
     /// Makes a unary call and waits for the response.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! The Election service. Each candidate has a key in a queue (see [`crate::service::lock`]). The oldest key belongs to the
+//! The Election service. Each candidate has a key in a queue (see [`crate::service::queue`]). The oldest key belongs to the
 //! leader and holds the value that the leader proclaimed.
 
 use std::pin::Pin;
@@ -17,14 +17,14 @@ use tailwater_api::v3electionpb::{
 use crate::Gateway;
 use crate::service::body::{Chunks, framed};
 use crate::service::caller::Caller;
-use crate::service::lock::{
-    Abandoned, Queue, Watching, as_client, delete, found, is_created_at, is_interrupted, put, range, session,
+use crate::service::queue::{
+    Purpose, Queue, Waiter, Watching, as_client, delete, is_created_at, is_interrupted, put, session,
 };
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
 
 impl Gateway {
-    /// `Election.Campaign`: waits until the client is elected. If the client gives up first, its key is deleted.
+    /// `Election.Campaign`: waits until the client is elected. If the client gives up first, it leaves the queue.
     pub(crate) async fn campaign(&self, head: &Parts, request: CampaignRequest) -> Result<CampaignResponse, Fault> {
         let caller = Caller::of(self, head);
         campaign(&caller, request).await.map_err(as_client)
@@ -75,27 +75,9 @@ impl Gateway {
 async fn campaign(caller: &Caller, request: CampaignRequest) -> Result<CampaignResponse, Fault> {
     let lease = session(caller, request.lease).await?;
     let queue = Queue::new(caller, &request.name);
-    let key = queue.key(lease);
-    let txn = pb::TxnRequest {
-        compare: vec![is_created_at(&key, 0)],
-        success: vec![put(&key, &request.value, lease)],
-        failure: vec![range(pb::RangeRequest { key: key.clone().into(), ..Default::default() })],
-    };
-    let done = caller.unary::<pb::TxnResponse>(Method::Txn, &txn).await?;
-    let mut revision = done.header.as_ref().map_or(0, |header| header.revision);
-    // If the key exists, the client is already campaigning, possibly with a different value.
-    let own = if done.succeeded { None } else { found(&done, 0) };
-    if let Some(own) = own {
-        revision = own.create_revision;
-    }
-    let abandoned = Abandoned::new(caller, key.clone(), Some(revision));
-    if own.is_some_and(|own| own.value[..] != request.value[..]) {
-        proclaim(caller, &key, revision, &request.value, lease).await?;
-    }
-    queue.wait_for_first(revision - 1).await?;
-    abandoned.keep();
-    let leader = LeaderKey { name: request.name, key, rev: revision, lease };
-    Ok(CampaignResponse { header: done.header, leader: Some(leader) })
+    let held = Waiter::new(queue, lease, Purpose::Campaign(request.value)).acquire().await?;
+    let leader = LeaderKey { name: request.name, key: held.key, rev: held.create_revision, lease };
+    Ok(CampaignResponse { header: held.header, leader: Some(leader) })
 }
 
 async fn proclaim(
@@ -111,7 +93,7 @@ async fn proclaim(
         failure: Vec::new(),
     };
     let done = caller.unary::<pb::TxnResponse>(Method::Txn, &txn).await?;
-    if done.succeeded { Ok(done.header) } else { Err(Fault::Other(Code::Unknown, "election: not leader".to_owned())) }
+    if done.succeeded { Ok(done.header) } else { Err(Fault::not_elected()) }
 }
 
 fn missing_leader() -> Fault {

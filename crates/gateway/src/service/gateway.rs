@@ -23,7 +23,6 @@ use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
 use crate::service::auth::{AuthView, Credentials, LoginForwarder, Passwords, Tokens, is_stale};
 use crate::service::cell::{Closing, Seen};
-use crate::service::lease::RenewalTicks;
 use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
 use crate::service::stall::Stall;
@@ -73,7 +72,6 @@ struct Shared {
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     stale_snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<LoginForwarder>,
-    renewal_ticks: RenewalTicks,
     name_key: OnceLock<NameKey>,
     for_members: OnceLock<ForMembers>,
     /// Forwards requests for keys that the local fanout doesn't hold.
@@ -131,7 +129,6 @@ impl Gateway {
                 snapshots_elsewhere: OnceLock::new(),
                 stale_snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
-                renewal_ticks: RenewalTicks::default(),
                 name_key: OnceLock::new(),
                 for_members: OnceLock::new(),
                 forwarder: OnceLock::new(),
@@ -242,7 +239,11 @@ impl Gateway {
     /// clients have to use another node. Use [`Fanout::end_streams`] to end open streams.
     pub fn set_unready(&self, reason: Option<&'static str>) {
         *self.shared.unready.write() = reason;
-        self.shared.serving.send_replace(reason.is_none() && !self.shared.draining.load(Ordering::SeqCst));
+        self.shared.serving.send_replace(reason.is_none() && !self.is_draining());
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.shared.draining.load(Ordering::SeqCst)
     }
 
     /// Resets the highest position seen by clients. This happens automatically when the fanout loads a state from
@@ -267,10 +268,6 @@ impl Gateway {
 
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.shared.tokens
-    }
-
-    pub(crate) fn renewal_ticks(&self) -> &RenewalTicks {
-        &self.shared.renewal_ticks
     }
 
     /// Returns the forwarder for logins, which is used when this node has only redacted secrets.

@@ -16,19 +16,14 @@ use tailwater_model::LeaseId;
 use tailwater_plane as plane;
 use tailwater_plane::LeaseInfo;
 use tailwater_state::{Answer, Auth, Right};
-use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::Gateway;
 use crate::service::auth::{Credentials, is_stale};
 use crate::service::body::{Chunks, framed_all};
 use crate::service::kv::mismatched;
+use crate::service::stall::for_stream;
 use crate::wire::methods::Method;
 use crate::wire::status::Fault;
-
-mod gathering;
-
-use gathering::LastRenewals;
-pub(crate) use gathering::RenewalTicks;
 
 /// Maximum number of attempts to grant a lease with a random ID. Even two ID collisions in a row are practically
 /// impossible.
@@ -144,8 +139,8 @@ impl Gateway {
 
     /// Renews leases whose keys the client may write. Stops with an error at the first lease that fails this check.
     async fn keep_alive(self, credentials: Credentials, mut ids: Vec<i64>) -> Renewed {
-        let (permitted, refused) = match self.settle(true).await {
-            Ok(()) => self.check_leases(&credentials, &ids).await,
+        let (permitted, refused) = match self.settle_without_disk().await {
+            Ok(()) => for_stream(self.check_leases(&credentials, &ids)).await,
             Err(fault) => (0, Some(fault)),
         };
         ids.truncate(permitted);
@@ -159,12 +154,15 @@ impl Gateway {
         };
         let ttls: Vec<Option<i64>> = match renewed {
             Ok(ttls) => ttls,
-            Err(error) => return Renewed { responses: Bytes::new(), leases: Vec::new(), fault: Some(error.into()) },
+            Err(error) => return Renewed { responses: Bytes::new(), fault: Some(error.into()) },
         };
         self.calls().leases_renewed(ttls.iter().flatten().count());
-        let leases: Vec<_> = ids.into_iter().zip(ttls).map(|(id, ttl)| (id, ttl.unwrap_or(0))).collect();
-        let responses = leases.iter().map(|&(id, ttl)| pb::LeaseKeepAliveResponse { header: Some(header), id, ttl });
-        Renewed { responses: framed_all(responses), leases, fault: refused }
+        let respond = |(id, ttl): (i64, Option<i64>)| pb::LeaseKeepAliveResponse {
+            header: Some(header),
+            id,
+            ttl: ttl.unwrap_or(0),
+        };
+        Renewed { responses: framed_all(ids.into_iter().zip(ttls).map(respond)), fault: refused }
     }
 
     /// Checks write permission for each lease's keys. Returns how many leases passed before the first failure, along
@@ -194,8 +192,6 @@ impl Gateway {
 struct Renewed {
     /// The framed responses to the renewals that came before any error, in request order.
     responses: Bytes,
-    /// The ID and TTL in each response.
-    leases: Vec<(i64, i64)>,
     /// The error that ends the stream after these responses.
     fault: Option<Fault>,
 }
@@ -207,11 +203,6 @@ pub(crate) struct KeepAliveCall {
     credentials: Credentials,
     requests: RequestStream<axum::body::Body>,
     pending: Option<Pin<Box<dyn Future<Output = Renewed> + Send>>>,
-    /// When the pending batch was sent.
-    sent: Instant,
-    last: LastRenewals,
-    /// A batch that waits for the renewals of other clients.
-    gathered: Option<(Vec<i64>, Pin<Box<Sleep>>)>,
     /// How the request stream ended, or `None` while it is open. Earlier requests still get responses.
     end: Option<Result<(), Fault>>,
 }
@@ -219,34 +210,7 @@ pub(crate) struct KeepAliveCall {
 impl KeepAliveCall {
     pub(crate) fn open(gateway: Gateway, credentials: Credentials, body: axum::body::Body) -> Self {
         let requests = RequestStream::new(body, gateway.config().message_bytes_max());
-        Self {
-            gateway,
-            credentials,
-            requests,
-            pending: None,
-            sent: Instant::now(),
-            last: LastRenewals::default(),
-            gathered: None,
-            end: None,
-        }
-    }
-
-    /// Returns the next batch that is due. Another request ends a wait, because it may be urgent.
-    fn take_batch(&mut self, cx: &mut Context<'_>) -> Vec<i64> {
-        let mut ids = self.take_requests(cx);
-        let now = Instant::now();
-        if self.gathered.is_none()
-            && !ids.is_empty()
-            && self.last.can_wait(&ids, now)
-            && let Some(tick) = self.gateway.renewal_ticks().join(now)
-        {
-            self.gathered = Some((std::mem::take(&mut ids), Box::pin(sleep_until(tick))));
-        }
-        let is_urgent = !ids.is_empty() || self.end.is_some();
-        match self.gathered.take_if(|(_, tick)| is_urgent || tick.as_mut().poll(cx).is_ready()) {
-            Some((gathered, _)) => [gathered, ids].concat(),
-            None => ids,
-        }
+        Self { gateway, credentials, requests, pending: None, end: None }
     }
 
     /// Returns the lease IDs of the requests received so far, up to one batch.
@@ -276,7 +240,6 @@ impl Chunks for KeepAliveCall {
             if let Some(pending) = &mut self.pending {
                 let renewed = ready!(pending.as_mut().poll(cx));
                 self.pending = None;
-                self.last.note(&renewed.leases, self.sent, Instant::now());
                 if let Some(fault) = renewed.fault {
                     self.end = Some(Err(fault));
                 }
@@ -284,11 +247,10 @@ impl Chunks for KeepAliveCall {
                     return Poll::Ready(Some(renewed.responses));
                 }
             }
-            let ids = self.take_batch(cx);
+            let ids = self.take_requests(cx);
             if ids.is_empty() {
                 return if self.end.is_some() { Poll::Ready(None) } else { Poll::Pending };
             }
-            self.sent = Instant::now();
             self.pending = Some(Box::pin(self.gateway.clone().keep_alive(self.credentials.clone(), ids)));
         }
     }

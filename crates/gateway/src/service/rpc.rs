@@ -18,7 +18,7 @@ use crate::service::body::{Answer, CallBody};
 use crate::service::lease::KeepAliveCall;
 use crate::service::member_tasks::named_member;
 use crate::service::snapshot::{Asked, SnapshotCall};
-use crate::service::stall::Interrupted;
+use crate::service::stall::{Interrupted, for_stream};
 use crate::service::tenants::{Observation, Traced};
 use crate::service::watch::WatchCall;
 use crate::wire::call;
@@ -142,8 +142,11 @@ impl Gateway {
             return Err(Fault::NotSupportedForLearner);
         }
         // The client may have seen a newer state on another replica.
-        if let Some(place) = Place::asked(headers) {
-            self.reach_place(place, headers).await?;
+        match Place::asked(headers) {
+            // A gateway makes this check before it passes on a request of an open watch stream.
+            Some(place) if method == Method::HealthCheck => for_stream(self.reach_place(place, headers)).await?,
+            Some(place) => self.reach_place(place, headers).await?,
+            None => {}
         }
         let credentials = &observation.credentials;
         self.learn(credentials).await?;

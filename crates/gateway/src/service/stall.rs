@@ -16,6 +16,8 @@ const WITHOUT_PROGRESS_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Stall {
     is_on: AtomicBool,
+    /// Whether the stall has lasted so long that the watches have moved too.
+    is_long: AtomicBool,
     begun: Notify,
 }
 
@@ -28,20 +30,42 @@ impl Stall {
         self.is_on.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn set(&self, is_on: bool) {
-        self.is_on.store(is_on, Ordering::SeqCst);
+    pub(crate) fn begin(&self) {
+        self.is_on.store(true, Ordering::SeqCst);
         self.begun.notify_waiters();
     }
 
+    pub(crate) fn mark_as_long(&self) {
+        self.is_long.store(true, Ordering::SeqCst);
+        self.begun.notify_waiters();
+    }
+
+    /// Returns whether the stall was long.
+    pub(crate) fn end(&self) -> bool {
+        self.is_on.store(false, Ordering::SeqCst);
+        self.is_long.swap(false, Ordering::SeqCst)
+    }
+
+    /// Resolves once the current call should no longer wait for this member's state.
     pub(super) async fn wait(&self) {
+        let gives_up = if FOR_STREAM.try_with(|()| ()).is_ok() { &self.is_long } else { &self.is_on };
         loop {
             let begun = self.begun.notified();
-            if self.is_on() {
+            if gives_up.load(Ordering::SeqCst) {
                 return;
             }
             begun.await;
         }
     }
+}
+
+tokio::task_local! {
+    static FOR_STREAM: ();
+}
+
+/// Runs a step of an open stream, which only a long stall interrupts. Unlike a single call, it can't be forwarded.
+pub(super) fn for_stream<F: Future>(step: F) -> impl Future<Output = F::Output> {
+    FOR_STREAM.scope((), step)
 }
 
 impl Gateway {
@@ -54,6 +78,15 @@ impl Gateway {
                 return;
             }
         }
+    }
+
+    /// Waits as a serializable read does, but only for writes that this node has already applied.
+    pub(super) async fn settle_without_disk(&self) -> Result<(), Fault> {
+        let answered = self.answered();
+        if self.is_visible(answered) || self.write_plane().status().applied < answered {
+            return Ok(());
+        }
+        self.settle_for_report().await
     }
 
     /// Waits as a serializable read does, for a call that reports on this node. Such a call is answered during a stall.

@@ -27,6 +27,7 @@ use tokio::time::{Instant, Sleep};
 use crate::Gateway;
 use crate::service::auth::{AuthView, Credentials};
 use crate::service::body::Chunks;
+use crate::service::stall::for_stream;
 use crate::service::tenants::WatchCount;
 use crate::wire::headers;
 use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
@@ -232,7 +233,7 @@ impl WatchCall {
             // As in etcd, the answer covers every write that this node has acknowledged. If the wait times out,
             // reporting an older revision is still correct.
             let gateway = self.gateway.clone();
-            let reached = Box::pin(async move { gateway.reach(answered).await.or(Ok(())) });
+            let reached = Box::pin(for_stream(async move { gateway.reach(answered).await.or(Ok(())) }));
             self.waiting = Some(Waiting { reached, request: Deferred::Progress });
         }
     }
@@ -256,7 +257,7 @@ impl WatchCall {
             let Some(floor) = self.progress_floor.take() else { return };
             let gateway = self.gateway.clone();
             self.raising = Some(Box::pin(async move {
-                gateway.reach(gateway.answered()).await.ok();
+                for_stream(gateway.reach(gateway.answered())).await.ok();
                 while gateway.raise(floor).await.is_err() {
                     tokio::time::sleep(RAISE_PAUSE).await;
                 }
@@ -271,13 +272,13 @@ impl WatchCall {
             return self.begin(create, replaces);
         }
         let gateway = self.gateway.clone();
-        let reached = Box::pin(async move {
+        let reached = Box::pin(for_stream(async move {
             gateway.reach(answered).await?;
             if gateway.lacks_watch_limits() {
                 gateway.learn_watch_limits().await;
             }
             gateway.raise(floor).await
-        });
+        }));
         self.waiting = Some(Waiting { reached, request: Deferred::Create(create, replaces) });
         Ok(())
     }

@@ -250,6 +250,11 @@ impl Fault {
         Self::Other(Code::Unknown, "etcdserver: unknown method".to_owned())
     }
 
+    /// The key of an election's candidate or leader is gone.
+    pub(crate) fn not_elected() -> Self {
+        Self::Other(Code::Unknown, "election: not leader".to_owned())
+    }
+
     /// Converts an error that arrived as a gRPC code and message.
     fn relayed(code: i32, text: String) -> Self {
         let code = Code::from_number(code);

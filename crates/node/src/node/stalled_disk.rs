@@ -18,8 +18,10 @@ use crate::problems::Problems;
 
 /// A disk has stalled once a sync has taken this long.
 const SYNC_MAX: Duration = Duration::from_secs(1);
-/// The member serves again once its data and its syncs have been younger than `LAG_MAX` for `WELL_FOR`. Each switch
-/// makes the watchers resume, so it must not happen after every sync.
+/// The watches move once a sync has taken this long. That ends their streams, and not every client resumes.
+const LONG_SYNC: Duration = Duration::from_secs(5);
+/// The member serves again once its data and its syncs have been younger than `LAG_MAX` for `WELL_FOR`. Each return to a
+/// slow disk holds calls up for `SYNC_MAX`, so it must not happen after every sync.
 const LAG_MAX: Duration = Duration::from_millis(500);
 const WELL_FOR: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,6 +62,7 @@ impl StalledDisk {
         let mut unwell_at = Instant::now();
         let mut forwarded = false;
         let mut is_stalled = true;
+        let mut is_long = false;
         while is_stalled {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let (report, _) = self.age.for_clients();
@@ -69,6 +72,10 @@ impl StalledDisk {
             }
             is_stalled = unwell_at.elapsed() < WELL_FOR && !self.leads() && self.consensus.rival().is_none();
             let forwards = self.gateway.set_stalled(is_stalled);
+            is_long |= self.consensus.current_sync() >= LONG_SYNC;
+            if is_long {
+                self.gateway.move_watches();
+            }
             match (std::mem::replace(&mut forwarded, forwards), forwards) {
                 (false, true) => tracing::warn!("this member forwards its clients' calls until its disk has caught up"),
                 (true, false) => tracing::info!("this member no longer forwards its clients' calls"),

@@ -122,7 +122,7 @@ impl Link {
 
     /// Whether the replica's state may be older than a response that this node has already sent.
     pub(super) fn may_lag(&self) -> bool {
-        self.reached < self.forwarder.shared.answered.place().position.0
+        self.reached < self.forwarder.answered().place().position.0
     }
 
     /// Waits until the replica reaches the highest position served so far, and returns a new value for `reached`. A

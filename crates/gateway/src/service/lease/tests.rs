@@ -1,7 +1,6 @@
 //! Tests keepalive streams against a mock leader whose responses can be delayed.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use tailwater_api::grpc::FrameDecoder;
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Response};
 use tailwater_state::Applied;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
@@ -133,40 +133,32 @@ async fn requests_before_a_malformed_one_are_answered() {
     gateway.fanout().stop();
 }
 
-/// Has 100 clients renew a lease twice, `apart` from each other. Returns the longest wait of a second renewal, and the
-/// number of different times at which they were answered.
-async fn second_renewals(ttl: i64, period: Duration, apart: Duration) -> (Duration, usize) {
+#[tokio::test]
+async fn periodic_renewals_of_a_crowd_wait_for_no_timer() {
     let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
     tokio::time::pause();
     let renew_twice = async |number: u32| {
         let mut client = Client::open(&gateway).await;
-        let mut sent = Instant::now();
-        for pause in [apart * number, period] {
+        for pause in [Duration::from_millis(4) * number, Duration::from_secs(5)] {
             tokio::time::sleep(pause).await;
-            sent = Instant::now();
-            client.send(keepalives(ttl..=ttl)).await;
-            assert_eq!(client.answer().await, Ok((ttl, ttl)));
+            let sent = Instant::now();
+            client.send(keepalives(15..=15)).await;
+            assert_eq!(client.answer().await, Ok((15, 15)));
+            assert_eq!(sent.elapsed(), Duration::ZERO);
         }
-        (sent.elapsed(), Instant::now())
     };
-    let (waits, times): (Vec<_>, BTreeSet<_>) = join_all((0..100).map(&renew_twice)).await.into_iter().unzip();
-    tokio::time::resume();
+    join_all((0..100).map(&renew_twice)).await;
     gateway.fanout().stop();
-    (waits.into_iter().max().unwrap(), times.len())
 }
 
 #[tokio::test]
-async fn periodic_renewals_of_a_crowd_reach_the_leader_together() {
-    let (wait, times) = second_renewals(15, Duration::from_secs(5), Duration::from_millis(4)).await;
-    assert!(wait <= Duration::from_millis(252) && times < 10, "{wait:?}, {times}");
-}
-
-#[tokio::test]
-async fn other_renewals_never_wait() {
-    for (what, ttl, period_ms, apart_ms) in
-        [("short", 9, 3000, 4), ("back to back", 15, 0, 4), ("late", 15, 7400, 4), ("few", 15, 5000, 100)]
-    {
-        let (wait, _) = second_renewals(ttl, Duration::from_millis(period_ms), Duration::from_millis(apart_ms)).await;
-        assert_eq!(wait, Duration::ZERO, "{what}");
-    }
+async fn a_renewal_does_not_wait_for_a_write_that_this_member_has_not_applied() {
+    let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
+    let mut client = Client::open(&gateway).await;
+    let mut ahead = gateway.place();
+    ahead.position.0 = 11;
+    gateway.remember_place(ahead);
+    client.send(keepalives(15..=15)).await;
+    assert_eq!(client.answer().await, Ok((15, 15)));
+    gateway.fanout().stop();
 }

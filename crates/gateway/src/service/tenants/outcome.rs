@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
     use crate::service::auth::Credentials;
-    use crate::service::lock::{as_client, delete, is_created_at, put, range};
+    use crate::service::queue::{as_client, delete, is_created_at, put, range};
 
     fn call(method: Method, fault: Option<Fault>, is_authorized: bool) -> CallRecord {
         CallRecord { fault, is_authorized, ..CallRecord::new(method, &Credentials::default(), String::new(), 1) }

@@ -1,0 +1,139 @@
+//! The queue of a lock or an election. It has one key per lease under a common prefix, and the oldest key holds the
+//! lock.
+//!
+//! As in etcd, the server acts as its own client here, so errors keep their message but their code becomes Unknown.
+
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::mvccpb::{KeyValue, event::EventType};
+
+use crate::service::caller::Caller;
+use crate::wire::methods::Method;
+use crate::wire::status::{Code, Fault};
+
+mod waiter;
+mod watching;
+
+pub(crate) use waiter::{Purpose, Waiter};
+pub(crate) use watching::{Watching, is_interrupted};
+
+/// TTL in seconds of the lease that is granted if the caller doesn't provide one.
+const SESSION_TTL: i64 = 60;
+
+/// Returns `lease`, or grants a new lease if it is 0.
+pub(crate) async fn session(caller: &Caller, lease: i64) -> Result<i64, Fault> {
+    if lease != 0 {
+        return Ok(lease);
+    }
+    let grant = pb::LeaseGrantRequest { ttl: SESSION_TTL, id: 0 };
+    Ok(caller.unary::<pb::LeaseGrantResponse>(Method::LeaseGrant, &grant).await?.id)
+}
+
+/// The keys that are queued for one lock or election.
+#[derive(Clone)]
+pub(crate) struct Queue {
+    pub(crate) caller: Caller,
+    prefix: Vec<u8>,
+}
+
+impl Queue {
+    pub(crate) fn new(caller: &Caller, name: &[u8]) -> Self {
+        Self { caller: caller.clone(), prefix: [name, b"/"].concat() }
+    }
+
+    /// Returns the queue key for a lease.
+    fn key(&self, lease: i64) -> Vec<u8> {
+        // Go prints a negative number in hexadecimal with its sign.
+        let sign = if lease < 0 { "-" } else { "" };
+        [&self.prefix[..], format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat()
+    }
+
+    /// Builds a request for the oldest key in the queue.
+    pub(crate) fn first(&self) -> pb::RangeRequest {
+        self.ordered(pb::range_request::SortOrder::Ascend)
+    }
+
+    fn ordered(&self, order: pb::range_request::SortOrder) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: self.prefix.clone().into(),
+            range_end: self.prefix_end().into(),
+            limit: 1,
+            sort_order: order as i32,
+            sort_target: pb::range_request::SortTarget::Create as i32,
+            ..Default::default()
+        }
+    }
+
+    fn prefix_end(&self) -> Vec<u8> {
+        let mut end = self.prefix.clone();
+        // The prefix ends with a slash.
+        *end.last_mut().expect("a prefix is not empty") += 1;
+        end
+    }
+
+    pub(crate) async fn get(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Fault> {
+        self.caller.unary(Method::Range, request).await
+    }
+
+    /// Waits until all keys created at or before this revision have been deleted.
+    async fn wait_for_first(&self, max_create_revision: i64) -> Result<(), Fault> {
+        let last = pb::RangeRequest { max_create_revision, ..self.ordered(pb::range_request::SortOrder::Descend) };
+        loop {
+            let found = self.get(&last).await?;
+            let Some(before) = found.kvs.first() else { return Ok(()) };
+            let revision = found.header.as_ref().map_or(0, |header| header.revision);
+            match self.wait_for_delete(&before.key, revision).await {
+                Err(fault) if !is_interrupted(&fault) => return Err(fault),
+                _ => {}
+            }
+        }
+    }
+
+    async fn wait_for_delete(&self, key: &[u8], from: i64) -> Result<(), Fault> {
+        let mut watch = Watching::open(&self.caller, key.to_vec(), Vec::new(), from).await?;
+        while watch.next().await?.events.iter().all(|event| event.r#type() != EventType::Delete) {}
+        Ok(())
+    }
+
+    /// Watches all keys in the queue.
+    pub(crate) async fn watch(&self, from: i64) -> Result<Watching, Fault> {
+        Watching::open(&self.caller, self.prefix.clone(), self.prefix_end(), from).await
+    }
+}
+
+/// Converts an error as etcd's in-process client does, which loses the gRPC code.
+pub(crate) fn as_client(fault: Fault) -> Fault {
+    Fault::Other(Code::Unknown, fault.status().1.to_owned())
+}
+
+/// Returns the first key of the range response at index `at` of a txn response.
+fn found(done: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
+    match &done.responses.get(at)?.response {
+        Some(pb::response_op::Response::ResponseRange(found)) => found.kvs.first(),
+        _ => None,
+    }
+}
+
+/// Builds a comparison that holds if the key was created at `revision`. With 0, it holds if the key doesn't exist.
+pub(crate) fn is_created_at(key: &[u8], revision: i64) -> pb::Compare {
+    pb::Compare {
+        result: pb::compare::CompareResult::Equal as i32,
+        target: pb::compare::CompareTarget::Create as i32,
+        key: key.to_vec().into(),
+        target_union: Some(pb::compare::TargetUnion::CreateRevision(revision)),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn put(key: &[u8], value: &[u8], lease: i64) -> pb::RequestOp {
+    let put = pb::PutRequest { key: key.to_vec().into(), value: value.to_vec().into(), lease, ..Default::default() };
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+}
+
+pub(crate) fn range(request: pb::RangeRequest) -> pb::RequestOp {
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(request)) }
+}
+
+pub(crate) fn delete(key: &[u8]) -> pb::RequestOp {
+    let delete = pb::DeleteRangeRequest { key: key.to_vec().into(), ..Default::default() };
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }
+}

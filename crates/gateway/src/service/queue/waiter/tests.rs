@@ -1,0 +1,285 @@
+//! Two calls with the same lease wait behind a holder, each at a node of its own. The tests choose the order in which
+//! their reads and writes reach a real replica, which runs on the test's thread.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tailwater_api::write::command::Command;
+use tailwater_consensus::raft_log::{SimDisk, SyncMode};
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
+use tailwater_fanout::{FanoutConfig, FanoutParts};
+use tailwater_model::{Member, MemberId};
+use tailwater_plane::{self as plane, ConsensusStatus, Plane, Proposal, Reply};
+use tailwater_state::Applied;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use self::Action::{Cancel, Step, Unlock};
+use super::*;
+use crate::Gateway;
+use crate::service::caller::Caller;
+use crate::service::gateway::tests::config;
+
+const LEASE: i64 = 7;
+
+/// The write plane of a frozen node. Each request waits until the test lets it pass.
+struct Frozen {
+    replica: Consensus,
+    waiting: Mutex<Vec<oneshot::Sender<()>>>,
+}
+
+impl Frozen {
+    async fn wait(&self) {
+        let (pass, passed) = oneshot::channel();
+        self.waiting.lock().push(pass);
+        passed.await.unwrap();
+    }
+
+    fn has_request(&self) -> bool {
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|pass| !pass.is_closed());
+        !waiting.is_empty()
+    }
+}
+
+impl Plane for Frozen {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        Box::pin(async {
+            self.wait().await;
+            Plane::propose(&self.replica, proposal).await
+        })
+    }
+
+    fn ask_leader(&self, request: plane::Request) -> Reply<'_, plane::Response> {
+        Box::pin(async {
+            self.wait().await;
+            self.replica.ask_leader(request).await
+        })
+    }
+
+    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
+        None
+    }
+
+    fn status(&self) -> ConsensusStatus {
+        self.replica.status()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    /// The next request of this call reaches the replica.
+    Step(usize),
+    Cancel(usize),
+    /// The holder leaves.
+    Unlock,
+}
+
+struct World {
+    replica: Parts,
+    fanout: FanoutParts,
+    direct: Gateway,
+    nodes: [(Arc<Frozen>, Gateway); 2],
+    calls: Vec<JoinHandle<Result<Held, Fault>>>,
+    _dir: tempfile::TempDir,
+}
+
+fn queue_at(gateway: &Gateway) -> Queue {
+    Queue::new(&Caller::of(gateway, &http::Request::new(()).into_parts().0), b"job")
+}
+
+fn step(replica: &mut Parts) {
+    replica.step_replica(false).unwrap();
+    while replica.step_log().unwrap() || replica.step_apply().unwrap() {
+        replica.step_replica(false).unwrap();
+    }
+}
+
+impl World {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let members = vec![Member { id: MemberId(1), ..Default::default() }];
+        let settings = ConsensusConfig::new(dir.path().to_owned(), MemberId(1), 1, members);
+        let chosen = Chosen { salt: 1, proposer_id: 1, history_id: 1, seed: 1 };
+        let (consensus, mut replica, source) = tailwater_consensus::assemble(
+            settings,
+            Arc::new(SimDisk::new(SyncMode::Honest)),
+            Arc::new(NoPeers),
+            chosen,
+        )
+        .unwrap();
+        step(&mut replica);
+        let source = Arc::new(source.poll().unwrap());
+        let (reads, fanout) = tailwater_fanout::assemble(FanoutConfig::default(), source, Box::new(Instant::now));
+        let node =
+            |plane: Arc<dyn Plane>| Gateway::with_plane(plane, reads.clone(), None, config(), Box::new(String::new));
+        let planes = [(); 2].map(|()| Arc::new(Frozen { replica: consensus.clone(), waiting: Mutex::default() }));
+        let nodes = planes.map(|plane| (plane.clone(), node(plane)));
+        let mut world =
+            Self { replica, fanout, direct: node(Arc::new(consensus)), nodes, calls: Vec::new(), _dir: dir };
+        world.settle().await;
+        let _: pb::LeaseGrantResponse =
+            world.call(Method::LeaseGrant, pb::LeaseGrantRequest { id: LEASE, ttl: 60 }).await;
+        world
+    }
+
+    /// Runs until nothing moves. Paused time passes only once all tasks are waiting.
+    async fn settle(&mut self) {
+        for _ in 0..4 {
+            step(&mut self.replica);
+            self.fanout.step_tail(Duration::ZERO);
+            self.fanout.step_deliver();
+            while self.fanout.step_history() {}
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    async fn call<A: prost::Message + Default + 'static>(
+        &mut self,
+        method: Method,
+        request: impl prost::Message + 'static,
+    ) -> A {
+        let caller = queue_at(&self.direct).caller;
+        let call = tokio::spawn(async move { caller.unary(method, &request).await });
+        self.settle().await;
+        call.await.unwrap().unwrap()
+    }
+
+    async fn txn(&mut self, success: Vec<pb::RequestOp>) -> pb::TxnResponse {
+        self.call(Method::Txn, pb::TxnRequest { success, ..Default::default() }).await
+    }
+
+    /// Returns the create revision of the calls' key.
+    async fn key(&mut self) -> Option<i64> {
+        let done = self.txn(vec![range(pb::RangeRequest { key: "job/7".into(), ..Default::default() })]).await;
+        found(&done, 0).map(|key| key.create_revision)
+    }
+
+    async fn begin(&mut self, purpose: &Purpose) {
+        self.txn(vec![delete(b"job/7"), put(b"job/holder", b"", 0)]).await;
+        let call = |node| tokio::spawn(Waiter::new(queue_at(node), LEASE, purpose.clone()).acquire());
+        self.calls = self.nodes.iter().map(|(_, node)| call(node)).collect();
+        self.settle().await;
+    }
+
+    async fn act(&mut self, action: Action) {
+        match action {
+            Step(call) => self.nodes[call].0.waiting.lock().pop().unwrap().send(()).unwrap(),
+            Cancel(call) => self.calls[call].abort(),
+            Unlock => drop(self.txn(vec![delete(b"job/holder")]).await),
+        }
+        self.settle().await;
+    }
+
+    /// Takes each action. A step is repeated until its call waits or has ended.
+    async fn play(&mut self, actions: &[Action]) {
+        for &action in actions {
+            self.act(action).await;
+            while matches!(action, Step(_)) && self.allows(action, &[]) {
+                self.act(action).await;
+            }
+        }
+    }
+
+    fn allows(&self, action: Action, done: &[Action]) -> bool {
+        match action {
+            Step(call) => self.nodes[call].0.has_request(),
+            Cancel(call) => !self.calls[call].is_finished(),
+            Unlock => !done.contains(&Unlock),
+        }
+    }
+
+    /// Returns the create revision with which a call has succeeded.
+    async fn held(&mut self, call: usize) -> Option<i64> {
+        assert!(self.calls[call].is_finished());
+        Some((&mut self.calls[call]).await.ok()?.ok()?.create_revision)
+    }
+}
+
+fn purposes() -> [Purpose; 2] {
+    [Purpose::Lock, Purpose::Campaign(b"value".to_vec())]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_was_granted_stays_in_every_order() {
+    let mut world = World::new().await;
+    for purpose in purposes() {
+        let mut untried = vec![Vec::new()];
+        let mut granted_beside_a_clean_up = 0;
+        while let Some(mut order) = untried.pop() {
+            world.begin(&purpose).await;
+            for action in &order {
+                world.act(*action).await;
+            }
+            loop {
+                let mut next = vec![Step(0), Step(1), Cancel(0), Unlock];
+                next.retain(|action| world.allows(*action, &order));
+                assert!(order.contains(&Unlock) || !world.calls[1].is_finished(), "{order:?}");
+                let Some(action) = next.pop() else { break };
+                untried.extend(next.into_iter().map(|other| [&order[..], &[other]].concat()));
+                order.push(action);
+                world.act(action).await;
+            }
+            let key = world.key().await;
+            for held in [world.held(0).await, world.held(1).await].into_iter().flatten() {
+                assert_eq!(Some(held), key, "{order:?}");
+                granted_beside_a_clean_up += usize::from(order.contains(&Cancel(0)));
+            }
+        }
+        assert!(granted_beside_a_clean_up > 500, "{granted_beside_a_clean_up}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_call_costs_the_repeated_one_neither_its_place_nor_the_lock() {
+    let mut world = World::new().await;
+    for purpose in purposes() {
+        for arrived in [&[Step(0), Step(1)][..], &[Step(1)]] {
+            world.begin(&purpose).await;
+            world.play(arrived).await;
+            let place = world.key().await.unwrap();
+            world.play(&[Cancel(0), Step(0), Unlock, Step(1)]).await;
+            assert_eq!(world.held(1).await, Some(place), "{arrived:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_key_leaves_the_queue_once_both_calls_are_abandoned() {
+    let mut world = World::new().await;
+    for purpose in purposes() {
+        for arrived in [&[][..], &[Unlock], &[Step(0)], &[Step(0), Step(1)], &[Step(1), Step(0)]] {
+            world.begin(&purpose).await;
+            world.play(arrived).await;
+            world.play(&[Cancel(0), Cancel(1), Step(0), Step(1)]).await;
+            assert_eq!(world.key().await, None, "{arrived:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_whose_key_was_deleted_fails_even_if_the_key_is_back() {
+    let mut world = World::new().await;
+    for purpose in purposes() {
+        world.begin(&purpose).await;
+        world.play(&[Step(0)]).await;
+        world.txn(vec![delete(b"job/7")]).await;
+        world.play(&[Step(1), Unlock, Step(0), Step(1)]).await;
+        assert_eq!([world.held(0).await.is_some(), world.held(1).await.is_some()], [false, true]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_outlives_its_watch_unless_the_node_drains() {
+    let mut world = World::new().await;
+    world.begin(&Purpose::Lock).await;
+    world.play(&[Step(0), Step(1)]).await;
+    world.nodes[0].1.drain();
+    world.direct.fanout().end_streams();
+    world.settle().await;
+    assert_eq!(world.held(0).await, None);
+    world.play(&[Step(0), Unlock, Step(1)]).await;
+    assert!(world.held(1).await.is_some());
+}
