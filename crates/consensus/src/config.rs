@@ -75,6 +75,10 @@ pub struct ConsensusConfig {
 }
 
 impl ConsensusConfig {
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.heartbeat_interval * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
+    }
+
     /// Returns the default settings for a founding member.
     #[must_use]
     pub fn new(data_dir: PathBuf, member_id: MemberId, cluster_id: u64, initial_members: Vec<Member>) -> Self {

@@ -51,6 +51,8 @@ pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
 pub use recovery::restored::bootstrap_restored;
 pub use replica::CatchUp;
 pub use replica::lease_ends::LeaseEnd;
+#[doc(hidden)]
+pub use replica::turns::tick_after;
 pub use start::{SourceReady, assemble, assemble_at};
 pub use status::{MirrorView, UpstreamLag};
 pub use tailwater_plane as plane;

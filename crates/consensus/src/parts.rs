@@ -127,6 +127,12 @@ impl Parts {
         self.applier.outcomes.bytes_max = bytes_max;
     }
 
+    /// Plants a bug for the simulator: leases get no allowance for a late tick.
+    #[doc(hidden)]
+    pub fn assume_punctual_ticks(&mut self) {
+        self.driver.shared.lessor.lock().assume_punctual_ticks();
+    }
+
     /// The quotas and their usage in the applied state.
     pub fn quotas(&self) -> Vec<tailwater_api::tenants::QuotaStatus> {
         self.applier.machine.quotas()

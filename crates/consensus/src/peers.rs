@@ -31,6 +31,11 @@ pub trait PeerTransport: Send + Sync {
         FORMAT_LEVEL
     }
 
+    /// The election timeout that a connected member has announced. An unknown one counts as equal to this member's.
+    fn election_timeout(&self, _of: MemberId) -> Option<Duration> {
+        None
+    }
+
     /// Finds one of `members` that is responding and has a leader, and returns that member and the leader's ID. Called
     /// before `--force-new-cluster` drops `members`. May take seconds. A transport that can't query peers returns
     /// `None`.

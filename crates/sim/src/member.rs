@@ -105,8 +105,10 @@ pub(crate) struct Member {
     pub(crate) hung_until: u64,
     /// Duration of this member's ticks, in microseconds.
     pub(crate) tick: u64,
-    /// Ticks processed across all runs.
-    pub(crate) ticks: u64,
+    /// When the next tick is due. It may run later.
+    pub(crate) tick_due: u64,
+    /// The world's time and this member's own time at its last start.
+    pub(crate) started: (u64, u64),
     /// Whether the member was removed from the cell and has stopped.
     pub(crate) gone: bool,
     /// The name and URLs from the member's flags.
@@ -153,6 +155,12 @@ pub(crate) struct Running {
 }
 
 impl Member {
+    /// Returns the microseconds that have passed on this member's clock, which runs fast or slow.
+    pub(crate) fn own_time(&self, now: u64) -> u64 {
+        let (started, own) = self.started;
+        own + (now - started) * TICK / self.tick
+    }
+
     /// Creates a member and gives it client URLs. These URLs are initially missing from the cell's member list, whether
     /// the member is a founder or is added later.
     pub(crate) fn new(index: usize, root: &Path, listed: Listed, joins: bool) -> Self {
@@ -174,7 +182,8 @@ impl Member {
             slow_sync: 0,
             hung_until: 0,
             tick: TICK,
-            ticks: 0,
+            tick_due: 0,
+            started: (0, 0),
             gone: false,
             saved: None,
             lacks: None,
@@ -211,7 +220,12 @@ impl Member {
         (chosen, now): (Chosen, u64),
         outbox: &Outbox,
     ) -> Result<(), StartError> {
-        let wire = Wire { from: index, outbox: outbox.clone(), format_level: plan.format_level };
+        let wire = Wire {
+            from: index,
+            outbox: outbox.clone(),
+            format_level: plan.format_level,
+            has_distant_members: plan.has_distant_members,
+        };
         let Beginning { founds, members, .. } = self.begun.clone().expect("a member starts once it has begun");
         let config = ConsensusConfig { founding: founds, initial_members: members, ..config(&self.dir, self.id, plan) };
         let (consensus, parts, waiting) =

@@ -1,6 +1,7 @@
 //! The simulated network between members, with delay, loss, duplication and partitions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ pub(crate) struct Wire {
     pub(crate) outbox: Outbox,
     /// The format level that the other members appear to support.
     pub(crate) format_level: u32,
+    pub(crate) has_distant_members: bool,
 }
 
 impl PeerTransport for Wire {
@@ -38,6 +40,10 @@ impl PeerTransport for Wire {
 
     fn format_level(&self, _of: MemberId) -> u32 {
         self.format_level
+    }
+
+    fn election_timeout(&self, of: MemberId) -> Option<Duration> {
+        (self.has_distant_members && of.0.is_multiple_of(3)).then_some(Duration::MAX)
     }
 }
 

@@ -125,14 +125,14 @@ impl Oracle {
     }
 
     /// Checks a frame from a member's tail. `reached` is the revision before the frame.
-    pub(crate) fn frame(&mut self, member: usize, reached: Revision, frame: &Frame, ticks: &[u64]) -> Checked {
+    pub(crate) fn frame(&mut self, member: usize, reached: Revision, frame: &Frame, clocks: &[u64]) -> Checked {
         let mut reached = reached;
         for events in frame.events.chunk_by(|a, b| a.revision() == b.revision()) {
             check(events[0].revision() == reached.next(), Guarantee::Identical, || {
                 format!("the tail of member {member} goes from revision {reached} to {}", events[0].revision())
             })?;
             reached = reached.next();
-            self.record(member, events, ticks)?;
+            self.record(member, events, clocks)?;
         }
         check(frame.revision == reached, Guarantee::Identical, || {
             format!("a frame of member {member} names revision {} and ends at {reached}", frame.revision)
@@ -146,12 +146,12 @@ impl Oracle {
     }
 
     /// Checks and records the events that a member has for one revision.
-    pub(crate) fn record(&mut self, member: usize, events: &[Arc<Event>], ticks: &[u64]) -> Checked {
+    pub(crate) fn record(&mut self, member: usize, events: &[Arc<Event>], clocks: &[u64]) -> Checked {
         self.leases.before(&self.truth, events)?;
         if !self.truth.record(member, events)? {
             return Ok(());
         }
-        self.leases.ended(events, ticks)?;
+        self.leases.ended(events, clocks)?;
         for event in events.iter().filter(|event| event.kind() == EventKind::Put) {
             self.wrote(event)?;
         }

@@ -77,11 +77,13 @@ pub enum Bug {
     DeletesForgotten,
     /// A transfer that sends rows in disk order resumes after its last key, as if they were in key order.
     ResumesByKey,
+    /// A lease's time is counted as if no tick were ever late.
+    LeaseEndsEarly,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -109,6 +111,7 @@ impl Bug {
         Self::FollowUpAhead,
         Self::DeletesForgotten,
         Self::ResumesByKey,
+        Self::LeaseEndsEarly,
     ];
 
     fn is_of_healing(self) -> bool {
@@ -208,6 +211,10 @@ pub(crate) struct Plan {
     pub(crate) loses_disks: bool,
     /// Whether some links lose large messages, work in only one direction, or are very slow.
     pub(crate) bad_links: bool,
+    /// Whether some ticks run late, as on a busy machine.
+    pub(crate) late_ticks: bool,
+    /// Whether every third member announces a longer election timeout.
+    pub(crate) has_distant_members: bool,
     /// The disk scenario to run at the end.
     pub(crate) undone: Option<Undone>,
 }
@@ -285,6 +292,8 @@ impl Plan {
             scopes,
             busy: random.chance(500),
             termless: if random.chance(300) { 20 } else { 0 },
+            has_distant_members: bug.is_none(),
+            late_ticks: matches!(bug, None | Some(Bug::LeaseEndsEarly)),
             bad_links: matches!(bug, None | Some(Bug::LeaderMeansFresh | Bug::HeartbeatMeansFresh)),
         }
     }

@@ -44,7 +44,12 @@ pub(crate) trait Hooks {
 impl Processes {
     pub(crate) fn new(stage: &Stage, quota_bytes: u64) -> Self {
         // These worlds don't support state copies, so the raft log must never be trimmed.
-        let plan = Plan { raft_log_bytes: 1 << 30, quota_bytes, ..Plan::new(&mut stage.random.lock(), None) };
+        let plan = Plan {
+            raft_log_bytes: 1 << 30,
+            quota_bytes,
+            has_distant_members: false,
+            ..Plan::new(&mut stage.random.lock(), None)
+        };
         let all: Vec<_> = (1..=MEMBERS as u64).map(listed).collect();
         let member = |index: usize| {
             let mut member = Member::new(index, &stage.root, all[index].clone(), false);

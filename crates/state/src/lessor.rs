@@ -17,6 +17,9 @@ const EXPIRE_MAX: usize = 500;
 const CHECKPOINT_MAX: usize = 1000;
 /// Seconds between checkpoints of a lease, as in etcd. A lease with less time left isn't checkpointed.
 const CHECKPOINT_SECONDS: i64 = 300;
+/// A lease ends this many ticks after its TTL, because the first two ticks after a renewal may take no time at all: one
+/// was overdue, and the next keeps to the schedule.
+const SPARE_TICKS: u64 = 2;
 
 #[derive(Debug, Default)]
 struct Lease {
@@ -77,6 +80,7 @@ pub struct Lessor {
     turns: u64,
     now: u64,
     tick_ms: u64,
+    spare_ticks: u64,
     /// Whether this member is the leader, and so decides when leases expire.
     primary: bool,
     /// Whether the cell is a mirror, in which case the source etcd decides when leases expire.
@@ -94,9 +98,16 @@ impl Lessor {
             turns: 0,
             now: 0,
             tick_ms: tick_ms.max(1),
+            spare_ticks: SPARE_TICKS,
             primary: false,
             is_resting: false,
         }
+    }
+
+    /// Plants a bug for the simulator: leases get no allowance for a late tick.
+    #[doc(hidden)]
+    pub fn assume_punctual_ticks(&mut self) {
+        self.spare_ticks = SPARE_TICKS - 1;
     }
 
     /// Updates the timers for a change that the state machine has applied.
@@ -185,8 +196,7 @@ impl Lessor {
             return expired;
         }
         for (expiry, _, id) in &self.by_expiry {
-            // The lease was granted or renewed partway through a tick, so wait until its expiry tick has fully elapsed.
-            if *expiry >= self.now || expired.len() == EXPIRE_MAX {
+            if expiry.saturating_add(self.spare_ticks) > self.now || expired.len() == EXPIRE_MAX {
                 break;
             }
             let lease = self.leases.get_mut(id).expect("each scheduled lease is known");

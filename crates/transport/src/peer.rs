@@ -17,8 +17,8 @@ mod twin;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -228,6 +228,7 @@ pub(crate) struct Inner {
     refusals: Mutex<Vec<(u64, String)>>,
     announced: Announced,
     reports_disconnects: AtomicBool,
+    election_timeout: OnceLock<Duration>,
     /// See [`Peers::refused_for_twin`].
     twin: watch::Sender<Option<String>>,
     /// See [`Peers::append_bytes_received`].
@@ -249,6 +250,7 @@ impl Peers {
             refusals: Mutex::default(),
             announced: Announced::default(),
             reports_disconnects: AtomicBool::new(false),
+            election_timeout: OnceLock::new(),
             twin: watch::channel(None).0,
             appended: Received::default(),
         };
@@ -259,6 +261,12 @@ impl Peers {
     #[doc(hidden)]
     pub fn set_reports_disconnects(&self, reports: bool) {
         self.inner.reports_disconnects.store(reports, Ordering::Relaxed);
+    }
+
+    /// Sets the election timeout that new streams announce. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn announce_election_timeout(&self, timeout: Duration) {
+        self.inner.election_timeout.get_or_init(|| timeout);
     }
 
     /// Lets the append lanes move to `workers`.
@@ -420,6 +428,10 @@ impl PeerTransport for Peers {
 
     fn format_level(&self, of: MemberId) -> u32 {
         self.inner.announced.level(of)
+    }
+
+    fn election_timeout(&self, of: MemberId) -> Option<Duration> {
+        self.inner.announced.election_timeout(of)
     }
 
     fn find_led(&self, members: &[Member]) -> Option<(Member, MemberId)> {

@@ -99,7 +99,7 @@ impl Consensus {
         }
         check_address(ask(place.peer_urls.clone()).await, new.id)?;
         let old = old.map(|old| old.id);
-        let silence = self.election_timeout() * u32::try_from(SILENT_TIMEOUTS).expect("a small number");
+        let silence = self.shared.config.election_timeout() * u32::try_from(SILENT_TIMEOUTS).expect("a small number");
         if old.is_some_and(|old| !self.silent_members(silence).contains(&old)) {
             return Err(ClaimError::Alive);
         }
@@ -127,11 +127,6 @@ impl Consensus {
         let health = self.shared.health.lock();
         let all = health.iter().flat_map(|health| &health.silent_ticks);
         all.filter(|(_, ticks)| u128::from(*ticks) >= ticks_min).map(|(id, _)| *id).collect()
-    }
-
-    fn election_timeout(&self) -> Duration {
-        let config = &self.shared.config;
-        config.heartbeat_interval * u32::try_from(config.election_ticks).unwrap_or(u32::MAX)
     }
 }
 

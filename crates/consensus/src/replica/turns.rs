@@ -4,6 +4,7 @@
 //! a turn of the driver. So a thread that brings a single proposal, a peer's messages or a finished sync runs the driver
 //! itself, unless that could block.
 
+use std::ops::Add;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -67,17 +68,30 @@ pub(crate) fn run(mut driver: Driver, wake: &Parker) -> Result<(), String> {
                 metrics::counter!(crate::metrics::LATE_HEARTBEATS).increment(1);
             }
             running.driver.core.set_now(wall_clock::seconds());
-            // Don't catch up on ticks missed during a pause, so that the pause can't trigger any timeouts.
-            next_tick = (next_tick + interval).max(now);
         }
         // A failure stops the replica before the lock is released, so no other thread runs the driver again.
         shared.or_fail("replica", || running.turn(now, is_tick));
+        if is_tick {
+            // Read the clock again, because the process may have been paused during the turn.
+            next_tick = tick_after(next_tick, interval, Instant::now());
+        }
         deadline = if now < running.gather_until { running.gather_until.min(next_tick) } else { next_tick };
         drop(held);
         if is_tick {
             shared.turns.observers.lock().iter_mut().for_each(|observe| observe());
         }
     }
+}
+
+/// Returns when the next tick is due, after the one that was `due` has `ended`.
+///
+/// A late tick doesn't shift the schedule, or leases would end ever later. But ticks that a pause has swallowed aren't
+/// made up for, so that it can't trigger any timeouts. The lessor relies on the result: from any moment, the next n + 2
+/// ticks take at least n intervals.
+#[doc(hidden)]
+#[must_use]
+pub fn tick_after<T: Ord + Add<D, Output = T>, D>(due: T, interval: D, ended: T) -> T {
+    (due + interval).max(ended)
 }
 
 impl Running {

@@ -134,12 +134,17 @@ impl Host {
     /// Stops accepting connections and drains the existing ones at staggered times. Each connection gets a GOAWAY, and
     /// then its watches end. `end_streams` is called after all connections have been notified.
     pub(crate) fn drain(self, end_streams: impl FnOnce()) {
+        self.drain_with(true, end_streams);
+    }
+
+    /// Like [`Host::drain`], but all connections end together unless `is_staggered`.
+    pub(crate) fn drain_with(self, is_staggered: bool, end_streams: impl FnOnce()) {
         // The kernel goes on accepting connections for as long as any handle of a socket is open.
         drop((self.client_listeners, self.http_listeners, self.metrics_listeners));
         let count = u32::try_from(self.connections.len()).unwrap_or(u32::MAX);
         // The last quarter is for the calls of the last connections.
         let within = DRAIN_STEP.saturating_mul(count).min(self.drain_grace / 4 * 3);
-        self.draining.send_replace(Draining::Within(within));
+        self.draining.send_replace(Draining::Within(if is_staggered { within } else { Duration::ZERO }));
         self.connections.close();
         let is_in_time = self.control.block_on(async {
             tokio::time::timeout(within, self.connections.wait()).await.ok();

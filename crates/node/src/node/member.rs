@@ -358,7 +358,8 @@ impl MemberNode {
         self.host.control.block_on(self.hand_over());
         let Self { consensus, read, cells, peer, host, mirroring, archiving, .. } = self;
         drop(archiving);
-        host.drain(|| {
+        // The port is already closed during the drain. Without another node, a slow drain only adds downtime.
+        host.drain_with(peer.knows_other_nodes(), || {
             if let Some((fanout, _)) = &read {
                 fanout.stop();
             }

@@ -81,6 +81,7 @@ impl PeerSide {
         let peers_config = PeersConfig { link: config.link(), ..PeersConfig::new(MemberId(identity.member_id)) };
         let peers = Peers::new(peers_config, directory, runtime.handle().clone());
         peers.set_reports_disconnects(config.elects_early);
+        peers.announce_election_timeout(config.election_timeout());
         let workers_runtime =
             Builder::new_multi_thread().worker_threads(link_workers()).thread_name("links").build()?;
         let workers = LinkWorkers::new(workers_runtime.handle().clone());
@@ -241,6 +242,12 @@ impl PeerSide {
             closed_links: self.closed_links.clone(),
             problems: self.problems.clone(),
         }
+    }
+
+    /// Whether the cell has another member, or a fanout follows this one.
+    pub(crate) fn knows_other_nodes(&self) -> bool {
+        let has_readers = |server: &PeerServer| !server.tail.topology().reports().is_empty();
+        self.directory().members().len() > 1 || self.served.lock().as_ref().is_some_and(has_readers)
     }
 
     /// Returns a function that describes this member and the nodes that read its tail.

@@ -1,9 +1,10 @@
 //! What clients see when a member stops or dies.
 
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_testkit::wait_until;
+use tailwater_testkit::{time_limit, wait_until};
 use tokio_stream::StreamExt as _;
 
 use crate::cluster::{Cluster, kill};
@@ -78,7 +79,7 @@ async fn a_new_watch_waits_out_an_election() {
     let mut request = tonic::Request::new(tokio_stream::pending());
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let resume = async {
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
         paused.signal("CONT");
     };
     tokio::join!(watches.watch(request), resume).0.unwrap();
@@ -96,4 +97,36 @@ fn timed_a_gateway_fails_no_write_if_its_last_fanout_stops_just_after_the_next_h
         old.wait();
         gateway.command("put key 1").unwrap();
     }
+}
+
+#[test]
+fn a_member_with_a_longer_election_timeout_votes_without_waiting_for_it() {
+    let mut cluster = Cluster::new();
+    let mut near = [0, 1].map(|at| cluster.start(at, &[]));
+    let mut far = cluster.start(2, &["--election-timeout=50000"]);
+    near.iter_mut().chain([&mut far]).for_each(Server::wait_ready);
+    wait_until("all links are up", || near.iter().all(|it| it.log().matches("established the link").count() >= 4));
+    let leads = |server: &Server| server.find_metric("etcd_server_is_leader") == Some(1.0);
+    wait_until("a near member leads", || near.iter().any(leads));
+    near.sort_by_cached_key(|server| !leads(server));
+    wait_until("the follower has all entries", || near[1].command("put key 1").is_ok());
+    kill(&mut near[0]);
+    far.wait_for("waiting for a member with a shorter election timeout");
+    wait_until("the other near member leads", || leads(&near[1]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timed_a_sole_member_ends_all_connections_together() {
+    let mut server = Server::start(&["--drain-grace=10m"]);
+    let mut clients = Vec::new();
+    for _ in 0..900 {
+        let mut client = server.kv().await;
+        client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).await.unwrap();
+        clients.push(client);
+    }
+    let begun = Instant::now();
+    server.signal("TERM");
+    assert_eq!(server.wait().code(), Some(0));
+    // One by one, they would take 9 s.
+    assert!(begun.elapsed() < time_limit(Duration::from_secs(4)), "{:?}", begun.elapsed());
 }

@@ -1,8 +1,7 @@
 //! Checks that no lease expires early, and that all of a lease's keys are deleted when it ends.
 //!
-//! Time is measured in ticks processed by a member. A lease can't be granted or renewed before its client sends the
-//! request. So between that request and the expiry, at least one member must have processed a full TTL of ticks. The
-//! leader, whichever member it was, can't have counted more ticks than that member.
+//! Time is measured in microseconds on the members' own clocks. A lease can't be granted or renewed before its client
+//! sends the request. So between that request and the expiry, a full TTL must have passed on the fastest clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +13,8 @@ use crate::violation::{Checked, Guarantee, check};
 
 #[derive(Debug)]
 struct Lease {
-    ttl_ticks: u64,
-    /// Each member's tick count when the latest acknowledged grant or renewal was requested; `None` if there is none.
+    ttl: u64,
+    /// Each member's clock when the latest acknowledged grant or renewal was requested; `None` if there is none.
     since: Option<Vec<u64>>,
     /// Whether a client has asked to revoke the lease.
     revoked: bool,
@@ -31,11 +30,11 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    pub(crate) fn asked(&mut self, id: LeaseId, ttl_ticks: u64) {
-        self.leases.insert(id, Lease { ttl_ticks, since: None, revoked: false });
+    pub(crate) fn asked(&mut self, id: LeaseId, ttl: u64) {
+        self.leases.insert(id, Lease { ttl, since: None, revoked: false });
     }
 
-    /// Records an acknowledged grant or renewal. `asked_at` holds each member's tick count at the time of the request.
+    /// Records an acknowledged grant or renewal. `asked_at` holds each member's clock at the time of the request.
     pub(crate) fn renewed(&mut self, id: LeaseId, asked_at: Vec<u64>) {
         let lease = self.leases.get_mut(&id).expect("only what was asked for is acknowledged");
         let newer = lease.since.as_ref().is_none_or(|since| since.iter().sum::<u64>() < asked_at.iter().sum());
@@ -80,7 +79,7 @@ impl Leases {
     }
 
     /// Checks that each lease ended by a new record was either revoked or had reached its TTL.
-    pub(crate) fn ended(&mut self, events: &[Arc<Event>], ticks: &[u64]) -> Checked {
+    pub(crate) fn ended(&mut self, events: &[Arc<Event>], clocks: &[u64]) -> Checked {
         for id in std::mem::take(&mut self.ending) {
             let Some(lease) = self.leases.get(&id) else { continue };
             if lease.revoked {
@@ -88,13 +87,13 @@ impl Leases {
             }
             self.expired += 1;
             let Some(since) = &lease.since else { continue };
-            // A member that joined later started at 0 ticks.
+            // A member that joined later started at 0.
             let since = since.iter().copied().chain(std::iter::repeat(0));
-            let passed = ticks.iter().zip(since).map(|(now, then)| now - then).max().unwrap_or(0);
-            check(passed >= lease.ttl_ticks, Guarantee::Lease, || {
+            let passed = clocks.iter().zip(since).map(|(now, then)| now - then).max().unwrap_or(0);
+            check(passed >= lease.ttl, Guarantee::Lease, || {
                 let revision = events[0].revision();
-                let ttl = lease.ttl_ticks;
-                format!("lease {:x} with a TTL of {ttl} ticks expired at revision {revision} after {passed}", id.0)
+                let ttl = lease.ttl;
+                format!("lease {:x} with a TTL of {ttl} µs expired at revision {revision} after {passed}", id.0)
             })?;
         }
         Ok(())

@@ -16,8 +16,6 @@ use crate::violation::{Checked, Guarantee, check};
 
 /// The client timeout, in microseconds.
 const PATIENCE: u64 = 4_000_000;
-/// Ticks per second.
-const TICKS_PER_SECOND: u64 = 10;
 
 /// A client.
 pub(super) struct Client {
@@ -37,7 +35,7 @@ pub(super) enum State {
     Asking {
         operation: Operation,
         gateway: At,
-        ticks: Vec<u64>,
+        clocks: Vec<u64>,
     },
     /// Waiting for the client's node to catch up to the read position.
     Reading {
@@ -123,11 +121,11 @@ impl World {
 
     fn begin(&mut self, index: usize, operation: Operation, gateway: At) -> Checked {
         let id = operation.id;
-        let ticks = self.all_ticks();
+        let clocks = self.all_clocks();
         match &operation.kind {
             Kind::Grant { lease, ttl } => {
                 let seconds = u64::try_from(*ttl).expect("a TTL is positive");
-                self.oracle.leases.asked(*lease, seconds * TICKS_PER_SECOND);
+                self.oracle.leases.asked(*lease, seconds * 1_000_000);
             }
             Kind::Revoke { lease } => self.oracle.leases.revoking(*lease),
             _ => {}
@@ -143,7 +141,7 @@ impl World {
                 self.reads(gateway)
             }
             Some(ask) => {
-                self.clients[index].state = State::Asking { operation, gateway, ticks };
+                self.clients[index].state = State::Asking { operation, gateway, clocks };
                 match ask {
                     // Worlds with planted bugs send each write once, so that their seeds still expose those bugs.
                     Ask::Propose(command) if self.config.bug.is_none() => self.route(gateway, id, command),
@@ -283,7 +281,7 @@ impl World {
         if !matches!(self.clients[index].state, State::Asking { .. }) {
             return Ok(());
         }
-        let State::Asking { operation, gateway, ticks } =
+        let State::Asking { operation, gateway, clocks } =
             std::mem::replace(&mut self.clients[index].state, State::Thinking)
         else {
             return Ok(());
@@ -294,7 +292,7 @@ impl World {
             Reply::Proposed(Ok(applied)) => {
                 self.has_written()?;
                 self.oracle.answered(&operation, &applied.answer)?;
-                self.learn(index, &operation, ticks);
+                self.learn(index, &operation, clocks);
                 self.finish(index, true);
             }
             Reply::Proposed(Err(error)) => {
@@ -311,7 +309,7 @@ impl World {
                 return self.reads(gateway);
             }
             Reply::KeepAlive(Ok(ttl)) => {
-                self.kept_alive(index, &operation, ttl, ticks)?;
+                self.kept_alive(index, &operation, ttl, clocks)?;
                 self.finish(index, true);
             }
             Reply::Barrier(Err(_))
@@ -332,12 +330,12 @@ impl World {
         }
     }
 
-    fn learn(&mut self, index: usize, operation: &Operation, ticks: Vec<u64>) {
+    fn learn(&mut self, index: usize, operation: &Operation, clocks: Vec<u64>) {
         let client = &mut self.clients[index];
         match &operation.kind {
             Kind::Grant { lease, .. } => {
                 client.lease = Some(*lease);
-                self.oracle.leases.renewed(*lease, ticks);
+                self.oracle.leases.renewed(*lease, clocks);
             }
             Kind::Put { key, .. } | Kind::Swap { key, .. } => {
                 let newest = self.oracle.truth.live(key, self.oracle.truth.revision());
@@ -376,10 +374,10 @@ impl World {
         Ok(())
     }
 
-    fn kept_alive(&mut self, index: usize, operation: &Operation, ttl: Option<i64>, ticks: Vec<u64>) -> Checked {
+    fn kept_alive(&mut self, index: usize, operation: &Operation, ttl: Option<i64>, clocks: Vec<u64>) -> Checked {
         let Kind::KeepAlive { lease } = operation.kind else { return Ok(()) };
         match ttl {
-            Some(_) => self.oracle.leases.renewed(lease, ticks),
+            Some(_) => self.oracle.leases.renewed(lease, clocks),
             None => {
                 let left = self.oracle.truth.leased(lease).next().is_some();
                 check(!left, Guarantee::Lease, || format!("lease {:x} was not found, but still has keys", lease.0))?;

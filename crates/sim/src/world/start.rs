@@ -26,7 +26,9 @@ impl World {
         let tick = random.between(90_000, 110_000);
         let now = self.wall_clock(member);
         let this = &mut self.members[member];
+        this.started = (self.now, this.own_time(self.now));
         this.tick = tick;
+        this.tick_due = self.now + tick;
         if let Err(error) = this.start(member, &self.plan, (chosen, now), &self.outbox) {
             if error.to_string().contains("removed") {
                 return self.left(member);
@@ -39,6 +41,9 @@ impl World {
                 return Ok(());
             }
             return broken(Guarantee::Sound, format!("member {member} failed to start: {error}"));
+        }
+        if let Some(running) = this.running.as_mut().filter(|_| self.config.bug == Some(Bug::LeaseEndsEarly)) {
+            running.parts.assume_punctual_ticks();
         }
         let at = At { member, run: this.run };
         let is_recovering = this.is_recovering();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_consensus::Parts;
+use tailwater_consensus::{Parts, tick_after};
 use tailwater_model::{Fact, History, HistoryPoint, MemberId, Position, Revision, TailError};
 
 use super::{Event, World};
@@ -49,7 +49,6 @@ impl World {
             self.schedule(delay, Event::Tick(at));
             return Ok(());
         }
-        member.ticks += 1;
         let leader = member.running.as_ref().map_or(MemberId(0), |running| running.consensus.status().leader);
         if member.strayed && leader != MemberId(0) {
             let what = format!("member {} has diverged, but follows leader {:x}", at.member, leader.0);
@@ -58,6 +57,8 @@ impl World {
         let committed = member.committed();
         member.lacks.take_if(|had| *had <= committed);
         let tick = member.tick;
+        member.tick_due = tick_after(member.tick_due, tick, self.now);
+        let until_due = member.tick_due - self.now;
         self.trace.step(self.now, "tick", &[at.member as u64]);
         self.advance();
         let now = self.wall_clock(at.member);
@@ -66,7 +67,8 @@ impl World {
             Ok(true)
         })?;
         self.step_replica(at, true)?;
-        self.schedule(tick, Event::Tick(at));
+        let late = if self.plan.late_ticks && self.random.chance(300) { self.between(1, tick) } else { 0 };
+        self.schedule(until_due + late, Event::Tick(at));
         self.judge_member(at.member)?;
         self.look_for_copy(at)
     }
@@ -241,16 +243,16 @@ impl World {
             events.extend(chunk.events.into_iter().map(|found| found.event));
             next = chunk.next;
         }
-        let ticks = self.all_ticks();
+        let clocks = self.all_clocks();
         for record in events.chunk_by(|a: &Arc<_>, b| a.revision() == b.revision()) {
-            self.oracle.record(at.member, record, &ticks)?;
+            self.oracle.record(at.member, record, &clocks)?;
         }
         Ok(())
     }
 
-    /// Returns each member's tick count.
-    pub(super) fn all_ticks(&self) -> Vec<u64> {
-        self.members.iter().map(|member| member.ticks).collect()
+    /// Returns the time on each member's clock.
+    pub(super) fn all_clocks(&self) -> Vec<u64> {
+        self.members.iter().map(|member| member.own_time(self.now)).collect()
     }
 
     /// Passes the new frames in a member's tail to the oracle.
@@ -272,9 +274,9 @@ impl World {
             }
             Err(error) => return broken(Guarantee::Sound, format!("the tail of member {}: {error}", at.member)),
         };
-        let ticks = self.all_ticks();
+        let clocks = self.all_clocks();
         for frame in frames {
-            self.oracle.frame(at.member, observed.revision, &frame, &ticks)?;
+            self.oracle.frame(at.member, observed.revision, &frame, &clocks)?;
             observed = observed.after(&frame);
             let cell = frame.facts.iter().rev().find_map(|fact| match fact {
                 Fact::Members(members) => Some(members),

@@ -23,8 +23,8 @@ fn pass(lessor: &mut Lessor, ticks: u64) {
 fn a_lease_expires_after_its_ttl_and_not_before() {
     let mut lessor = leading(2);
     assert_eq!(lessor.time_to_live(A), Some((2, 1)), "as etcd, which has always spent some of it");
-    pass(&mut lessor, 11);
-    assert_eq!(lessor.time_to_live(A), Some((2, 0)), "0.9 s are left, rounded down");
+    pass(&mut lessor, 12);
+    assert_eq!(lessor.time_to_live(A), Some((2, 0)), "0.8 s are left, rounded down");
     pass(&mut lessor, 9);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
     lessor.tick();
@@ -36,7 +36,7 @@ fn a_lease_expires_after_its_ttl_and_not_before() {
 #[test]
 fn an_expiry_that_was_lost_is_proposed_again() {
     let mut lessor = leading(1);
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     assert_eq!(lessor.take_expired(RETRY), [1]);
     pass(&mut lessor, RETRY - 1);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
@@ -55,13 +55,13 @@ fn a_pending_keepalive_blocks_expiry_even_for_a_new_lease() {
     lessor.announce(A, PATIENCE);
     lessor.apply(LeaseChange::Granted(A, 1));
     lessor.announce(A, PATIENCE);
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     lessor.give_up(A);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
     assert!(matches!(lessor.renew(A), Renewal::Renewed { ttl: 1, checkpointed: false }));
     lessor.give_up(A);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     assert_eq!(lessor.take_expired(RETRY), [1]);
     assert!(lessor.announced.is_empty());
 }
@@ -69,7 +69,7 @@ fn a_pending_keepalive_blocks_expiry_even_for_a_new_lease() {
 #[test]
 fn a_keepalive_of_an_expiring_lease_learns_the_outcome_or_that_there_is_none() {
     let mut lessor = leading(1);
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     lessor.take_expired(RETRY);
     let Renewal::Expiring(mut gone) = lessor.renew(A) else { panic!("expired") };
     lessor.apply(LeaseChange::Gone(A));
@@ -77,7 +77,7 @@ fn a_keepalive_of_an_expiring_lease_learns_the_outcome_or_that_there_is_none() {
     assert!(matches!(lessor.renew(A), Renewal::Unknown));
 
     lessor.apply(LeaseChange::Granted(A, 1));
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     lessor.take_expired(RETRY);
     let Renewal::Expiring(mut gone) = lessor.renew(A) else { panic!("expired") };
     lessor.demote();
@@ -94,7 +94,7 @@ fn a_new_leader_adds_an_election_timeout() {
     let mut lessor = leading(1);
     pass(&mut lessor, 9);
     lessor.promote(10);
-    pass(&mut lessor, 20);
+    pass(&mut lessor, 21);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
     lessor.tick();
     assert_eq!(lessor.take_expired(RETRY), [1]);
@@ -142,7 +142,7 @@ fn expiries_and_checkpoints_are_proposed_in_bounded_batches() {
     for id in 2..=1200 {
         lessor.apply(LeaseChange::Granted(LeaseId(id), 1));
     }
-    pass(&mut lessor, 11);
+    pass(&mut lessor, 12);
     let counts: Vec<_> = (0..4).map(|_| lessor.take_expired(RETRY).len()).collect();
     assert_eq!(counts, [500, 500, 200, 0]);
 

@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::announced::announcing_timeout;
 use super::lane::{Lane, LaneKind};
 use super::{Inner, hex, log_history};
 use crate::backoff::Backoff;
@@ -346,6 +347,7 @@ async fn session<'a>(
     }
     let connection = channel.clone();
     let outgoing = lane.begin(link.inner.greeter.hello(link.to), config.batch_bytes_max);
+    let outgoing = announcing_timeout(outgoing, link.inner.election_timeout.get().copied());
     let mut client = PeerClient::new(channel).max_encoding_message_size(usize::MAX);
     let answer = tokio::time::timeout(config.ack_timeout.min(HELLO_TIMEOUT), client.exchange(outgoing)).await;
     let mut acks = accepted(answer.map_err(|_| Broken::Silent)??)?;

@@ -13,7 +13,7 @@ use tailwater_model::MemberId;
 use tokio::time::{Instant, Sleep};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::announced::Announcement;
+use super::announced::{Announcement, timeout_of};
 use super::{Inner, Peers, hex};
 use crate::endpoint::Received;
 use crate::metrics as names;
@@ -56,6 +56,7 @@ impl Peer for PeerService {
     async fn exchange(&self, request: Request<Streaming<PeerBatch>>) -> Result<Response<Self::ExchangeStream>, Status> {
         let remote = request.remote_addr();
         let entries = request.extensions().get::<Received>().cloned().unwrap_or_default();
+        let election_timeout = timeout_of(&request);
         let mut batches = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, batches.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
@@ -83,7 +84,7 @@ impl Peer for PeerService {
             return Err(Status::already_exists(url));
         }
         self.peers.heard_of(from, &hello.peer_urls);
-        let announcement = inner.announced.begin(hello);
+        let announcement = inner.announced.begin(hello, election_timeout);
         let received = counter!(names::RECEIVED_BYTES, "From" => hex(from));
         let failures = counter!(names::RECEIVED_FAILURES, "From" => hex(from));
         let acks = Acks {

@@ -35,7 +35,8 @@ impl ReplicaCore {
         if leads && self.applied.0 < raft.raft_log.last_index() && self.ticks < *until {
             return;
         }
-        let rank = |id: &MemberId| (self.is_active(*id), raft.prs().get(id.0).map(|peer| peer.matched));
+        let rank =
+            |id: &MemberId| (self.is_active(*id), raft.prs().get(id.0).map(|peer| peer.matched), self.preference(id.0));
         let successor = candidates.iter().copied().rev().max_by_key(rank);
         self.handover = None;
         if let Some(successor) = successor.filter(|_| leads) {

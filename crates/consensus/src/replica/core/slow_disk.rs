@@ -132,8 +132,8 @@ impl ReplicaCore {
 
     fn hand_over_if_stuck(&mut self) {
         let own = self.applied.0;
-        let applied = |id| (self.pace.applied.get(&id).copied().unwrap_or_default(), id);
-        let Some((_, follower)) = self.candidates().map(applied).max().filter(|(applied, _)| *applied > own) else {
+        let applied = |id| (self.pace.applied.get(&id).copied().unwrap_or_default(), self.preference(id), id);
+        let Some((.., follower)) = self.candidates().map(applied).max().filter(|(applied, ..)| *applied > own) else {
             self.pace.stuck = None;
             return;
         };
@@ -155,9 +155,9 @@ impl ReplicaCore {
     fn hand_over_if_behind(&mut self) {
         let raft = &self.node.raft;
         let persisted = raft.raft_log.persisted;
-        let matched = |id| (raft.prs().get(id).map_or(0, |peer| peer.matched), id);
+        let matched = |id| (raft.prs().get(id).map_or(0, |peer| peer.matched), self.preference(id), id);
         let ahead = self.candidates().map(matched).max();
-        let Some((matched, follower)) = ahead.filter(|(matched, _)| *matched > persisted) else {
+        let Some((matched, _, follower)) = ahead.filter(|(matched, ..)| *matched > persisted) else {
             self.pace.overtaken = None;
             return;
         };
