@@ -20,20 +20,30 @@ const TURNS_PER_THREAD: usize = 16;
 #[derive(Default)]
 pub(super) struct Arrivals {
     queue: Arc<Mutex<Queue>>,
-    count: u64,
 }
 
-/// Whether a connection has stopped taking turns. Clones share the flag.
+/// What a connection says about its arrival. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Arrived(Arc<AtomicBool>);
+pub(super) struct Arrived(Arc<Flags>);
+
+#[derive(Default)]
+struct Flags {
+    has_arrived: AtomicBool,
+    is_partly_served: AtomicBool,
+}
 
 impl Arrived {
     pub(super) fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.has_arrived.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.has_arrived.load(Ordering::Relaxed)
+    }
+
+    /// Says that the client has had an answer in this turn, but is still setting itself up.
+    pub(super) fn not_yet(&self) {
+        self.0.is_partly_served.store(true, Ordering::Relaxed);
     }
 }
 
@@ -45,6 +55,14 @@ struct Queue {
     left: usize,
     /// Whether a task is starting rounds.
     has_rounds: bool,
+    last_place: u64,
+}
+
+impl Queue {
+    fn place_at_end(&mut self) -> u64 {
+        self.last_place += 1;
+        self.last_place
+    }
 }
 
 impl Arrivals {
@@ -54,15 +72,21 @@ impl Arrivals {
         arrived: Arrived,
         connection: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        self.count += 1;
-        let mut arrival =
-            Arrival { queue: self.queue.clone(), number: self.count, place: self.count, is_queued: false };
+        let number = self.queue.lock().place_at_end();
+        let mut arrival = Arrival { queue: self.queue.clone(), number, place: number, is_queued: false };
         let mut connection = Box::pin(connection);
+        let mut was_served = false;
         poll_fn(move |cx| {
-            if !arrived.is_set() {
-                ready!(arrival.poll_turn(cx));
+            if arrived.is_set() {
+                return connection.as_mut().poll(cx);
             }
-            connection.as_mut().poll(cx)
+            ready!(arrival.poll_turn(cx));
+            let polled = connection.as_mut().poll(cx);
+            // A client that keeps coming back for more lets all others go first.
+            if arrived.0.is_partly_served.swap(false, Ordering::Relaxed) && std::mem::replace(&mut was_served, true) {
+                arrival.place = arrival.queue.lock().place_at_end();
+            }
+            polled
         })
     }
 }
@@ -163,16 +187,14 @@ mod tests {
     }
 
     /// Returns how often the first of 300 busy connections has run when the next one gets its turn.
-    async fn lead_of_the_first(arrives: bool) -> usize {
+    async fn lead_of_the_first(say: fn(&Arrived)) -> usize {
         let mut arrivals = Arrivals::default();
         let runs = Arc::new(Mutex::new(0));
         for number in 0..300 {
             let (arrived, runs) = (Arrived::default(), runs.clone());
             tokio::spawn(arrivals.admit(arrived.clone(), async move {
-                if arrives {
-                    arrived.set();
-                }
                 for _ in 0..1000 {
+                    say(&arrived);
                     *runs.lock() += usize::from(number == 0);
                     yield_now().await;
                 }
@@ -183,8 +205,9 @@ mod tests {
 
     #[tokio::test]
     async fn busy_connections_do_not_starve_later_ones() {
-        assert!(lead_of_the_first(true).await < 50);
-        assert!(lead_of_the_first(false).await < 350);
+        assert!(lead_of_the_first(Arrived::set).await < 50);
+        assert!(lead_of_the_first(Arrived::not_yet).await <= 3);
+        assert!(lead_of_the_first(|_| {}).await < 350);
     }
 
     #[tokio::test]
