@@ -53,7 +53,9 @@ async fn a_short_stall_ends_no_stream() {
     client.put("answered once the member forwards", 1).await.unwrap();
     gateway.put("other", 1).await.unwrap();
     watches.push(client.watch(key("k")).await);
-    watches.iter().for_each(|watch| watch.send(&create(key("second"))));
+    for watch in &watches {
+        watch.send(&create(key("second")));
+    }
     renewals.push(open_renewals(&client).await);
     join_all(renewals.iter_mut().map(renew)).await;
     recover(&mut cluster, follower).await;

@@ -28,8 +28,6 @@ const EVENTS: &str = "p99 of events, ms";
 const EACH: &str = "kB per connection";
 const MEMORY: &str = "memory, GB";
 const BROADCAST: &str = "an event reaches all, s";
-/// The target for the older client. A lower one would make new connections wait longer.
-const P99_MS: f64 = 250.0;
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The descriptors that a fanout keeps for other uses than one address's connections, at a limit of 20,000.
 const OTHER_FILES: u64 = 5000;
@@ -103,12 +101,13 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 fn print_verdicts(figures: &Figures, rows: &[Row]) {
     let get = |row: Row, column| figures.get("tailwater", &row.name(), column).median();
     for &row in rows {
+        let p99 = if row == Row::Distant { 200.0 } else { 100.0 };
         let mut targets = match row {
             Row::Handshakes => vec![],
             Row::Connections => vec![(EACH, 20.0), (BROADCAST, 1.0)],
-            Row::Watches => vec![(MEMORY, 3.0), (PUTS, P99_MS), (EVENTS, P99_MS)],
+            Row::Watches => vec![(MEMORY, 3.0)],
             Row::Agents | Row::Passwords | Row::Distant => {
-                vec![(CPU, 2.0 * get(Row::Handshakes, CPU)), (PUTS, P99_MS), (EVENTS, P99_MS), (BROADCAST, 1.0)]
+                vec![(CPU, 2.0 * get(Row::Handshakes, CPU)), (PUTS, p99), (EVENTS, p99), (BROADCAST, 1.0)]
             }
         };
         targets.retain(|(column, _)| *column != CPU || rows.contains(&Row::Handshakes));

@@ -67,7 +67,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::FollowUpAhead => 22,
         Bug::DeletesForgotten => 44,
         Bug::ResumesByKey => 21,
-        Bug::LeaseEndsEarly => 1,
+        Bug::LeaseEndsEarly => 4,
     }
 }
 

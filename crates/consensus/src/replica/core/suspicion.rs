@@ -39,7 +39,9 @@ impl ReplicaCore {
             tracing::info!(leader, "the leader has disconnected; waiting for a member with a shorter election timeout");
             // Raft ignores pre-votes while it has a leader. Answer those now, or their senders would wait for a tick.
             raft.leader_id = raft::INVALID_ID;
-            std::mem::take(&mut self.pre_votes).into_values().for_each(|request| self.step(request));
+            for request in std::mem::take(&mut self.pre_votes).into_values() {
+                self.step(request);
+            }
         } else {
             tracing::info!(leader, "the leader has disconnected; asking for an election");
             // Until this timeout has passed, raft ignores the pre-votes of the others.
