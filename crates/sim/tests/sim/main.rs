@@ -5,6 +5,7 @@ mod archives;
 mod cells;
 mod each_world;
 mod failover;
+mod locks;
 mod mirrors;
 mod moves;
 mod planted;

@@ -44,7 +44,7 @@ impl Plane for Confirms {
     }
 }
 
-pub(crate) fn config() -> GatewayConfig {
+fn config() -> GatewayConfig {
     GatewayConfig {
         cluster_id: 1,
         member_id: 1,

@@ -186,6 +186,3 @@ impl Drop for CleanUp {
         });
     }
 }
-
-#[cfg(test)]
-mod tests;

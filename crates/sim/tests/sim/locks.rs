@@ -1,26 +1,26 @@
 //! Two calls with the same lease wait behind a holder, each at a node of its own. The tests choose the order in which
 //! their reads and writes reach a real replica, which runs on the test's thread.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
+use prost::Message;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::v3electionpb::{CampaignRequest, CampaignResponse};
+use tailwater_api::v3lockpb::{LockRequest, LockResponse};
 use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::{self as plane, ConsensusStatus, Plane, Proposal, Reply};
 use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
-use tailwater_fanout::{FanoutConfig, FanoutParts};
+use tailwater_consensus::{Applied, Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
+use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
+use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, Gateway, GatewayConfig};
 use tailwater_model::{Member, MemberId};
-use tailwater_plane::{self as plane, ConsensusStatus, Plane, Proposal, Reply};
-use tailwater_state::Applied;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use self::Action::{Cancel, Step, Unlock};
-use super::*;
-use crate::Gateway;
-use crate::service::caller::Caller;
-use crate::service::gateway::tests::config;
 
 const LEASE: i64 = 7;
 
@@ -80,14 +80,61 @@ enum Action {
 struct World {
     replica: Parts,
     fanout: FanoutParts,
+    reads: Fanout,
     direct: Gateway,
     nodes: [(Arc<Frozen>, Gateway); 2],
-    calls: Vec<JoinHandle<Result<Held, Fault>>>,
+    calls: Vec<JoinHandle<Option<i64>>>,
     _dir: tempfile::TempDir,
 }
 
-fn queue_at(gateway: &Gateway) -> Queue {
-    Queue::new(&Caller::of(gateway, &http::Request::new(()).into_parts().0), b"job")
+fn config() -> GatewayConfig {
+    GatewayConfig {
+        cluster_id: 1,
+        member_id: 1,
+        request_bytes_max: 1 << 20,
+        txn_ops_max: 128,
+        request_timeout: Duration::from_secs(10),
+        election_timeout: Duration::from_secs(1),
+        slow_request: Duration::from_secs(1),
+        reported_version: "3.6.0".into(),
+        quota_bytes: 0,
+        access: AccessControl::default(),
+        json_gateway: false,
+        extensive_metrics: false,
+        auto_compaction: AutoCompaction::Off,
+        auth: AuthConfig::default(),
+    }
+}
+
+/// Returns `None` if the call fails.
+async fn unary<A: Message + Default>(node: Gateway, path: &str, request: impl Message) -> Option<A> {
+    let mut body = Vec::new();
+    tailwater_api::grpc::put_prefix(&mut body, request.encoded_len());
+    request.encode(&mut body).unwrap();
+    let call = http::Request::post(path).version(http::Version::HTTP_2).header("content-type", "application/grpc");
+    let response = Box::pin(node.serve(call.body(body.into()).unwrap())).await;
+    let framed = response.into_body().collect().await.unwrap().to_bytes();
+    Some(A::decode(framed.get(5..)?).unwrap())
+}
+
+#[derive(Clone, Copy)]
+enum Purpose {
+    Lock,
+    Campaign,
+}
+
+/// Returns a revision at which the granted key existed.
+async fn acquire(node: Gateway, purpose: Purpose) -> Option<i64> {
+    Some(match purpose {
+        Purpose::Lock => {
+            let request = LockRequest { name: "job".into(), lease: LEASE };
+            unary::<LockResponse>(node, "/v3lockpb.Lock/Lock", request).await?.header?.revision
+        }
+        Purpose::Campaign => {
+            let request = CampaignRequest { name: "job".into(), lease: LEASE, value: "value".into() };
+            unary::<CampaignResponse>(node, "/v3electionpb.Election/Campaign", request).await?.leader?.rev
+        }
+    })
 }
 
 fn step(replica: &mut Parts) {
@@ -118,10 +165,10 @@ impl World {
         let planes = [(); 2].map(|()| Arc::new(Frozen { replica: consensus.clone(), waiting: Mutex::default() }));
         let nodes = planes.map(|plane| (plane.clone(), node(plane)));
         let mut world =
-            Self { replica, fanout, direct: node(Arc::new(consensus)), nodes, calls: Vec::new(), _dir: dir };
+            Self { replica, fanout, direct: node(Arc::new(consensus)), reads, nodes, calls: Vec::new(), _dir: dir };
         world.settle().await;
         let _: pb::LeaseGrantResponse =
-            world.call(Method::LeaseGrant, pb::LeaseGrantRequest { id: LEASE, ttl: 60 }).await;
+            world.call("/etcdserverpb.Lease/LeaseGrant", pb::LeaseGrantRequest { id: LEASE, ttl: 60 }).await;
         world
     }
 
@@ -136,31 +183,29 @@ impl World {
         }
     }
 
-    async fn call<A: prost::Message + Default + 'static>(
-        &mut self,
-        method: Method,
-        request: impl prost::Message + 'static,
-    ) -> A {
-        let caller = queue_at(&self.direct).caller;
-        let call = tokio::spawn(async move { caller.unary(method, &request).await });
+    async fn call<A: Message + Default + 'static>(&mut self, path: &'static str, request: impl Message + 'static) -> A {
+        let call = tokio::spawn(unary(self.direct.clone(), path, request));
         self.settle().await;
         call.await.unwrap().unwrap()
     }
 
-    async fn txn(&mut self, success: Vec<pb::RequestOp>) -> pb::TxnResponse {
-        self.call(Method::Txn, pb::TxnRequest { success, ..Default::default() }).await
+    async fn delete(&mut self, key: &'static str) {
+        let request = pb::DeleteRangeRequest { key: key.into(), ..Default::default() };
+        self.call::<pb::DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", request).await;
     }
 
     /// Returns the create revision of the calls' key.
     async fn key(&mut self) -> Option<i64> {
-        let done = self.txn(vec![range(pb::RangeRequest { key: "job/7".into(), ..Default::default() })]).await;
-        found(&done, 0).map(|key| key.create_revision)
+        let request = pb::RangeRequest { key: "job/7".into(), ..Default::default() };
+        let found: pb::RangeResponse = self.call("/etcdserverpb.KV/Range", request).await;
+        found.kvs.first().map(|key| key.create_revision)
     }
 
-    async fn begin(&mut self, purpose: &Purpose) {
-        self.txn(vec![delete(b"job/7"), put(b"job/holder", b"", 0)]).await;
-        let call = |node| tokio::spawn(Waiter::new(queue_at(node), LEASE, purpose.clone()).acquire());
-        self.calls = self.nodes.iter().map(|(_, node)| call(node)).collect();
+    async fn begin(&mut self, purpose: Purpose) {
+        self.delete("job/7").await;
+        let holder = pb::PutRequest { key: "job/holder".into(), ..Default::default() };
+        self.call::<pb::PutResponse>("/etcdserverpb.KV/Put", holder).await;
+        self.calls = self.nodes.iter().map(|(_, node)| tokio::spawn(acquire(node.clone(), purpose))).collect();
         self.settle().await;
     }
 
@@ -168,7 +213,7 @@ impl World {
         match action {
             Step(call) => self.nodes[call].0.waiting.lock().pop().unwrap().send(()).unwrap(),
             Cancel(call) => self.calls[call].abort(),
-            Unlock => drop(self.txn(vec![delete(b"job/holder")]).await),
+            Unlock => self.delete("job/holder").await,
         }
         self.settle().await;
     }
@@ -191,15 +236,15 @@ impl World {
         }
     }
 
-    /// Returns the create revision with which a call has succeeded.
+    /// Returns the result of [`acquire`].
     async fn held(&mut self, call: usize) -> Option<i64> {
         assert!(self.calls[call].is_finished());
-        Some((&mut self.calls[call]).await.ok()?.ok()?.create_revision)
+        (&mut self.calls[call]).await.ok()?
     }
 }
 
 fn purposes() -> [Purpose; 2] {
-    [Purpose::Lock, Purpose::Campaign(b"value".to_vec())]
+    [Purpose::Lock, Purpose::Campaign]
 }
 
 #[tokio::test(start_paused = true)]
@@ -209,7 +254,7 @@ async fn a_key_that_was_granted_stays_in_every_order() {
         let mut untried = vec![Vec::new()];
         let mut granted_beside_a_clean_up = 0;
         while let Some(mut order) = untried.pop() {
-            world.begin(&purpose).await;
+            world.begin(purpose).await;
             for action in &order {
                 world.act(*action).await;
             }
@@ -224,7 +269,7 @@ async fn a_key_that_was_granted_stays_in_every_order() {
             }
             let key = world.key().await;
             for held in [world.held(0).await, world.held(1).await].into_iter().flatten() {
-                assert_eq!(Some(held), key, "{order:?}");
+                assert!(key.is_some_and(|created| created <= held), "{order:?}");
                 granted_beside_a_clean_up += usize::from(order.contains(&Cancel(0)));
             }
         }
@@ -237,11 +282,12 @@ async fn an_abandoned_call_costs_the_repeated_one_neither_its_place_nor_the_lock
     let mut world = World::new().await;
     for purpose in purposes() {
         for arrived in [&[Step(0), Step(1)][..], &[Step(1)]] {
-            world.begin(&purpose).await;
+            world.begin(purpose).await;
             world.play(arrived).await;
             let place = world.key().await.unwrap();
             world.play(&[Cancel(0), Step(0), Unlock, Step(1)]).await;
-            assert_eq!(world.held(1).await, Some(place), "{arrived:?}");
+            assert!(world.held(1).await.is_some(), "{arrived:?}");
+            assert_eq!(world.key().await, Some(place), "{arrived:?}");
         }
     }
 }
@@ -251,7 +297,7 @@ async fn the_key_leaves_the_queue_once_both_calls_are_abandoned() {
     let mut world = World::new().await;
     for purpose in purposes() {
         for arrived in [&[][..], &[Unlock], &[Step(0)], &[Step(0), Step(1)], &[Step(1), Step(0)]] {
-            world.begin(&purpose).await;
+            world.begin(purpose).await;
             world.play(arrived).await;
             world.play(&[Cancel(0), Cancel(1), Step(0), Step(1)]).await;
             assert_eq!(world.key().await, None, "{arrived:?}");
@@ -263,9 +309,9 @@ async fn the_key_leaves_the_queue_once_both_calls_are_abandoned() {
 async fn a_call_whose_key_was_deleted_fails_even_if_the_key_is_back() {
     let mut world = World::new().await;
     for purpose in purposes() {
-        world.begin(&purpose).await;
+        world.begin(purpose).await;
         world.play(&[Step(0)]).await;
-        world.txn(vec![delete(b"job/7")]).await;
+        world.delete("job/7").await;
         world.play(&[Step(1), Unlock, Step(0), Step(1)]).await;
         assert_eq!([world.held(0).await.is_some(), world.held(1).await.is_some()], [false, true]);
     }
@@ -274,10 +320,10 @@ async fn a_call_whose_key_was_deleted_fails_even_if_the_key_is_back() {
 #[tokio::test(start_paused = true)]
 async fn a_call_outlives_its_watch_unless_the_node_drains() {
     let mut world = World::new().await;
-    world.begin(&Purpose::Lock).await;
+    world.begin(Purpose::Lock).await;
     world.play(&[Step(0), Step(1)]).await;
     world.nodes[0].1.drain();
-    world.direct.fanout().end_streams();
+    world.reads.end_streams();
     world.settle().await;
     assert_eq!(world.held(0).await, None);
     world.play(&[Step(0), Unlock, Step(1)]).await;
