@@ -53,7 +53,7 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::NoClaim => 2,
         CellsBug::LeasesForgotten => 2,
         CellsBug::UsersForgotten => 2,
-        CellsBug::SentTwice => 1,
+        CellsBug::SentTwice => 4,
         CellsBug::QuietForgotten => 1,
         CellsBug::SwapNeedsToken => 2,
         CellsBug::PollingUntold => 4,

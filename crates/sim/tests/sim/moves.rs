@@ -57,14 +57,14 @@ fn assert_passes_case(case: &str, stored: u64, count: fn(&MovesReport) -> u64) {
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
         MovesBug::NoFloor => 35,
-        MovesBug::CountOnly => 16,
+        MovesBug::CountOnly => 94,
         MovesBug::LowSeal => 20,
         MovesBug::LowBoundary => 2,
         MovesBug::EarlyDigest => 11,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
         MovesBug::LateTable => 26,
-        MovesBug::CountOfCells => 100,
+        MovesBug::CountOfCells => 65,
         MovesBug::LostSwitch => 24,
         MovesBug::NoAllowance => 8,
     }
