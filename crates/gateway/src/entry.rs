@@ -18,7 +18,7 @@ use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::Method;
 use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
 use crate::wire::position::POSITION_MIN;
-use crate::wire::request_id::TAKES_IDS;
+use crate::wire::request_id::{self, TAKES_IDS};
 use crate::wire::routing_header::ROUTING_HEADER;
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::UNREADY;
@@ -55,6 +55,9 @@ impl Gateway {
         let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
         let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
         let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
+        if is_forwarded && let Err(fault) = request_id::accept(&mut head, self.name_key()) {
+            return refusal(&fault);
+        }
         if !is_from_node && head.extensions.get::<Step>().is_some() {
             return refusal(&Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
         }
@@ -62,7 +65,7 @@ impl Gateway {
             let mut response = Box::pin(self.call_here(origin, method, &head, Input::Unread(body))).await;
             node_header::tell(response.headers_mut(), self.config().member_id);
             if self.write_plane().settler().is_some() {
-                response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static("true"));
+                response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
             }
             return response;
         }

@@ -30,7 +30,7 @@ use tailwater_api::grpc;
 use tailwater_api::tenants::{Activity, NodeActivity};
 use tailwater_fanout::SocketShare;
 use tailwater_model::{ForwardingSecret, KeyRange};
-use tailwater_plane::settling::{KnownLog, RequestIds};
+use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
@@ -48,6 +48,7 @@ use crate::wire::routing_header::ROUTING_HEADER;
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 
+mod attempts;
 mod batcher;
 mod body;
 mod cells;
@@ -56,6 +57,7 @@ mod connections;
 mod expected;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
+mod health;
 mod identify;
 pub(crate) mod member_list;
 mod position_checks;
@@ -74,16 +76,18 @@ mod vacancy;
 mod wanted;
 mod watch;
 
+use attempts::Attempts;
 use body::ForwardedBody;
 pub use cells::Cells;
 pub(crate) use cells::WeakCells;
 use channel::Memory;
 pub use expected::ExpectedCell;
+use health::Health;
 pub use replica::ReplicaInfo;
-use replica::{Call, Replica};
+use replica::{Call, Replica, Simulated};
 use unanswered::Retry;
 
-/// Maximum number of replicas to try for one call.
+/// Maximum number of attempts for one call. One that has sent nothing doesn't count.
 const ATTEMPTS_MAX: usize = 3;
 /// How long an update waits for its probes, if another replica can serve calls in the meantime.
 const PROBES_WITHIN: Duration = Duration::from_millis(250);
@@ -146,6 +150,9 @@ impl Forwarder {
     pub fn new(message_bytes_max: usize, tls: Option<ClientTls>) -> Self {
         for state in ["known", "ready"] {
             gauge!(REPLICAS, "state" => state).increment(0.0);
+        }
+        for outcome in OUTCOME_LABELS {
+            counter!(SETTLED_WRITES, "outcome" => outcome).increment(0);
         }
         Self::with(message_bytes_max, tls, Memory::default(), true)
     }
@@ -213,7 +220,8 @@ impl Forwarder {
     }
 
     fn wrong_addresses(&self) -> Vec<String> {
-        self.shared.replicas.read().iter().filter_map(|replica| replica.probe()?.wrong_address()).collect()
+        let wrong_address = |replica: &Arc<Replica>| replica.probe()?.with(|health| health.wrong_address());
+        self.shared.replicas.read().iter().filter_map(wrong_address).collect()
     }
 
     /// Replaces the list of replicas. Replicas that remain keep their connections, and calls in progress on removed
@@ -223,9 +231,7 @@ impl Forwarder {
         for (info, replica) in found.iter().zip(&replicas) {
             let Some(replica) = replica else { continue };
             replica.refresh(info);
-            if let Some(probe) = replica.probe() {
-                probe.mark_reachable();
-            }
+            replica.tell(Health::assume_reached);
         }
         self.publish(replicas);
     }
@@ -243,7 +249,7 @@ impl Forwarder {
             let Some(replica) = replica else { continue };
             replica.sign_names_with(secret);
             replica.refresh(info);
-            if info.is_ready && replica.probe().is_some_and(|probe| probe.is_due()) {
+            if info.is_ready && replica.is_probe_due() {
                 probes.push(runtime.spawn(Arc::clone(replica).run_probe()));
             }
         }
@@ -261,8 +267,7 @@ impl Forwarder {
     /// Checks in the background whether the known replicas can still be reached.
     pub fn probe_again(&self, runtime: &Handle) {
         for replica in self.shared.replicas.read().iter() {
-            let Some(probe) = replica.probe() else { continue };
-            probe.make_due();
+            replica.tell(Health::on_doubt);
             runtime.spawn(Arc::clone(replica).run_probe());
         }
     }
@@ -271,9 +276,10 @@ impl Forwarder {
     fn replicas_for<'a>(&self, found: impl Iterator<Item = &'a ReplicaInfo>) -> Vec<Option<Arc<Replica>>> {
         let mut known: HashMap<_, _> = self.shared.replicas.read().iter().map(|old| (old.key(), old.clone())).collect();
         let replica_for = |info: &ReplicaInfo| {
-            let old = known.remove(&(info.id, info.url.clone(), info.ranges.clone()));
             let Shared { tls, memory, expected, .. } = &*self.shared;
-            let new = || Replica::new(info, tls.as_ref(), memory, expected).map(Arc::new);
+            let urls = expected.load().as_ref().map_or(vec![info.url.clone()], |cell| cell.urls_of(info).to_vec());
+            let old = known.remove(&(info.id, urls.clone(), info.ranges.clone()));
+            let new = || Replica::new(info, urls, tls.as_ref(), memory, expected).map(Arc::new);
             let replica = old.or_else(|| new().inspect(|replica| self.watch_for_silence(replica)));
             if replica.is_none() {
                 tracing::warn!(url = info.url, "a replica advertises an unusable URL");
@@ -302,7 +308,8 @@ impl Forwarder {
         self.add(Arc::new(Replica::served(id, Box::new(serve), None)));
     }
 
-    /// Like [`Forwarder::add_served`], for the simulator. `spawn` runs the tasks of batches and shared watches.
+    /// Like [`Forwarder::add_served`], for the simulator. `spawn` runs the tasks of probes, batches and shared watches.
+    /// While `is_listening` is false, no connection can be opened.
     #[doc(hidden)]
     pub fn add_simulated(
         &self,
@@ -310,11 +317,21 @@ impl Forwarder {
         secret: &ForwardingSecret,
         serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static,
         spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static,
+        is_listening: impl Fn() -> bool + Send + Sync + 'static,
     ) {
-        let replica = Arc::new(Replica::served(id, Box::new(serve), Some(Box::new(spawn))));
+        let simulated = Simulated { spawn: Box::new(spawn), is_listening: Box::new(is_listening) };
+        let replica = Arc::new(Replica::served(id, Box::new(serve), Some(simulated)));
         self.watch_for_silence(&replica);
         replica.sign_names_with(secret);
         self.add(replica);
+    }
+
+    /// Starts the probes that are due, as a round of discovery does. For the simulator.
+    #[doc(hidden)]
+    pub fn probe_simulated(&self) {
+        for replica in self.shared.replicas.read().iter().filter(|replica| replica.is_probe_due()) {
+            replica.spawn(Arc::clone(replica).run_probe());
+        }
     }
 
     fn add(&self, replica: Arc<Replica>) {
@@ -334,8 +351,8 @@ impl Forwarder {
     pub fn connection_problem(&self) -> Option<String> {
         // Discovery also finds this process, which refuses its own probe while it is starting.
         let is_other = |replica: &&Arc<Replica>| self.shared.here.get().is_none_or(|here| here.id() != replica.id());
-        let problem =
-            self.shared.replicas.read().iter().filter(is_other).find_map(|replica| replica.probe()?.problem())?;
+        let problem = |replica: &Arc<Replica>| replica.probe()?.with(|health| health.problem());
+        let problem = self.shared.replicas.read().iter().filter(is_other).find_map(problem)?;
         (!self.has_replica()).then(|| format!("tailwater: {problem}"))
     }
 
@@ -447,26 +464,15 @@ impl Forwarder {
         ranges: &[KeyRange],
         open_at: impl Fn(Arc<Replica>) -> F,
     ) -> Result<S, Fault> {
-        let mut asked = Vec::new();
-        let mut again = None;
+        let mut attempts = Attempts::new(self, ranges, Vec::new());
         let mut last = no_replica();
-        while asked.len() < ATTEMPTS_MAX {
-            let mut chosen = self.pick(ranges, &asked).or(again.take());
-            if chosen.is_none() {
-                chosen = self.await_replica(ranges, &asked).await;
-            }
-            let Some(replica) = chosen else { break };
-            asked.push(replica.id());
+        while let Some(replica) = attempts.next().await {
             let retry;
             (last, retry) = match open_at(replica.clone()).await {
                 Ok(stream) => return Ok(stream),
                 Err(failed) => failed,
             };
-            match retry {
-                Retry::Nowhere => break,
-                Retry::Elsewhere | Retry::Later => {}
-                Retry::Anywhere => again = Some(replica),
-            }
+            attempts.on_failure(replica, retry);
         }
         Err(last)
     }
@@ -485,7 +491,7 @@ impl Forwarder {
         let count = replicas.len();
         let rotated = (0..count).map(|at| &replicas[(at + turn) % count]);
         let others = rotated.filter(|replica| own.is_none_or(|here| here.id() != replica.id()));
-        others.filter(is_fit).min_by_key(|replica| (replica.is_suspect(), replica.is_member(), replica.load())).cloned()
+        others.filter(is_fit).min_by_key(|replica| (replica.rank(), replica.is_member(), replica.load())).cloned()
     }
 
     /// Builds the forwarded request: the client's headers and body, plus the minimum position for the response.

@@ -9,7 +9,13 @@ use tailwater_api::write::{RequestId, command::Command};
 use tailwater_model::{HistoryId, MemberId, Position, Term};
 use tailwater_state::Applied;
 
+use crate::route::Next;
 use crate::{Proposal, Reply};
+
+/// Counter, label outcome: writes whose answer was lost, by what this node has found out. See [`label_of`].
+pub const SETTLED_WRITES: &str = "tailwater_write_settled_total";
+/// All values of that label.
+pub const OUTCOME_LABELS: [&str; 3] = ["applied", "no_effect", "unknown"];
 
 /// The part of a write plane that handles request IDs.
 pub trait Settler: Send + Sync {
@@ -70,6 +76,17 @@ impl RequestIds {
             history: log.history.0,
             position: log.position.0,
         }
+    }
+}
+
+/// Returns the label for what has followed a write's last [`Step::Settle`](crate::route::Step::Settle).
+#[must_use]
+pub fn label_of<T>(next: &Next<T>) -> &'static str {
+    let [applied, no_effect, unknown] = OUTCOME_LABELS;
+    match next {
+        Next::Done(_) => applied,
+        Next::Now => no_effect,
+        Next::Later | Next::Unknown => unknown,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Worlds of two to four cells behind one endpoint.
 //!
 //! The members (raft, the state machine, the event log and a fanout) run production code. So does the whole gateway,
-//! down to the encoded gRPC messages, including batches and shared watches. Every member routes calls, as do two
-//! stateless gateways. The network is simulated, as is leader and replica discovery.
+//! down to the encoded gRPC messages, including batches, shared watches and probes. Every member routes calls, as do
+//! two stateless gateways. The network is simulated, as is leader and replica discovery.
 //!
 //! A world has three phases. In the *storm*, nodes crash, pause, lag and are cut off, links lose responses, and streams
 //! end. In some worlds, the last cell is added during this phase. Next, one cell stays unavailable, and requests that

@@ -264,8 +264,13 @@ impl Cells {
     pub fn replica_urls(&self, name: &str, count_max: usize) -> Vec<String> {
         let others = self.shared.others.borrow();
         let Some((_, forwarder)) = others.iter().find(|(cell, _)| cell.name == name) else { return Vec::new() };
-        let mut replicas: Vec<_> =
-            forwarder.shared.replicas.read().iter().map(|replica| (!replica.is_ready(), replica.key().1)).collect();
+        let mut replicas: Vec<_> = forwarder
+            .shared
+            .replicas
+            .read()
+            .iter()
+            .map(|replica| (!replica.is_ready(), replica.url().to_owned()))
+            .collect();
         replicas.sort();
         replicas.into_iter().take(count_max).map(|(_, url)| url).collect()
     }

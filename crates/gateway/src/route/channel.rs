@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::incoming::Incoming;
 use super::batcher::Batcher;
 use super::identify;
-use super::probe::Probe;
+use super::probe::{Dialed, Probe};
 use super::socket::{Wire, batched, keep_alive};
 use super::unanswered::Unanswered;
 use crate::wire::call::{call_of, with_prefix};
@@ -65,6 +65,8 @@ pub(super) type Memory = Arc<OnceLock<SocketShare>>;
 pub(super) struct Connection {
     sender: Arc<SendRequest<Bytes>>,
     shared: Arc<Shared>,
+    /// The index of the replica's URL that it leads to.
+    url: usize,
 }
 
 /// State shared between a connection's calls and the task that drives it.
@@ -110,16 +112,16 @@ enum Cause {
 }
 
 impl Connection {
-    pub(super) async fn dial(origin: Uri, probe: Arc<Probe>, memory: Memory) -> io::Result<Self> {
-        let stream = probe.dial().await?;
+    pub(super) async fn dial(probe: Arc<Probe>, memory: Memory) -> io::Result<Self> {
+        let Dialed { stream, origin, url } = probe.dial().await?;
         keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
         let suspected = Arc::clone(&probe);
-        let open =
-            Self::open(stream, origin, memory, move || suspected.mark_suspect()).await.map_err(io::Error::other)?;
+        let open = Self::open(stream, origin, memory, move || suspected.on_timeout()).await;
+        let open = Self { url, ..open.map_err(io::Error::other)? };
         // A replica that is stopping closes new connections. So wait for its reply to the first ping before sending any
         // calls: a write that hasn't been sent yet can still go to another replica.
         let greeted = timeout(GREETING_MAX, open.shared.greeted.notified());
-        let (_, is_verified) = tokio::join!(greeted, probe.verify(identify::ask(&open)));
+        let (_, is_verified) = tokio::join!(greeted, probe.verify(url, identify::ask(&open)));
         if is_verified && open.is_open() { Ok(open) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
     }
 
@@ -172,7 +174,7 @@ impl Connection {
             drop(connection);
             watched.greeted.notify_one();
         });
-        Ok(Self { sender, shared })
+        Ok(Self { sender, shared, url: 0 })
     }
 
     /// Whether new calls can be started. False once the connection is broken or the replica has sent GOAWAY.
@@ -180,6 +182,10 @@ impl Connection {
         // A new clone of the sender never has to wait.
         let ready = SendRequest::clone(&self.sender).poll_ready(&mut Context::from_waker(Waker::noop()));
         !matches!(ready, Poll::Ready(Err(_)))
+    }
+
+    pub(super) fn url(&self) -> usize {
+        self.url
     }
 
     pub(super) fn has_calls(&self) -> bool {

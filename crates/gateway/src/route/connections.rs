@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use axum::body::Body;
-use http::{Request, Response, Uri};
+use http::{Request, Response};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -42,7 +42,6 @@ pub(super) enum Purpose {
 }
 
 pub(super) struct Connections {
-    origin: Uri,
     probe: Arc<Probe>,
     memory: Memory,
     runtime: Handle,
@@ -66,9 +65,8 @@ impl Purpose {
 
 impl Connections {
     /// The connections are driven by the current runtime.
-    pub(super) fn new(origin: Uri, probe: Arc<Probe>, memory: Memory) -> Self {
+    pub(super) fn new(probe: Arc<Probe>, memory: Memory) -> Self {
         Self {
-            origin,
             probe,
             memory,
             runtime: Handle::current(),
@@ -106,17 +104,20 @@ impl Connections {
         let width = if matches!(purpose, Purpose::Batches | Purpose::SharedWatches) { *BUSY_POOLS } else { POOLS };
         let pool = &self.pools[purpose as usize][turn % width];
         let mut pool = Arc::clone(pool).lock_owned().await;
-        if let Some(taken) = pool.last().filter(|newest| newest.is_open()).and_then(&take) {
+        // A connection to a URL that has failed only finishes its calls.
+        let url = self.probe.url_index();
+        let is_usable = |connection: &Connection| connection.url() == url && connection.is_open();
+        if let Some(taken) = pool.last().filter(|newest| is_usable(newest)).and_then(&take) {
             return Ok(taken);
         }
-        pool.retain(Connection::is_open);
+        pool.retain(is_usable);
         if let Some(taken) = pool.iter().find_map(&take) {
             return Ok(taken);
         }
         if pool.len() >= POOL_CONNECTIONS_MAX {
             return Err(Unanswered::NoRoom);
         }
-        let opening = Connection::dial(self.origin.clone(), Arc::clone(&self.probe), Arc::clone(&self.memory));
+        let opening = Connection::dial(Arc::clone(&self.probe), Arc::clone(&self.memory));
         // The attempt continues if this call is cancelled. Otherwise clients with short deadlines would never get a
         // connection.
         let attempt = self.runtime.spawn(async move {

@@ -1,7 +1,7 @@
 //! One replica that calls may be forwarded to.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
-use tailwater_tls::{ClientTls, Target};
+use tailwater_tls::ClientTls;
 use tokio::sync::Notify;
 use tokio::sync::futures::{Notified, OwnedNotified};
 use tokio::time::Instant;
@@ -22,9 +22,10 @@ use tokio::time::Instant;
 use super::batcher::{Batcher, Outcome};
 use super::channel::{Memory, Pace, health_check};
 use super::connections::{Connections, Purpose};
+use super::health::{Health, Rank, Refusal};
 use super::identify::reason;
 use super::position_checks::PositionChecks;
-use super::probe::{Expected, Probe};
+use super::probe::{Address, Expected, Probe};
 use super::unanswered::Unanswered;
 use super::watch::Groups;
 use crate::Gateway;
@@ -35,7 +36,7 @@ use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
 use crate::wire::node_header;
 use crate::wire::origin::Origin;
-use crate::wire::request_id::TAKES_IDS;
+use crate::wire::request_id::TakesIds;
 use crate::wire::verdict::Verdict;
 
 /// What a gateway knows about a replica.
@@ -56,7 +57,14 @@ pub struct ReplicaInfo {
 }
 
 type Serve = Box<dyn Fn(Request<Body>) -> Answering + Send + Sync>;
-type Spawn = Box<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>;
+
+/// What a simulated replica has, besides a function that serves its calls.
+pub(super) struct Simulated {
+    /// Runs the tasks of probes, batches and shared watches.
+    pub(super) spawn: Box<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
+    /// Whether a connection could be opened now.
+    pub(super) is_listening: Box<dyn Fn() -> bool + Send + Sync>,
+}
 
 /// How a replica is reached.
 enum Link {
@@ -64,33 +72,32 @@ enum Link {
     Here(Gateway),
     /// A remote replica, with our connections to it.
     Remote(Arc<Connections>),
-    /// A replica that is reached through a function call rather than over the network. It is always ready. Batches and
-    /// shared watches require `spawn`.
-    Served { serve: Arc<Serve>, spawn: Option<Spawn>, batcher: Arc<Batcher> },
+    /// A replica that is reached through a function call rather than over the network. Unless it is simulated, it is
+    /// always ready, and has neither batches nor shared watches.
+    Served { serve: Arc<Serve>, simulated: Option<Simulated>, batcher: Arc<Batcher> },
 }
 
 /// A replica and the connections to it.
 pub(super) struct Replica {
     id: u64,
-    url: String,
+    /// The client URLs that the replica advertises.
+    urls: Vec<String>,
     ranges: Vec<KeyRange>,
     scope: Scope,
     link: Link,
-    /// Only set for a remote replica.
+    /// Only set for a remote or simulated replica.
     probe: Option<Arc<Probe>>,
     /// `None` if the replica runs an older release.
     name_key: ArcSwapOption<NameKey>,
     /// Ensures that a missing `name_key` is only logged once.
     too_old: Once,
     is_member: AtomicBool,
-    is_ready: AtomicBool,
     unready: Arc<Notify>,
     renewals_moved: Arc<Notify>,
     /// See [`super::silence`].
-    is_silent: AtomicBool,
     silent: Notify,
-    /// Whether the replica has said that it handles request IDs.
-    takes_ids: AtomicBool,
+    /// The [`TakesIds`] that the replica has announced.
+    takes_ids: AtomicU8,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -126,19 +133,25 @@ impl Drop for ActiveCall {
 }
 
 impl Replica {
-    /// Creates a replica that connects on first use. Returns `None` if the URL is unusable.
+    /// Creates a replica that connects on first use. Returns `None` if none of its URLs is usable.
     pub(super) fn new(
         info: &ReplicaInfo,
+        urls: Vec<String>,
         tls: Option<&ClientTls>,
         memory: &Memory,
         expected: &Expected,
     ) -> Option<Self> {
-        let target = Target::of(&info.url)?;
-        let origin: Uri = target.origin().parse().ok()?;
-        let probe = Arc::new(Probe::new(info, target, tls.cloned(), expected.clone()));
-        let link = Link::Remote(Arc::new(Connections::new(origin, probe.clone(), memory.clone())));
+        let mut in_order = urls.clone();
+        // A URL that others advertise too, such as one of localhost, is the least likely to lead to this replica.
+        in_order.sort_by_key(|url| expected.load().as_ref().is_some_and(|cell| cell.is_shared(url)));
+        let addresses: Vec<_> = in_order.iter().filter_map(|url| Address::of(url)).collect();
+        if addresses.is_empty() {
+            return None;
+        }
+        let probe = Arc::new(Probe::new(info.id, addresses, tls.cloned(), expected.clone()));
+        let link = Link::Remote(Arc::new(Connections::new(probe.clone(), memory.clone())));
         Some(Self {
-            url: info.url.clone(),
+            urls,
             ranges: info.ranges.clone(),
             probe: Some(probe),
             groups: Some(Arc::default()),
@@ -153,23 +166,30 @@ impl Replica {
     }
 
     /// Creates a replica that holds all keys and is reached by calling `serve`.
-    pub(super) fn served(id: u64, serve: Serve, spawn: Option<Spawn>) -> Self {
-        // The simulator's replicas are members of this release.
-        let is_simulated = spawn.is_some();
-        let groups = is_simulated.then(Arc::default);
-        let link = Link::Served { serve: Arc::new(serve), spawn, batcher: Arc::default() };
+    pub(super) fn served(id: u64, serve: Serve, simulated: Option<Simulated>) -> Self {
+        let is_simulated = simulated.is_some();
+        let link = Link::Served { serve: Arc::new(serve), simulated, batcher: Arc::default() };
+        let replica = Self::without_url(id, Scope::default(), link);
+        if !is_simulated {
+            return replica;
+        }
+        // The simulator's replicas are members of this release, and begin as if they had passed a probe.
+        let probe = Probe::new(id, Vec::new(), None, Expected::default());
+        probe.with(|health| health.on_discovery(true));
+        probe.with(Health::assume_reached);
         Self {
-            groups,
-            is_member: is_simulated.into(),
-            takes_ids: is_simulated.into(),
-            ..Self::without_url(id, Scope::default(), link)
+            probe: Some(Arc::new(probe)),
+            groups: Some(Arc::default()),
+            is_member: true.into(),
+            takes_ids: AtomicU8::new(TakesIds::Everywhere as u8),
+            ..replica
         }
     }
 
     fn without_url(id: u64, scope: Scope, link: Link) -> Self {
         Self {
             id,
-            url: String::new(),
+            urls: Vec::new(),
             ranges: scope.ranges().to_vec(),
             scope,
             link,
@@ -180,11 +200,9 @@ impl Replica {
             position_checks: PositionChecks::default(),
             unready: Arc::default(),
             renewals_moved: Arc::default(),
-            is_silent: AtomicBool::new(false),
             silent: Notify::new(),
-            takes_ids: AtomicBool::new(false),
+            takes_ids: AtomicU8::new(TakesIds::Nowhere as u8),
             is_member: AtomicBool::new(false),
-            is_ready: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             active: Arc::default(),
         }
@@ -206,10 +224,20 @@ impl Replica {
         let old = self.name_key.swap(NameKey::new(secret).map(Arc::new));
         if old.is_some_and(|old| old.secret != *secret) {
             // The replica has restarted, perhaps with different TLS files or as an older release.
-            self.takes_ids.store(false, Ordering::Relaxed);
-            if let Some(probe) = &self.probe {
-                probe.make_due();
-            }
+            self.takes_ids.store(TakesIds::Nowhere as u8, Ordering::Relaxed);
+            self.tell(Health::on_restart);
+        }
+    }
+
+    /// Returns what proves to the replica that a header comes from a node.
+    pub(super) fn proof(&self) -> Option<HeaderValue> {
+        self.name_key.load().as_ref().map(|key| key.proof.clone())
+    }
+
+    /// Gives the replica's [`Health`] an input, if it has one.
+    pub(super) fn tell(&self, input: impl FnOnce(&mut Health)) {
+        if let Some(probe) = &self.probe {
+            probe.with(input);
         }
     }
 
@@ -222,7 +250,7 @@ impl Replica {
             Some(key) => key.sign(headers),
             None if needs_signature(headers) => self.too_old.call_once(|| {
                 tracing::warn!(
-                    url = self.url,
+                    url = self.url(),
                     "a replica is too old to accept certificate-authenticated users; upgrade it"
                 );
             }),
@@ -233,11 +261,8 @@ impl Replica {
     /// Updates the properties that can change.
     pub(super) fn refresh(&self, info: &ReplicaInfo) {
         self.is_member.store(info.is_member, Ordering::Relaxed);
-        self.is_ready.store(info.is_ready, Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
-        if let Some(probe) = &self.probe {
-            probe.on_update();
-        }
+        self.tell(|health| health.on_discovery(info.is_ready));
         if let Link::Remote(connections) = &self.link {
             connections.close_spare();
         }
@@ -261,18 +286,10 @@ impl Replica {
         Arc::clone(&self.renewals_moved).notified_owned()
     }
 
-    pub(super) fn set_silent(&self, is_silent: bool) {
-        if !self.is_silent.swap(is_silent, Ordering::Relaxed) && is_silent {
-            tracing::warn!(url = self.url, "a replica has gone silent; moving its calls to other replicas");
-        }
-        if is_silent {
-            self.silent.notify_waiters();
-            self.end_streams();
-        }
-    }
-
-    pub(super) fn is_silent(&self) -> bool {
-        self.is_silent.load(Ordering::Relaxed)
+    /// Makes all calls that can go on elsewhere leave this replica, which is silent.
+    pub(super) fn move_calls(&self) {
+        self.silent.notify_waiters();
+        self.end_streams();
     }
 
     /// Resolves when the replica is found silent while another one is ready.
@@ -300,8 +317,9 @@ impl Replica {
         self.active.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn takes_ids(&self) -> bool {
-        self.takes_ids.load(Ordering::Relaxed)
+    pub(super) fn takes_ids(&self) -> TakesIds {
+        let all = [TakesIds::Nowhere, TakesIds::InBatches, TakesIds::Everywhere];
+        all[usize::from(self.takes_ids.load(Ordering::Relaxed))]
     }
 
     /// Empty means all keys.
@@ -315,14 +333,14 @@ impl Replica {
         Arc::clone(&self.unready).notified_owned()
     }
 
-    /// Whether the replica is silent, or a connection to it has recently broken or timed out.
-    pub(super) fn is_suspect(&self) -> bool {
-        self.is_silent() || self.probe().is_some_and(|probe| probe.is_suspect())
+    /// The key that identifies a replica across updates.
+    pub(super) fn key(&self) -> (u64, Vec<String>, Vec<KeyRange>) {
+        (self.id, self.urls.clone(), self.ranges.clone())
     }
 
-    /// The key that identifies a replica across updates.
-    pub(super) fn key(&self) -> (u64, String, Vec<KeyRange>) {
-        (self.id, self.url.clone(), self.ranges.clone())
+    /// The client URL in use.
+    pub(super) fn url(&self) -> &str {
+        self.probe.as_ref().map_or("", |probe| probe.url())
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -333,21 +351,31 @@ impl Replica {
         self.is_member.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_ready(&self) -> bool {
-        match &self.link {
-            Link::Here(gateway) => gateway.unready().is_none() && !gateway.stall().is_on(),
-            Link::Served { .. } => true,
-            Link::Remote(_) => self.is_ready.load(Ordering::Relaxed) && self.probe().is_some_and(|it| it.is_usable()),
+    pub(super) fn rank(&self) -> Rank {
+        match (&self.probe, &self.link) {
+            (Some(probe), _) => probe.rank(),
+            (None, Link::Here(gateway)) if gateway.unready().is_some() || gateway.stall().is_on() => Rank::Unusable,
+            (None, _) => Rank::Usable,
         }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.rank() < Rank::Unusable
+    }
+
+    pub(super) fn is_probe_due(&self) -> bool {
+        self.probe.as_ref().is_some_and(|probe| probe.with(|health| health.is_probe_due()))
     }
 
     /// Checks whether calls get through to the replica. Not cancel safe.
     pub(super) async fn run_probe(self: Arc<Self>) {
-        let (Some(probe), Link::Remote(connections)) = (&self.probe, &self.link) else { return };
-        probe.run(self.check_health()).await;
-        if probe.problem().is_some() {
-            connections.retire_batches();
-        }
+        let Some(probe) = &self.probe else { return };
+        let on_failure = || {
+            if let Link::Remote(connections) = &self.link {
+                connections.retire_batches();
+            }
+        };
+        probe.run(|| self.check_health(), on_failure).await;
     }
 
     /// Returns whether the replica reports that it is serving, or why the check failed.
@@ -361,10 +389,10 @@ impl Replica {
         if !response.status().is_success() {
             return Err(format!("a proxy answered with HTTP {}", response.status()));
         }
-        let takes_ids = response.headers().contains_key(TAKES_IDS);
+        let takes_ids = TakesIds::told(response.headers());
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
         let health = health.map_err(|fault| format!("a health check failed with {:?}", fault.status().1))?;
-        self.takes_ids.store(takes_ids, Ordering::Relaxed);
+        self.takes_ids.store(takes_ids as u8, Ordering::Relaxed);
         if let Some(probe) = &self.probe {
             probe.on_answer();
         }
@@ -374,7 +402,7 @@ impl Replica {
     /// Spawns a background task for this replica.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         match &self.link {
-            Link::Served { spawn: Some(spawn), .. } => spawn(Box::pin(task)),
+            Link::Served { simulated: Some(simulated), .. } => (simulated.spawn)(Box::pin(task)),
             _ => drop(tokio::spawn(task)),
         }
     }
@@ -420,6 +448,7 @@ impl Replica {
                 believe_name(&mut head);
                 Ok(Box::pin(gateway.call_forwarded(Origin::named(&head.headers), method, head, body)).await)
             }
+            Link::Served { simulated: Some(it), .. } if !(it.is_listening)() => Err(Unanswered::Unsent),
             Link::Served { serve, .. } => {
                 self.mark_forwarded(&mut head.headers);
                 Ok(serve(Request::from_parts(head, body)).await)
@@ -443,7 +472,7 @@ impl Replica {
         mut headers: HeaderMap,
         message: &[u8],
     ) -> Option<Result<Call, Unanswered>> {
-        if matches!(self.link, Link::Here(_) | Link::Served { spawn: None, .. }) {
+        if matches!(self.link, Link::Here(_) | Link::Served { simulated: None, .. }) {
             return None;
         }
         let guard = ActiveCall::begin(&self.active);
@@ -455,6 +484,7 @@ impl Replica {
     async fn send_batched(&self, kind: u8, headers: &HeaderMap, message: &[u8]) -> Outcome {
         let outcome = match &self.link {
             Link::Here(_) => return Ok(None),
+            Link::Served { simulated: Some(it), .. } if !(it.is_listening)() => return Err(Unanswered::Unsent),
             Link::Served { serve, batcher, .. } => {
                 let Some(queued) = batcher.enqueue(kind, headers, message) else { return Ok(None) };
                 if queued.must_open {
@@ -488,11 +518,11 @@ impl Replica {
         });
         let Some(probe) = &self.probe else { return call };
         match &call {
-            Ok(call) if call.verdict == Verdict::Unready => probe.mark_refused(),
-            Ok(call) if call.verdict == Verdict::AuditFails => probe.mark_audit_fails(),
+            Ok(call) if call.verdict == Verdict::Unready => probe.with(|it| it.on_refusal(Refusal::Unready)),
+            Ok(call) if call.verdict == Verdict::AuditFails => probe.with(|it| it.on_refusal(Refusal::AuditFails)),
             Ok(_) => probe.on_answer(),
-            Err(Unanswered::Unsent) => probe.mark_unreachable(),
-            Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.mark_lost_call(),
+            Err(Unanswered::Unsent) => probe.with(Health::on_unsent_call),
+            Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.with(Health::on_lost_call),
             Err(Unanswered::Late | Unanswered::BrokenOff | Unanswered::NotTaken | Unanswered::NoRoom) => {}
         }
         call

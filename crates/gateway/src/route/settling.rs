@@ -6,44 +6,25 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use http::HeaderMap;
+use metrics::counter;
 use tailwater_api::write::RequestId;
 use tailwater_model::MemberId;
-use tailwater_plane::settling::KnownLog;
+use tailwater_plane::ProposeError;
+use tailwater_plane::route::{Next, Outcome, Route, Step};
+use tailwater_plane::settling::{KnownLog, SETTLED_WRITES, label_of};
 use tokio::sync::futures::Notified;
 
-use super::replica::{Call, Replica};
-use super::unanswered::Unanswered;
-use super::{ATTEMPTS_MAX, Forwarder};
-use crate::wire::answers::status_of;
+use super::Forwarder;
+use super::attempts::Attempts;
+use super::replica::Replica;
+use super::unanswered::{Retry, Unanswered, outcome_of};
+use super::unary::{Answer, Unary};
 use crate::wire::batch::{SETTLE, WITH_ID};
 use crate::wire::position::MAY_REFUSE;
-use crate::wire::request_id;
-use crate::wire::status::Fault;
-use crate::wire::verdict::Verdict;
+use crate::wire::request_id::{self, TakesIds};
 
-/// `None` means that nothing was sent, because the call can't be batched.
-type Attempt = Option<Result<Call, Unanswered>>;
-
-/// A write that fits into a batch.
-pub(super) struct Write<'a> {
-    pub(super) id: RequestId,
-    pub(super) kind: u8,
-    pub(super) headers: &'a (dyn Fn() -> HeaderMap + Sync),
-    pub(super) message: &'a [u8],
-}
-
-impl Write<'_> {
-    async fn send(&self, replica: &Replica, flag: u8) -> Attempt {
-        let mut headers = (self.headers)();
-        request_id::put(&mut headers, self.id);
-        if flag == SETTLE {
-            // No replica makes progress before the next leader is elected.
-            headers.remove(MAY_REFUSE);
-        }
-        replica.call_batched(self.kind | flag, headers, self.message).await
-    }
-}
+/// The answer for the client if the call ends here, and whether it does.
+type Ended = (Answer, Next<()>);
 
 impl Forwarder {
     /// Lets writes to the leader have request IDs. Call this after each update of the replicas.
@@ -51,81 +32,112 @@ impl Forwarder {
     pub fn set_log(&self, log: Option<KnownLog>) {
         *self.shared.log.lock() = log;
     }
+}
 
+impl Unary<'_> {
     pub(super) fn new_id(&self, leader: &Replica) -> Option<RequestId> {
-        let mut log = self.shared.log.lock().filter(|_| leader.takes_ids())?;
-        let answered = self.shared.answered.place();
+        let shared = &self.forwarder.shared;
+        let mut log = shared.log.lock().filter(|_| self.may_have_id_at(leader))?;
+        let answered = shared.answered.place();
         if (answered.history, answered.term) == (log.history, log.term) {
             log.position = log.position.max(answered.position);
         }
-        Some(self.shared.request_ids.next(MemberId(leader.id()), log))
+        Some(shared.request_ids.next(MemberId(leader.id()), log))
     }
 
-    /// Sends a write to the leader. If its answer is lost, returns that of a replica that has settled it.
-    pub(super) async fn write_with_id(&self, leader: &Replica, write: &Write<'_>) -> Attempt {
-        let deposed = self.shared.deposed.notified();
-        let mut sending = pin!(write.send(leader, WITH_ID));
+    fn may_have_id_at(&self, replica: &Replica) -> bool {
+        replica.takes_ids() >= if self.kind.is_some() { TakesIds::InBatches } else { TakesIds::Everywhere }
+    }
+
+    /// Sends the write to the leader, and settles it if its answer is lost. Returns `None` if nothing was sent, because
+    /// the leader takes IDs only in batches, and the batch is full.
+    pub(super) async fn write_with_id(&self, leader: &Replica, id: RequestId, route: &mut Route) -> Option<Ended> {
+        let deposed = self.forwarder.shared.deposed.notified();
+        let mut sending = pin!(self.send_with_id(leader, id, WITH_ID));
         let answer = tokio::select! {
             biased;
             answer = &mut sending => answer?,
-            () = leader.found_silent() => Box::pin(self.settle_meanwhile(write, sending, deposed)).await?,
+            () = leader.found_silent() => return Box::pin(self.settle_meanwhile(id, route, sending, deposed)).await,
         };
-        if is_unknown(&answer)
-            && let Some(settled) = Box::pin(self.settle(write)).await
-        {
-            return Some(Ok(settled));
+        let next = route.on_outcome(outcome_of(Step::SendWithId(id), &answer, false));
+        if route.has_effects() {
+            return Some((answer, next));
         }
-        Some(answer)
+        Some(Box::pin(self.settle(id, route)).await.unwrap_or((answer, Next::Unknown)))
     }
 
     /// Settles a write whose silent leader may still answer.
     async fn settle_meanwhile(
         &self,
-        write: &Write<'_>,
-        sending: Pin<&mut impl Future<Output = Attempt>>,
+        id: RequestId,
+        route: &mut Route,
+        sending: Pin<&mut impl Future<Output = Option<Answer>>>,
         deposed: Notified<'_>,
-    ) -> Attempt {
+    ) -> Option<Ended> {
+        route.on_outcome::<()>(Outcome::Failed(ProposeError::LeaderChanged));
         let settling = async {
-            let settled = self.settle(write).await;
+            let settled = self.settle(id, route).await;
             if settled.is_none() {
                 deposed.await;
             }
-            settled.ok_or(Unanswered::Unreached)
+            settled.unwrap_or((Err(Unanswered::Unreached), Next::Unknown))
         };
-        tokio::select! {
+        let late = tokio::select! {
             biased;
-            answer = sending => answer,
-            settled = settling => Some(settled),
-        }
+            late = sending => late.unwrap_or(Err(Unanswered::NotTaken)),
+            settled = settling => return Some(settled),
+        };
+        Some(match outcome_of(Step::SendWithId(id), &late, false) {
+            Outcome::Failed(ProposeError::LeaderChanged) => {
+                self.settle(id, route).await.unwrap_or((late, Next::Unknown))
+            }
+            outcome => (late, route.on_late_outcome(outcome)),
+        })
     }
 
-    /// Returns the write's answer, or one with [`Verdict::NoEffect`]. Any other answer says nothing about the write.
-    async fn settle(&self, write: &Write<'_>) -> Option<Call> {
-        let is_unfit = |replica: &&Arc<Replica>| !replica.takes_ids() || replica.id() == write.id.leader;
-        let mut excluded: Vec<_> = self.shared.replicas.read().iter().filter(is_unfit).map(|it| it.id()).collect();
-        for _ in 0..ATTEMPTS_MAX {
-            let replica = self.pick(&[], &excluded)?;
-            excluded.push(replica.id());
-            let asking = async { write.send(&replica, SETTLE).await.unwrap_or(Err(Unanswered::NoRoom)) };
-            match replica.unless_silent(pin!(asking)).await {
-                Ok(call) if call.verdict == Verdict::NoEffect || error_of(&call).is_none() => return Some(call),
-                Ok(Call { verdict: Verdict::Final, .. }) | Err(Unanswered::Late) => return None,
-                _ => {}
+    /// Asks other replicas what became of the write. Returns `None` if that stays unknown.
+    async fn settle(&self, id: RequestId, route: &mut Route) -> Option<Ended> {
+        let is_unfit = |replica: &&Arc<Replica>| !self.may_have_id_at(replica) || replica.id() == id.leader;
+        let unfit = self.forwarder.shared.replicas.read().iter().filter(is_unfit).map(|it| it.id()).collect();
+        let mut attempts = Attempts::new(self.forwarder, &[], unfit);
+        let mut settled = None;
+        while let Some(replica) = attempts.next().await {
+            let asking = async { self.send_with_id(&replica, id, SETTLE).await.unwrap_or(Err(Unanswered::NoRoom)) };
+            let answer = replica.unless_silent(pin!(asking)).await;
+            match route.on_outcome(outcome_of(Step::Settle(id), &answer, false)) {
+                Next::Later => attempts.on_failure(replica, Retry::of(&answer)),
+                Next::Unknown => break,
+                next @ (Next::Done(_) | Next::Now) => {
+                    settled = Some((answer, next));
+                    break;
+                }
             }
         }
-        None
+        let next = settled.as_ref().map_or(&Next::Unknown, |(_, next)| next);
+        counter!(SETTLED_WRITES, "outcome" => label_of(next)).increment(1);
+        settled
     }
-}
 
-/// Whether the write may have been applied, and its client still waits.
-fn is_unknown(answer: &Result<Call, Unanswered>) -> bool {
-    match answer {
-        Ok(call) if call.verdict == Verdict::Elsewhere => true,
-        Ok(call) => error_of(call).is_some_and(|fault| fault.status() == Fault::LeaderChanged.status()),
-        Err(why) => matches!(why, Unanswered::BrokenOff | Unanswered::FailedByProxy(_) | Unanswered::Unreached),
+    /// `flag` says what the replica does with the ID. Returns `None` if nothing was sent, because the replica hasn't
+    /// announced that it takes such a call.
+    async fn send_with_id(&self, replica: &Replica, id: RequestId, flag: u8) -> Option<Answer> {
+        let headers = || {
+            let mut headers = self.headers();
+            request_id::put(&mut headers, id);
+            if flag == SETTLE {
+                // No replica makes progress before the next leader is elected.
+                headers.remove(MAY_REFUSE);
+            }
+            headers
+        };
+        if let Some(kind) = self.kind.filter(|_| replica.takes_ids() >= TakesIds::InBatches)
+            && let Some(answer) = replica.call_batched(kind | flag, headers(), self.message).await
+        {
+            return Some(answer);
+        }
+        let proof = replica.proof().filter(|_| replica.takes_ids() == TakesIds::Everywhere)?;
+        let mut headers = headers();
+        headers.insert(if flag == SETTLE { request_id::TO_SETTLE } else { request_id::TO_PROPOSE }, proof);
+        Some(Box::pin(self.send_alone(replica, headers, request_id::frame(self.message))).await)
     }
-}
-
-fn error_of(call: &Call) -> Option<Fault> {
-    status_of(call.response.headers())?.err()
 }

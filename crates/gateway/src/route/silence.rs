@@ -1,22 +1,17 @@
 //! Leaves a replica that has gone silent, long before its connections time out.
 //!
-//! While calls are open and nothing arrives from a replica, it gets a health check. It is silent if that brings no byte
-//! either. Any byte counts, so a slow link or a replica that waits for an election isn't left.
+//! While calls are open and nothing arrives from a replica, it gets a health check. [`Health`] decides when, and whether
+//! the replica is silent.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tailwater_model::KeyRange;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use super::health::{CHECK_STEP, Health, QUIET_MAX, Rank, Traffic};
 use super::{Forwarder, Replica, Shared};
-
-/// How long a replica may send nothing before it is checked.
-const QUIET_MAX: Duration = Duration::from_millis(750);
-/// A check gets this many steps. They are timed one by one, so that a pause of this process uses up only one.
-const CHECK_STEPS: usize = 3;
-const CHECK_STEP: Duration = Duration::from_millis(250);
 
 impl Forwarder {
     /// Watches a new replica for as long as anything refers to it.
@@ -36,9 +31,8 @@ impl Forwarder {
     fn has_substitute_for(&self, replica: &Replica) -> bool {
         let all = [KeyRange::all()];
         let ranges = if replica.ranges().is_empty() { &all } else { replica.ranges() };
-        let is_fit = |other: &Arc<Replica>| {
-            other.id() != replica.id() && other.is_ready() && !other.is_silent() && other.covers(ranges)
-        };
+        let is_fit =
+            |other: &Arc<Replica>| other.id() != replica.id() && other.rank() < Rank::Silent && other.covers(ranges);
         self.shared.replicas.read().iter().any(is_fit)
     }
 }
@@ -46,21 +40,24 @@ impl Forwarder {
 /// Checks a replica if that is due. Returns the time until the next look, or `None` if the replica is gone.
 async fn look(shared: &Weak<Shared>, replica: &Weak<Replica>) -> Option<Duration> {
     let (forwarder, replica) = (Forwarder { shared: shared.upgrade()? }, replica.upgrade()?);
-    if !replica.has_calls() || !forwarder.has_substitute_for(&replica) {
-        return Some(QUIET_MAX);
+    let probe = replica.probe()?;
+    let can_leave = replica.has_calls() && forwarder.has_substitute_for(&replica);
+    let traffic = can_leave.then(|| Traffic { heard_at: replica.heard_at() });
+    if let Some(pause) = probe.with(|health| health.time_until_check(traffic)) {
+        return Some(pause);
     }
-    if let Some(left) = replica.heard_at().and_then(|heard| QUIET_MAX.checked_sub(heard.elapsed())) {
-        return Some(left);
-    }
-    let asked = Instant::now();
     let mut check = pin!(replica.check_health());
-    let mut steps = 0;
-    while timeout(CHECK_STEP, &mut check).await.is_err() && replica.heard_at() < Some(asked) {
-        steps += 1;
-        if steps >= CHECK_STEPS && forwarder.has_substitute_for(&replica) {
-            replica.set_silent(true);
+    let mut is_logged = false;
+    while timeout(CHECK_STEP, &mut check).await.is_err() {
+        let (heard_at, has_substitute) = (replica.heard_at(), forwarder.has_substitute_for(&replica));
+        let Some(must_move) = probe.with(|health| health.on_check_step(heard_at, has_substitute)) else { break };
+        if must_move {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(url = probe.url(), "a replica has gone silent; moving its calls to other replicas");
+            }
+            replica.move_calls();
         }
     }
-    replica.set_silent(false);
+    probe.with(Health::on_check_end);
     Some(QUIET_MAX)
 }

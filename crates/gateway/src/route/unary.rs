@@ -1,31 +1,45 @@
-//! Chooses the replica for a single-request call, and decides when to try another.
+//! Forwards a call with a single request.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use tailwater_plane::ProposeError;
+use tailwater_plane::route::{Next, Repeat, Route, Step};
 
+use super::attempts::Attempts;
 use super::connections::Purpose;
-use super::replica::Replica;
-use super::settling::Write;
-use super::unanswered::{Retry, Unanswered};
+use super::health::Rank;
+use super::replica::{Call, Replica};
+use super::unanswered::{Retry, Unanswered, outcome_of};
 use super::wanted::Wanted;
-use super::{ATTEMPTS_MAX, Forwarder, no_replica};
+use super::{Forwarder, no_replica};
 use crate::wire::batch;
 use crate::wire::call::{post, with_prefix};
 use crate::wire::methods::Method;
 use crate::wire::position::MAY_REFUSE;
+use crate::wire::request_id::TakesIds;
 use crate::wire::routing_header::ROUTING_HEADER;
 use crate::wire::status::Fault;
 
-/// The number of retries, and the pause between them, while waiting to learn a restarted replica's new secret.
-const RESENDS_MAX: usize = 30;
-const RESEND_PAUSE: Duration = Duration::from_millis(100);
+/// How an attempt has ended.
+pub(super) type Answer = Result<Call, Unanswered>;
+
+/// A call on its way to a replica.
+pub(super) struct Unary<'a> {
+    pub(super) forwarder: &'a Forwarder,
+    pub(super) method: Method,
+    pub(super) message: &'a Bytes,
+    /// The call's kind in a batch, if it fits into one.
+    pub(super) kind: Option<u8>,
+    headers: &'a HeaderMap,
+    routing_header: Option<HeaderValue>,
+    /// Whether a replica that is behind may refuse the current attempt.
+    may_refuse: bool,
+}
 
 impl Forwarder {
     /// Sets the current leader, if any. Call this after each update of the replicas.
@@ -39,15 +53,14 @@ impl Forwarder {
 
     /// Returns the last known leader, if it accepts calls. If that member is no longer the leader, it forwards the
     /// writes. Always returns `None` on a node with a fanout, because such a node has its own stream to the leader.
-    fn leader(&self) -> Option<Arc<Replica>> {
+    pub(super) fn leader(&self) -> Option<Arc<Replica>> {
         let id = self.shared.leader.load(Ordering::Relaxed);
-        let is_it = |replica: &&Arc<Replica>| {
-            replica.id() == id && replica.is_member() && replica.is_ready() && !replica.is_suspect()
-        };
+        let is_it =
+            |replica: &&Arc<Replica>| replica.id() == id && replica.is_member() && replica.rank() == Rank::Usable;
         self.shared.replicas.read().iter().find(is_it).filter(|_| self.shared.here.get().is_none()).cloned()
     }
 
-    /// Forwards a call with a single request. [`Retry`] decides whether it is sent more than once.
+    /// Forwards a call with a single request. A [`Route`] decides whether it is sent more than once.
     pub(super) async fn forward_message(
         &self,
         method: Method,
@@ -58,66 +71,85 @@ impl Forwarder {
         let is_read = wanted.is_read || method.is_repeatable();
         let is_batched = wanted.is_small && message.len() <= batch::MESSAGE_BYTES_MAX;
         let kind = batch::kind_of(method, is_read).filter(|_| is_batched);
-        let is_for_leader = if wanted.is_small { !is_read } else { method.is_for_leader() };
-        let mut leader = if is_for_leader { self.leader() } else { None };
-        let mut asked = Vec::new();
-        let mut resends = 0;
-        let mut again = None;
+        let mut call = Unary { forwarder: self, method, message, kind, headers, routing_header, may_refuse: false };
+        let is_about_a_lease = matches!(method, Method::LeaseGrant | Method::LeaseRevoke);
+        let repeat = match (is_read, wanted.is_small || is_about_a_lease) {
+            (true, _) => Repeat::Harmless,
+            (false, true) => Repeat::OnProof,
+            (false, false) => Repeat::Never,
+        };
+        // An older leader would get a lease's call without an ID, while another replica's router gives it one.
+        let is_for = |leader: &Arc<Replica>| match repeat {
+            Repeat::OnProof => !is_about_a_lease || leader.takes_ids() == TakesIds::Everywhere,
+            Repeat::Harmless | Repeat::Never => method.is_for_leader(),
+        };
+        let may_be_for_leader = repeat == Repeat::OnProof || method.is_for_leader();
+        let mut route = Route::new(repeat);
+        let mut attempts = Attempts::new(self, &wanted.ranges, Vec::new());
         let mut last = None;
-        while asked.len() < ATTEMPTS_MAX {
-            let deposed = leader.as_ref().map(|_| self.shared.deposed.notified());
-            let id = leader.as_ref().filter(|_| kind.is_some()).and_then(|leader| self.new_id(leader));
-            let mut chosen = leader.take().or_else(|| self.pick(&wanted.ranges, &asked)).or(again.take());
-            if chosen.is_none() {
-                chosen = Box::pin(self.await_replica(&wanted.ranges, &asked)).await;
-            }
+        loop {
+            let leader = may_be_for_leader.then(|| attempts.leader()).flatten().filter(is_for);
+            let is_leader = leader.is_some();
+            let chosen = if is_leader { leader } else { attempts.next().await };
             let Some(replica) = chosen else { break };
-            asked.push(replica.id());
             // The last attempt waits, in case all replicas are behind.
-            let has_next = asked.len() < ATTEMPTS_MAX;
-            let may_refuse = has_next && method.waits_only_before_effects() && self.shared.replicas.read().len() > 1;
-            let headers = || {
-                let mut headers = self.headers(headers);
-                headers.extend(routing_header.clone().map(|routing_header| (ROUTING_HEADER, routing_header)));
-                headers.extend(may_refuse.then_some((MAY_REFUSE, HeaderValue::from_static("1"))));
-                headers
+            let has_next = attempts.has_next();
+            call.may_refuse = has_next && method.waits_only_before_effects() && self.shared.replicas.read().len() > 1;
+            let with_id = match route.step(|| is_leader.then(|| call.new_id(&replica)).flatten()) {
+                Step::SendWithId(id) => call.write_with_id(&replica, id, &mut route).await,
+                Step::Send | Step::Settle(_) => None,
             };
-            let settled = match id.zip(kind) {
-                Some((id, kind)) => self.write_with_id(&replica, &Write { id, kind, headers: &headers, message }).await,
-                None => None,
-            };
-            let answer = {
-                let calling = pin!(async {
-                    if let Some(kind) = kind
-                        && let Some(answer) = replica.call_batched(kind, headers(), message).await
-                    {
-                        return answer;
-                    }
-                    let request = post(method.path(), headers(), with_prefix(message).into());
-                    Box::pin(replica.call(method, Purpose::of_request(message.len()), request)).await
-                });
-                last.insert(match (settled, deposed) {
-                    (Some(answer), _) => answer,
-                    (None, _) if is_read && has_next => replica.unless_silent(calling).await,
-                    (None, Some(deposed)) => tokio::select! {
+            let (answer, next) = if let Some(ended) = with_id {
+                ended
+            } else {
+                let step = route.step(|| None);
+                let sending = pin!(call.send(&replica));
+                let answer = if is_read && has_next {
+                    replica.unless_silent(sending).await
+                } else if is_leader {
+                    let deposed = self.shared.deposed.notified();
+                    tokio::select! {
                         biased;
-                        answer = calling => answer,
+                        answer = sending => answer,
                         () = deposed => return Err(ProposeError::LeaderChanged.into()),
-                    },
-                    (None, None) => calling.await,
-                })
+                    }
+                } else {
+                    sending.await
+                };
+                let next = route.on_outcome(outcome_of(step, &answer, is_read));
+                (answer, next)
             };
-            match Retry::after(answer.as_ref().map(|call| call.verdict).map_err(|why| *why), is_read) {
-                Retry::Later if resends < RESENDS_MAX => {
-                    resends += 1;
-                    asked.pop();
-                    Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
-                }
-                Retry::Nowhere => break,
-                Retry::Elsewhere | Retry::Later => {}
-                Retry::Anywhere => again = Some(replica),
+            let answer = last.insert(answer);
+            match next {
+                Next::Done(_) | Next::Unknown => break,
+                Next::Now | Next::Later => attempts.on_failure(replica, Retry::of(answer)),
             }
         }
         last.ok_or_else(no_replica)?.map(|call| self.deliver(call)).map_err(Unanswered::fault)
+    }
+}
+
+impl Unary<'_> {
+    pub(super) fn headers(&self) -> HeaderMap {
+        let mut headers = self.forwarder.headers(self.headers);
+        headers.extend(self.routing_header.clone().map(|routing_header| (ROUTING_HEADER, routing_header)));
+        headers.extend(self.may_refuse.then_some((MAY_REFUSE, HeaderValue::from_static("1"))));
+        headers
+    }
+
+    /// Sends the call without a request ID.
+    async fn send(&self, replica: &Replica) -> Answer {
+        if let Some(kind) = self.kind
+            && let Some(answer) = replica.call_batched(kind, self.headers(), self.message).await
+        {
+            return answer;
+        }
+        Box::pin(self.send_alone(replica, self.headers(), with_prefix(self.message))).await
+    }
+
+    /// Sends the framed request on a stream of its own.
+    pub(super) async fn send_alone(&self, replica: &Replica, headers: HeaderMap, framed: Bytes) -> Answer {
+        let request = post(self.method.path(), headers, framed.into());
+        replica.call(self.method, Purpose::of_request(self.message.len()), request).await
     }
 }

@@ -28,6 +28,7 @@ use crate::wire::marks::KNOWS_FORWARDER;
 use crate::wire::methods::{Kind, Method};
 use crate::wire::origin::{JsonCertificate, Origin, Via};
 use crate::wire::position::{POSITION_MIN, Place};
+use crate::wire::request_id;
 use crate::wire::routing_header;
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, UNREADY};
@@ -162,7 +163,8 @@ impl Gateway {
                 return Ok(Answer::Stream(Box::new(KeepAliveCall::open(self.clone(), credentials.clone(), body))));
             }
             Input::Unread(body) => {
-                (grpc::collect_unary(body, self.config().message_bytes_max()).await?, Decoded::Nothing)
+                let message = grpc::collect_unary(body, self.config().message_bytes_max()).await?;
+                (request_id::unframe(head, message), Decoded::Nothing)
             }
             Input::Read(message, request) => (message, request),
         };

@@ -40,9 +40,13 @@ impl NameKey {
     }
 
     pub(crate) fn is_from_node(&self, headers: &HeaderMap) -> bool {
+        headers::find(headers, &PROXIED).is_some_and(|shown| self.is_proof(shown))
+    }
+
+    pub(crate) fn is_proof(&self, shown: &HeaderValue) -> bool {
         // Comparing the values as single integers takes constant time.
         let number = |value: &HeaderValue| value.as_bytes().try_into().ok().map(u128::from_ne_bytes);
-        headers::find(headers, &PROXIED).and_then(number).is_some_and(|shown| Some(shown) == number(&self.proof))
+        number(shown).is_some_and(|shown| Some(shown) == number(&self.proof))
     }
 
     /// Signs the name that [`name_client`] added to the headers.

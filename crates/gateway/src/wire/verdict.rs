@@ -77,11 +77,6 @@ impl Verdict {
             _ => Self::Final,
         }
     }
-
-    /// Whether another replica might be able to serve a call that this replica refused.
-    pub(crate) fn is_about_the_replica(self) -> bool {
-        matches!(self, Self::Unready | Self::AuditFails | Self::BadSignature | Self::OtherCell | Self::Elsewhere)
-    }
 }
 
 #[cfg(test)]

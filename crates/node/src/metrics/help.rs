@@ -168,6 +168,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_write_routed_batches_total", "Batches of requests forwarded to a remote leader"),
     ("tailwater_write_routed_pending", "Forwarded requests waiting for the leader's response"),
     ("tailwater_write_routed_requests_total", "Requests forwarded to a remote leader"),
+    ("tailwater_write_settled_total", "Writes whose answer was lost with the leader, by what became of them"),
     ("tailwater_write_stream_breaks_total", "Streams to the leader that broke with requests in flight"),
     ("tailwater_writes_throttled", "Whether garbage on disk makes this member slow writes down while it leads, 0 or 1"),
 ];

@@ -205,6 +205,8 @@ impl Seen {
         let mut expected = ExpectedCell::default();
         expected.cluster_id = cluster_id;
         expected.histories = self.described.values().map(|node| node.reached.history).collect();
+        let nodes = self.followers.iter().chain(&self.described);
+        expected.client_urls = nodes.map(|(id, node)| (*id, node.client_urls.clone())).collect();
         expected.has_table = self.newest.as_ref().is_some_and(|(_, described)| described.cells.is_some());
         expected
     }

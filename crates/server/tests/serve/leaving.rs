@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, kill};
 use crate::support::Server;
 
 /// Returns three members, the leader first.
-fn started(cluster: &mut Cluster, flags: &[&str]) -> [Server; 3] {
+pub(crate) fn started(cluster: &mut Cluster, flags: &[&str]) -> [Server; 3] {
     let mut servers = [0, 1, 2].map(|at| cluster.start(at, flags));
     for server in &mut servers {
         server.wait_ready();

@@ -4,6 +4,7 @@ mod audit;
 mod batches;
 mod new_fanouts;
 mod rebalancing;
+mod settling;
 mod shared;
 mod tenants;
 

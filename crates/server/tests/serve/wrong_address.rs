@@ -33,6 +33,21 @@ fn nothing_goes_to_another_cluster_at_a_client_url() {
     assert_eq!([&member, &other].map(|it| it.log().contains("finished defragment")), [true, false]);
 }
 
+/// URLs are tried in sorted order, so 127.0.0.2 comes last.
+#[test]
+fn a_gateway_uses_the_client_url_that_leads_to_the_replica() {
+    let (other, closed) = (Server::start(&[]), free_port());
+    let own = format!("http://127.0.0.2:{}", free_port());
+    let member = Server::start(&[
+        &format!("--listen-client-urls={own}"),
+        &format!("--advertise-client-urls={own},{},http://127.0.0.1:{closed}", url(&other)),
+    ]);
+    let gateway = follower(&member, &["--roles=gateway"]);
+    gateway.command("put key 1").unwrap();
+    assert_eq!([&gateway, &other].map(|it| it.command("get key").unwrap()), ["key\n1\n", ""]);
+    assert!(!get(gateway.port, "/status").body.contains("answers at"));
+}
+
 #[test]
 fn a_node_never_forwards_to_itself() {
     for (kind, who) in [("--roles=gateway", "a gateway"), ("--prefixes=other", "this node itself")] {

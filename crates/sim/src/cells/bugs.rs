@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, request::Parts};
+use http::{HeaderMap, HeaderValue, Response, request::Parts};
 use prost::Message;
 use tailwater_api::cells::{ConsultResponse, Contact, LeaderRequest, LeaderResponse, Word, leader_request::Request};
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::grpc;
+use tailwater_consensus::plane::route::Step;
+use tailwater_gateway::Code;
 use tailwater_model::{CELLS_MAX, Revision};
 use tokio::time::sleep;
 
@@ -19,6 +23,9 @@ const CHECK: &str = "/grpc.health.v1.Health/Check";
 /// The request header that carries the revision floor, and the response header that carries the cell's revision.
 const ROUTING_HEADER: &str = "tailwater-cell";
 const TOLD: &str = "tailwater-revision";
+/// The request header of a question about a write outside a batch, and the response header of a refusal.
+const TO_SETTLE: &str = "tailwater-settle";
+const UNREADY: &str = "tailwater-unready";
 /// The encoded field that ends a polling client's progress request.
 const POLLING_MARK: &[u8] = &[0xb8, 0x06, 1];
 
@@ -68,6 +75,10 @@ pub enum CellsBug {
     SwapNeedsToken,
     /// A gateway doesn't tell the replica that its client is polling.
     PollingUntold,
+    /// A gateway sends a write again when its answer is lost, although no leader has settled it.
+    RepeatedWithoutProof,
+    /// A gateway never probes a replica that it has left.
+    NeverTakenBack,
 }
 
 impl CellsBug {
@@ -75,9 +86,15 @@ impl CellsBug {
     pub const OF_ACCIDENTS: [Self; 5] =
         [Self::NoPoint, Self::WordAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
 
-    /// The bugs in batches, shared watches and follow-ups.
-    pub const OF_GATEWAYS: [Self; 4] =
-        [Self::SentTwice, Self::QuietForgotten, Self::SwapNeedsToken, Self::PollingUntold];
+    /// The bugs in batches, shared watches, follow-ups, retries and probes.
+    pub const OF_GATEWAYS: [Self; 6] = [
+        Self::SentTwice,
+        Self::QuietForgotten,
+        Self::SwapNeedsToken,
+        Self::PollingUntold,
+        Self::RepeatedWithoutProof,
+        Self::NeverTakenBack,
+    ];
 
     /// The bugs in the protocol between cells.
     pub const ALL: [Self; 12] = [
@@ -121,6 +138,18 @@ impl World {
     fn spoil_contact(&self, contact: &mut Contact) {
         contact.remembered.take_if(|_| self.has(CellsBug::NoPoint));
         contact.table.take_if(|_| self.has(CellsBug::NoClaim));
+    }
+
+    /// Answers a gateway's question about a lost write with "no effect", whatever became of the write.
+    pub(super) fn answer_without_proof(&self, head: &Parts) -> Option<Response<Body>> {
+        let is_question =
+            matches!(head.extensions.get(), Some(Step::Settle(_))) || head.headers.contains_key(TO_SETTLE);
+        (self.has(CellsBug::RepeatedWithoutProof) && is_question).then(|| {
+            let mut answer = Response::new(Body::empty());
+            *answer.headers_mut() = grpc::trailers(Code::Unavailable as i32, "tailwater: the write had no effect");
+            answer.headers_mut().insert(UNREADY, HeaderValue::from_static("no-effect"));
+            answer
+        })
     }
 
     pub(super) fn spoil_head(&self, head: &mut Parts) {

@@ -13,6 +13,7 @@ use super::network::{PUT, RANGE, TXN};
 
 /// The number of keys in a group, excluding leased keys.
 const KEYS: usize = 3;
+const LARGE_BYTES: usize = 65 << 10;
 
 pub(super) fn start(world: &Arc<World>, count: usize) {
     for _ in 0..count {
@@ -56,8 +57,13 @@ impl World {
         }
     }
 
+    /// A few values are too large for a batch. Worlds with moves have a small quota, so they get none of those.
     fn any_value(&self) -> Bytes {
-        format!("v{:x}", self.random.lock().any()).into()
+        let mut value = format!("v{:x}", self.random.lock().any()).into_bytes();
+        if !self.has_moves() && self.chance(20) {
+            value.resize(LARGE_BYTES, b' ');
+        }
+        value.into()
     }
 
     /// Returns the write's revision.

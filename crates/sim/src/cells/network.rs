@@ -154,7 +154,8 @@ impl World {
             world.delay().await;
             answer.unwrap_or_else(|_| {
                 let mut refusal = Response::new(Body::empty());
-                *refusal.headers_mut() = grpc::trailers(UNAVAILABLE, "tailwater: the replica can't be reached");
+                // A gateway takes this for a lost connection, because the text is neither etcd's nor ours.
+                *refusal.headers_mut() = grpc::trailers(UNAVAILABLE, "the connection was reset");
                 refusal
             })
         })
@@ -229,6 +230,9 @@ impl Serving {
     }
 
     async fn answer(&self, mut head: Parts, mut body: Body) -> Response<Body> {
+        if let Some(answer) = self.world.answer_without_proof(&head) {
+            return answer;
+        }
         if self.is_routed && self.world.bug.is_some() {
             body = self.spoiled(&mut head, body).await;
         }

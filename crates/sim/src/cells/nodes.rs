@@ -20,10 +20,10 @@ use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Sour
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::World;
 use super::catch_up::CatchUp;
 use super::layout::Layout;
 use super::plane::SimPlane;
+use super::{CellsBug, World};
 use crate::member::listed;
 use crate::stage::Stage;
 use crate::violation::{Guarantee, broken};
@@ -259,13 +259,25 @@ fn connect(world: &Arc<World>, node: usize, forwarder: &Forwarder, cell: usize) 
     for member in world.members(cell) {
         let weak = Arc::downgrade(world);
         let world = move || weak.upgrade().expect("the world outlives its tasks");
-        let same_world = world.clone();
+        let (same_world, listening_world) = (world.clone(), world.clone());
         let serve = move |request| world().forward(member, request);
         let spawn = move |task| same_world().spawn_in(node, task);
-        forwarder.add_simulated(member as u64 + 1, &secret_of(member), serve, spawn);
+        let is_listening = move || listening_world().nodes.lock()[member].door.is_some();
+        forwarder.add_simulated(member as u64 + 1, &secret_of(member), serve, spawn, is_listening);
+    }
+    if !world.has(CellsBug::NeverTakenBack) {
+        world.spawn_in(node, probe_replicas(forwarder.clone()));
     }
     if world.members(cell).len() > 1 {
         world.spawn_in(node, discover_leader(world.clone(), forwarder.clone(), cell));
+    }
+}
+
+/// Lets a forwarder take back the replicas that it has left, as each round of discovery does.
+async fn probe_replicas(forwarder: Forwarder) {
+    loop {
+        sleep(TABLE_INTERVAL).await;
+        forwarder.probe_simulated();
     }
 }
 

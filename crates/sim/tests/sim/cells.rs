@@ -57,6 +57,8 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::QuietForgotten => 1,
         CellsBug::SwapNeedsToken => 2,
         CellsBug::PollingUntold => 4,
+        CellsBug::RepeatedWithoutProof => 2,
+        CellsBug::NeverTakenBack => 1,
     }
 }
 
@@ -68,7 +70,7 @@ fn planted_bugs_are_found() {
 }
 
 #[test]
-fn planted_bugs_of_batches_and_shared_watches_are_found() {
+fn planted_bugs_of_gateways_are_found() {
     assert_found(&CellsBug::OF_GATEWAYS, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
         run_cells(seed, Some(bug), None).unwrap().violation
     });

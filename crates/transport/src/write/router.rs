@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tailwater_api::write::{RequestId, command::Command};
-use tailwater_consensus::plane::settling::{KnownLog, RequestIds, Settled, Settler};
+use tailwater_consensus::plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled, Settler};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
 use tailwater_model::{LeaseId, MemberId, Position};
@@ -97,6 +97,9 @@ impl Router {
     pub fn with_plane(replica: Option<Arc<dyn Plane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
             metrics::counter!(name).increment(0);
+        }
+        for outcome in OUTCOME_LABELS {
+            metrics::counter!(SETTLED_WRITES, "outcome" => outcome).increment(0);
         }
         let inner = Inner {
             leader: LeaderWatch::start(replica.clone(), &handle),

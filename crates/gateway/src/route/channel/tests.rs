@@ -237,9 +237,8 @@ async fn a_connection_is_checked_only_during_calls() {
 async fn a_write_stays_unsent_if_a_stopping_replica_closes_the_new_connection() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let info = crate::route::ReplicaInfo { url: url.clone(), ..Default::default() };
-    let probe = Probe::new(&info, tailwater_tls::Target::of(&url).unwrap(), None, Arc::default());
-    let connections = Connections::new(url.parse().unwrap(), probe.into(), Memory::default());
+    let probe = Probe::new(0, vec![crate::route::probe::Address::of(&url).unwrap()], None, Arc::default());
+    let connections = Connections::new(probe.into(), Memory::default());
     let closing = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
     let (connection, _) = tokio::join!(connections.for_batches(), closing);
     assert!(matches!(connection, Err(Unanswered::Unsent)));

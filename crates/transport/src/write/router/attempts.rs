@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use metrics::counter;
 use tailwater_api::write::{RequestId, write_response};
 use tailwater_consensus::plane::route::{Next, Outcome, Route, Step};
-use tailwater_consensus::plane::settling::Settler as _;
+use tailwater_consensus::plane::settling::{SETTLED_WRITES, Settler as _, label_of};
 use tailwater_consensus::{ApplyError, ProposeError};
 use tailwater_model::MemberId;
 use tokio::sync::oneshot;
@@ -61,6 +62,9 @@ impl Inner {
                 Box::pin(self.ask_member(question, step, (leader, known), &mut attempts)).await
             };
             let mut next = attempts.route.on_outcome(outcome);
+            if matches!(step, Step::Settle(_)) && (!matches!(next, Next::Later) || Instant::now() >= deadline) {
+                counter!(SETTLED_WRITES, "outcome" => label_of(&next)).increment(1);
+            }
             if let Some(former) = attempts.former.take_if(|_| matches!(next, Next::Unknown)) {
                 next = attempts.route.on_late_outcome(Box::pin(self.hear_former(question, *former)).await);
             }
