@@ -6,7 +6,7 @@
 mod admin;
 pub(crate) mod auth;
 pub(crate) mod body;
-mod caller;
+pub(crate) mod caller;
 pub(crate) mod cell;
 pub(crate) mod compactor;
 mod election;
@@ -19,7 +19,7 @@ mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod member_tasks;
 mod members;
-mod queue;
+pub(crate) mod queue;
 pub(crate) mod range;
 mod request_ids;
 mod rpc;

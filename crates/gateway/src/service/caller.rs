@@ -3,40 +3,56 @@
 //! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
 //! forwarded in the same way.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use http::{HeaderMap, Request, header, request};
 use prost::Message;
 
 use crate::Gateway;
 use crate::wire::answers::Answers;
-use crate::wire::call::{Answering, TIMEOUT, call_of, with_prefix};
+use crate::wire::call::{Answering, HAS_LEADER, TIMEOUT, call_of, with_prefix};
 use crate::wire::methods::Method;
 use crate::wire::position::POSITION_MIN;
 use crate::wire::routing_header;
 use crate::wire::status::Fault;
 
+/// The node that makes the calls.
+pub(crate) trait Node: Send + Sync {
+    /// Serves a call as if the client had sent it.
+    fn answer(&self, call: Request<Body>) -> Answering;
+
+    /// Whether this node is stopping.
+    fn is_draining(&self) -> bool;
+}
+
 /// Makes calls on behalf of a client.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    gateway: Gateway,
+    node: Arc<dyn Node>,
     headers: HeaderMap,
     extensions: http::Extensions,
 }
 
 impl Caller {
     /// Creates a caller for the client that sent the given request.
-    pub(crate) fn of(gateway: &Gateway, head: &request::Parts) -> Self {
+    pub(crate) fn of(node: Arc<dyn Node>, head: &request::Parts) -> Self {
         let mut headers = head.headers.clone();
         // These headers describe the original call, not its client.
         for name in [header::CONTENT_LENGTH, TIMEOUT, POSITION_MIN, routing_header::ROUTING_HEADER] {
             headers.remove(name);
         }
-        Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }
+        Self { node, headers, extensions: head.extensions.clone() }
     }
 
     /// Whether this node is stopping, so that the client must go on at another one.
     pub(crate) fn is_draining(&self) -> bool {
-        self.gateway.is_draining()
+        self.node.is_draining()
+    }
+
+    /// Whether the client would rather get an error than wait without a leader.
+    pub(crate) fn requires_leader(&self) -> bool {
+        self.headers.get(HAS_LEADER).is_some_and(|value| value == "true")
     }
 
     /// Makes a unary call and waits for the response.
@@ -55,7 +71,17 @@ impl Caller {
         let mut call = call_of(method.path(), with_prefix(&request.encode_to_vec()).into());
         call.headers_mut().extend(self.headers.clone());
         *call.extensions_mut() = self.extensions.clone();
-        Answers::of(answer(self.gateway.clone(), call).await)
+        Answers::of(self.node.answer(call).await)
+    }
+}
+
+impl Node for Gateway {
+    fn answer(&self, call: Request<Body>) -> Answering {
+        answer(self.clone(), call)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.is_draining()
     }
 }
 

@@ -3,13 +3,18 @@
 //!
 //! As in etcd, the server acts as its own client here, so errors keep their message but their code becomes Unknown.
 
+use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::{KeyValue, event::EventType};
 
+use crate::service::body::Answer;
 use crate::service::caller::Caller;
+use crate::service::{election, lock};
+use crate::wire::call::decode;
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
 
+mod outage;
 mod waiter;
 mod watching;
 
@@ -18,6 +23,25 @@ pub(crate) use watching::{Watching, is_interrupted};
 
 /// TTL in seconds of the lease that is granted if the caller doesn't provide one.
 const SESSION_TTL: i64 = 60;
+
+/// Runs a method that [uses a queue](Method::uses_queue). `convert` gets the errors of the calls that it makes.
+pub(crate) async fn serve(
+    caller: &Caller,
+    method: Method,
+    message: Bytes,
+    convert: fn(Fault) -> Fault,
+) -> Result<Answer, Fault> {
+    match method {
+        Method::Campaign => Answer::message(&election::campaign(caller, decode(message)?).await.map_err(convert)?),
+        Method::Proclaim => Answer::message(&election::proclaim(caller, decode(message)?).await.map_err(convert)?),
+        Method::Leader => Answer::message(&election::leader(caller, &decode(message)?).await.map_err(convert)?),
+        Method::Observe => Ok(Answer::Stream(Box::new(election::observe(caller, &decode(message)?)))),
+        Method::Resign => Answer::message(&election::resign(caller, decode(message)?).await.map_err(convert)?),
+        Method::Lock => Answer::message(&lock::lock(caller, decode(message)?).await.map_err(convert)?),
+        Method::Unlock => Answer::message(&lock::unlock(caller, decode(message)?).await.map_err(convert)?),
+        _ => unreachable!("{method:?} uses no queue"),
+    }
+}
 
 /// Returns `lease`, or grants a new lease if it is 0.
 pub(crate) async fn session(caller: &Caller, lease: i64) -> Result<i64, Fault> {
@@ -70,8 +94,9 @@ impl Queue {
         end
     }
 
+    /// Reads for a call that waits.
     pub(crate) async fn get(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Fault> {
-        self.caller.unary(Method::Range, request).await
+        outage::repeat(&self.caller, Method::Range, request).await
     }
 
     /// Waits until all keys created at or before this revision have been deleted.

@@ -1,6 +1,7 @@
 //! Serves a call on this node: checks its metadata, runs its method, and builds the response.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -15,8 +16,10 @@ use crate::Gateway;
 use crate::service::admin::HealthWatch;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, CallBody};
+use crate::service::caller::Caller;
 use crate::service::lease::KeepAliveCall;
 use crate::service::member_tasks::named_member;
+use crate::service::queue;
 use crate::service::snapshot::{Asked, SnapshotCall};
 use crate::service::stall::{Interrupted, for_stream};
 use crate::service::tenants::{Observation, Traced};
@@ -188,7 +191,7 @@ impl Gateway {
     /// Runs one of the less common methods.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     async fn dispatch(&self, method: Method, head: &Parts, by: &Credentials, message: Bytes) -> Result<Answer, Fault> {
-        let client = || on_behalf(head, by.origin);
+        let client = || Caller::of(Arc::new(self.clone()), &on_behalf(head, by.origin));
         let member = || named_member(&head.headers);
         Ok(match method {
             Method::Range | Method::Put | Method::Txn | Method::Watch | Method::LeaseKeepAlive => {
@@ -240,13 +243,13 @@ impl Gateway {
             Method::RoleDelete => Answer::message(&self.role_delete(by, decode(message)?).await?)?,
             Method::RoleGrantPermission => Answer::message(&self.role_grant_permission(by, decode(message)?).await?)?,
             Method::RoleRevokePermission => Answer::message(&self.role_revoke_permission(by, decode(message)?).await?)?,
-            Method::Campaign => Answer::message(&self.campaign(&client(), decode(message)?).await?)?,
-            Method::Proclaim => Answer::message(&self.proclaim(&client(), decode(message)?).await?)?,
-            Method::Leader => Answer::message(&self.leader(&client(), &decode(message)?).await?)?,
-            Method::Observe => Answer::Stream(Box::new(self.observe(&client(), &decode(message)?))),
-            Method::Resign => Answer::message(&self.resign(&client(), decode(message)?).await?)?,
-            Method::Lock => Answer::message(&self.lock(&client(), decode(message)?).await?)?,
-            Method::Unlock => Answer::message(&self.unlock(&client(), decode(message)?).await?)?,
+            Method::Campaign
+            | Method::Proclaim
+            | Method::Leader
+            | Method::Observe
+            | Method::Resign
+            | Method::Lock
+            | Method::Unlock => queue::serve(&client(), method, message, queue::as_client).await?,
             Method::HealthCheck => Answer::message(&self.health_check(&decode(message)?)?)?,
             Method::HealthWatch => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),
             Method::Move => {

@@ -9,11 +9,16 @@
 //!   protects the calls that came later.
 //! * A call that didn't create the key deletes it only while an older key is in the queue. This protects the calls that
 //!   came earlier, since none of them can have succeeded yet.
+//!
+//! No branch that writes the key also reads one, because the next leader couldn't settle such a txn. A comparison tells
+//! whether the key is the first.
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use tailwater_api::etcdserverpb::request_op::Request;
+use tailwater_api::etcdserverpb::response_op::Response;
 
+use super::outage::repeat;
 use super::{Queue, delete, found, is_created_at, put, range};
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
@@ -86,14 +91,14 @@ impl Waiter {
     async fn join(&self) -> Result<Joined, Fault> {
         loop {
             let (done, clean_up) = self.write(self.create(), None).await?;
-            let existing = found(&done, 0).map(|own| own.create_revision);
-            let create_revision = existing.unwrap_or_else(|| revision_of(&done));
-            let is_known_first = found(&done, 1).is_some_and(|first| first.create_revision == create_revision);
+            let create_revision = found(&done, 0).map_or_else(|| revision_of(&done), |own| own.create_revision);
             if done.succeeded {
+                let is_known_first = is_known_first(&done);
                 return Ok(Joined { header: done.header, create_revision, is_known_first, clean_up });
             }
             let (taken, clean_up) = self.write(self.take_over(create_revision), Some(create_revision)).await?;
             if taken.succeeded {
+                let is_known_first = is_known_first(&taken);
                 let header = if is_known_first { taken.header } else { done.header };
                 return Ok(Joined { header, create_revision, is_known_first, clean_up });
             }
@@ -116,16 +121,18 @@ impl Waiter {
         pb::RangeRequest { key: self.key.clone().into(), ..Default::default() }
     }
 
-    /// Builds the txn that creates the key or reads it. As in etcd, a lock also reads the first key.
+    /// Builds the txn that creates the key or reads it.
     fn create(&self) -> pb::TxnRequest {
-        let (value, first) = match &self.purpose {
-            Purpose::Lock => (&[][..], Some(range(self.queue.first()))),
-            Purpose::Campaign(value) => (&value[..], None),
+        let value = match &self.purpose {
+            Purpose::Lock => &[][..],
+            Purpose::Campaign(value) => value,
         };
+        let is_empty =
+            pb::Compare { range_end: self.queue.prefix_end().into(), ..is_created_at(&self.queue.prefix, 0) };
         pb::TxnRequest {
             compare: vec![is_created_at(&self.key, 0)],
-            success: [put(&self.key, value, self.lease)].into_iter().chain(first.clone()).collect(),
-            failure: [range(self.own_key())].into_iter().chain(first).collect(),
+            success: self.joining(is_empty, put(&self.key, value, self.lease)),
+            failure: vec![range(self.own_key())],
         }
     }
 
@@ -140,7 +147,16 @@ impl Waiter {
             Purpose::Campaign(value) => put(&self.key, value, self.lease),
         };
         let compare = vec![is_created_at(&self.key, create_revision)];
-        pb::TxnRequest { compare, success: vec![write], failure: Vec::new() }
+        let success = self.joining(self.none_is_older(create_revision), write);
+        pb::TxnRequest { compare, success, failure: Vec::new() }
+    }
+
+    /// Builds the branch that writes the key. As in etcd, a lock that is free takes no further step.
+    fn joining(&self, is_first: pb::Compare, write: pb::RequestOp) -> Vec<pb::RequestOp> {
+        match self.purpose {
+            Purpose::Lock => vec![unless(is_first, Vec::new()), write],
+            Purpose::Campaign(_) => vec![write],
+        }
     }
 
     /// Builds the clean-up of a call that has written the key at the revision `written`.
@@ -152,22 +168,34 @@ impl Waiter {
             target_union: Some(TargetUnion::ModRevision(written)),
             ..Default::default()
         };
-        let removal = existing.map_or_else(|| delete(&self.key), |created| self.delete_unless_first(created));
+        let removal = match existing {
+            Some(created) => unless(self.none_is_older(created), vec![delete(&self.key)]),
+            None => delete(&self.key),
+        };
         pb::TxnRequest { compare: vec![is_last_write], success: vec![removal], failure: Vec::new() }
     }
 
-    fn delete_unless_first(&self, create_revision: i64) -> pb::RequestOp {
-        let none_is_older = pb::Compare {
+    fn none_is_older(&self, create_revision: i64) -> pb::Compare {
+        pb::Compare {
             result: CompareResult::Greater as i32,
             target: CompareTarget::Create as i32,
             key: self.queue.prefix.clone().into(),
             range_end: self.queue.prefix_end().into(),
             target_union: Some(TargetUnion::CreateRevision(create_revision - 1)),
-        };
-        let txn =
-            pb::TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure: vec![delete(&self.key)] };
-        pb::RequestOp { request: Some(Request::RequestTxn(txn)) }
+        }
     }
+}
+
+/// Builds a nested txn.
+fn unless(compare: pb::Compare, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
+    let txn = pb::TxnRequest { compare: vec![compare], success: Vec::new(), failure };
+    pb::RequestOp { request: Some(Request::RequestTxn(txn)) }
+}
+
+/// Whether the comparison that [`Waiter::joining`] has added holds.
+fn is_known_first(done: &pb::TxnResponse) -> bool {
+    let first = done.responses.first().and_then(|first| first.response.as_ref());
+    matches!(first, Some(Response::ResponseTxn(compared)) if compared.succeeded)
 }
 
 fn revision_of(done: &pb::TxnResponse) -> i64 {
@@ -180,7 +208,7 @@ impl Drop for CleanUp {
         let caller = self.queue.caller.clone();
         runtime.spawn(async move {
             // If this fails, the key is deleted when its lease expires or is revoked.
-            if let Err(fault) = caller.unary::<pb::TxnResponse>(Method::Txn, &txn).await {
+            if let Err(fault) = repeat::<pb::TxnResponse>(&caller, Method::Txn, &txn).await {
                 tracing::debug!(reason = fault.status().1, "failed to delete an abandoned lock or election key");
             }
         });

@@ -1,16 +1,12 @@
 //! The watch on which a Lock, Campaign or Observe call waits. It resumes when its stream ends, as a client's would.
 
-use std::time::Duration;
-
 use tailwater_api::etcdserverpb as pb;
 
+use super::outage::Outage;
 use crate::service::caller::Caller;
 use crate::wire::answers::Answers;
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
-
-/// The pause after a stream that has ended without any response, so that a lasting refusal doesn't take a whole core.
-const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A watch opened on a client's behalf.
 pub(crate) struct Watching {
@@ -18,7 +14,8 @@ pub(crate) struct Watching {
     /// The request that resumes after the last event.
     create: pb::WatchCreateRequest,
     answers: Answers,
-    has_answered: bool,
+    outage: Outage,
+    compacted: Option<i64>,
 }
 
 impl Watching {
@@ -29,13 +26,14 @@ impl Watching {
             start_revision: from,
             ..Default::default()
         };
-        Self::create(caller.clone(), create).await
+        let mut outage = Outage::default();
+        let answers = open_stream(caller, &create, &mut outage).await?;
+        Ok(Self { caller: caller.clone(), create, answers, outage, compacted: None })
     }
 
-    async fn create(caller: Caller, create: pb::WatchCreateRequest) -> Result<Self, Fault> {
-        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create.clone()));
-        let answers = caller.stream(Method::Watch, &pb::WatchRequest { request_union }).await?;
-        Ok(Self { caller, create, answers, has_answered: false })
+    /// Returns the oldest revision that can still be read, if the watch has ended as compacted.
+    pub(crate) fn compacted(&self) -> Option<i64> {
+        self.compacted
     }
 
     /// Returns the next response that contains events.
@@ -44,13 +42,16 @@ impl Watching {
             let response: pb::WatchResponse = match self.answers.decoded().await {
                 Ok(Some(response)) => response,
                 Ok(None) => return Err(Fault::Other(Code::Unknown, "lost watcher waiting for delete".to_owned())),
+                Err(end) if is_interrupted(&end) => return Err(end),
                 Err(end) => {
-                    self.resume(end).await?;
+                    self.outage.bear(&self.caller, end).await?;
+                    self.answers = open_stream(&self.caller, &self.create, &mut self.outage).await?;
                     continue;
                 }
             };
-            self.has_answered = true;
+            self.outage = Outage::default();
             if response.compact_revision != 0 {
+                self.compacted = Some(response.compact_revision);
                 return Err(Fault::Compacted);
             }
             if response.canceled {
@@ -62,19 +63,16 @@ impl Watching {
             }
         }
     }
+}
 
-    /// Opens the watch again, or returns `end`.
-    async fn resume(&mut self, end: Fault) -> Result<(), Fault> {
-        // Only a client that has asked for it gets "no leader".
-        let is_final = end.status().0 != Code::Unavailable || end.status() == Fault::NoLeader.status();
-        if is_final || is_interrupted(&end) || self.caller.is_draining() {
-            return Err(end);
+async fn open_stream(caller: &Caller, create: &pb::WatchCreateRequest, outage: &mut Outage) -> Result<Answers, Fault> {
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create.clone()));
+    let request = pb::WatchRequest { request_union };
+    loop {
+        match caller.stream(Method::Watch, &request).await {
+            Err(fault) if !is_interrupted(&fault) => outage.bear(caller, fault).await?,
+            opened => return opened,
         }
-        if !self.has_answered {
-            tokio::time::sleep(REFUSED_PAUSE).await;
-        }
-        *self = Self::create(self.caller.clone(), self.create.clone()).await?;
-        Ok(())
     }
 }
 

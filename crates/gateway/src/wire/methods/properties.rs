@@ -127,6 +127,11 @@ impl Method {
         }
     }
 
+    /// Whether the method belongs to the Lock or Election service, and so only calls other methods.
+    pub(crate) fn uses_queue(self) -> bool {
+        matches!(self, Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock)
+    }
+
     /// Whether the answer is about the node that gets the call, so that a member never forwards it.
     pub(crate) fn is_about_the_node(self) -> bool {
         self.is_served_unready() || matches!(self, Defragment | Hash | HashKv | MoveLeader)
