@@ -12,8 +12,10 @@ use tailwater_plane::route::Step;
 
 use crate::route::{Forwarder, member_list};
 use crate::service::stall::Interrupted;
+use crate::service::tenants::take_note;
 use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
+use crate::wire::call_notes::{self, TAKES_NOTES};
 use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::Method;
 use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
@@ -44,6 +46,7 @@ impl Gateway {
         let (mut head, body) = request.into_parts();
         let method = match method_of(&head) {
             Ok(method) => method,
+            Err(_) if head.uri.path() == call_notes::PATH => return Box::pin(take_note(self, head, body)).await,
             Err(refused) => return *refused,
         };
         if let Some(urls) = self.client_urls()
@@ -64,6 +67,7 @@ impl Gateway {
         if method == Method::HealthCheck && headers::has(&head.headers, &node_header::NODE) {
             let mut response = Box::pin(self.call_here(origin, method, &head, Input::Unread(body))).await;
             node_header::tell(response.headers_mut(), self.config().member_id);
+            response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
             if self.write_plane().settler().is_some() {
                 response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
             }
@@ -136,7 +140,12 @@ impl Forwarder {
             let response = Box::pin(self.call_from(peer, Request::from_parts(head, body))).await;
             return Box::pin(member_list::complete(response, urls)).await;
         }
-        self.highest_term().apply(method, self.serve(peer, method, head, body).await)
+        let response = if method.uses_queue() {
+            Box::pin(self.serve_queue_call(peer, method, head, body)).await
+        } else {
+            self.serve(peer, method, head, body).await
+        };
+        self.highest_term().apply(method, response)
     }
 
     /// Serves a request to the JSON API.

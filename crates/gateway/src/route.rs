@@ -62,6 +62,7 @@ mod identify;
 pub(crate) mod member_list;
 mod position_checks;
 mod probe;
+mod queues;
 mod renewals;
 mod replica;
 mod requests;
@@ -404,11 +405,7 @@ impl Forwarder {
 
     /// Forwards a call from the client at `peer` to a replica, or to the cells that hold its keys.
     pub(crate) async fn serve(&self, peer: SocketAddr, method: Method, mut head: Parts, body: Body) -> Response<Body> {
-        let credentials = Credentials::of(&head);
-        name_peer(&mut head.headers, peer);
-        JsonCertificate::pass_on(&mut head);
-        crate::wire::headers::take(&mut head.headers, &ROUTING_HEADER);
-        name_client(&mut head.headers, credentials.common_name());
+        name_sender(&mut head, peer);
         let answer = match self.routes() {
             Some(routes) => Box::pin(routes.route(method, &head, body)).await,
             None if method == Method::Watch => self.watch(&head, body),
@@ -523,6 +520,15 @@ impl Forwarder {
         }
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))
     }
+}
+
+/// Writes the client's address and certificate into its headers, replacing whatever the client claims there.
+fn name_sender(head: &mut Parts, peer: SocketAddr) {
+    let credentials = Credentials::of(head);
+    name_peer(&mut head.headers, peer);
+    JsonCertificate::pass_on(head);
+    crate::wire::headers::take(&mut head.headers, &ROUTING_HEADER);
+    name_client(&mut head.headers, credentials.common_name());
 }
 
 fn no_replica() -> Fault {

@@ -5,6 +5,7 @@
 pub(crate) mod answers;
 pub(crate) mod batch;
 pub(crate) mod call;
+pub(crate) mod call_notes;
 pub(crate) mod checks;
 pub(crate) mod clean_path;
 pub(crate) mod cors;

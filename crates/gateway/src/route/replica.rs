@@ -31,6 +31,7 @@ use super::watch::Groups;
 use crate::Gateway;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, timeout};
+use crate::wire::call_notes::TAKES_NOTES;
 use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
 use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
@@ -98,6 +99,8 @@ pub(super) struct Replica {
     silent: Notify,
     /// The [`TakesIds`] that the replica has announced.
     takes_ids: AtomicU8,
+    /// Whether the replica has said that it handles [call notes](crate::wire::call_notes).
+    takes_notes: AtomicBool,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -202,6 +205,7 @@ impl Replica {
             renewals_moved: Arc::default(),
             silent: Notify::new(),
             takes_ids: AtomicU8::new(TakesIds::Nowhere as u8),
+            takes_notes: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             active: Arc::default(),
@@ -225,6 +229,7 @@ impl Replica {
         if old.is_some_and(|old| old.secret != *secret) {
             // The replica has restarted, perhaps with different TLS files or as an older release.
             self.takes_ids.store(TakesIds::Nowhere as u8, Ordering::Relaxed);
+            self.takes_notes.store(false, Ordering::Relaxed);
             self.tell(Health::on_restart);
         }
     }
@@ -322,6 +327,10 @@ impl Replica {
         all[usize::from(self.takes_ids.load(Ordering::Relaxed))]
     }
 
+    pub(super) fn takes_notes(&self) -> bool {
+        self.takes_notes.load(Ordering::Relaxed)
+    }
+
     /// Empty means all keys.
     pub(super) fn ranges(&self) -> &[KeyRange] {
         &self.ranges
@@ -390,9 +399,11 @@ impl Replica {
             return Err(format!("a proxy answered with HTTP {}", response.status()));
         }
         let takes_ids = TakesIds::told(response.headers());
+        let takes_notes = response.headers().contains_key(TAKES_NOTES);
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
         let health = health.map_err(|fault| format!("a health check failed with {:?}", fault.status().1))?;
         self.takes_ids.store(takes_ids as u8, Ordering::Relaxed);
+        self.takes_notes.store(takes_notes, Ordering::Relaxed);
         if let Some(probe) = &self.probe {
             probe.on_answer();
         }

@@ -1,13 +1,18 @@
 //! The body of every gRPC response: chunks of bytes produced on demand, followed by trailers.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use http::Response;
 use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message;
 use tailwater_api::grpc;
 use tokio::time::Sleep;
@@ -15,6 +20,7 @@ use tokio::time::Sleep;
 use crate::service::range::{CHUNK_BYTES, RangeChunks};
 use crate::service::tenants::Observation;
 use crate::service::write_lists::WriteLists;
+use crate::wire::call::mark_as_grpc;
 use crate::wire::status::{Code, Fault};
 
 /// Yields the framed messages of a response, in chunks of any size.
@@ -152,6 +158,22 @@ fn put_framed(out: &mut Vec<u8>, message: &impl Message, len: usize) {
     message.encode_raw(out);
 }
 
+/// Builds a response from framed messages. The first error ends it.
+pub(crate) fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'static) -> Response<Body> {
+    let frames = stream::unfold(Some(messages.boxed()), |messages| async {
+        let mut messages = messages?;
+        let (frame, messages) = match messages.next().await {
+            Some(Ok(message)) => (Frame::data(message), Some(messages)),
+            Some(Err(fault)) => (Frame::trailers(grpc::trailers(fault.status().0 as i32, fault.status().1)), None),
+            None => (Frame::trailers(grpc::trailers(0, "")), None),
+        };
+        Some((Ok::<_, Infallible>(frame), messages))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames.fuse())));
+    mark_as_grpc(response.headers_mut());
+    response
+}
+
 /// The response body of one call. If it is dropped before the trailers are sent, the call counts as cancelled.
 pub(crate) struct CallBody {
     answer: Answer,
@@ -182,12 +204,9 @@ impl CallBody {
 
 impl http_body::Body for CallBody {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = Infallible;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, std::convert::Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         if self.observation.is_ended() {
             return Poll::Ready(None);
         }

@@ -5,6 +5,7 @@
 
 mod activity;
 mod audit;
+mod call_notes;
 mod lists;
 mod names;
 mod observation;
@@ -28,6 +29,7 @@ use tailwater_state::Right;
 
 pub(crate) use self::audit::AuditNotes;
 pub use self::audit::{AuditLevel, Auditor};
+pub(crate) use self::call_notes::take_note;
 pub(crate) use self::observation::Observation;
 pub use self::outcome::Effect;
 pub use self::record::{CallRecord, Operation, Traced};

@@ -2,6 +2,7 @@
 
 mod audit;
 mod batches;
+mod locks;
 mod new_fanouts;
 mod rebalancing;
 mod settling;

@@ -24,11 +24,12 @@ use tailwater_api::{errors, etcdserverpb as pb, grpc};
 use tailwater_model::usage::Usage;
 use tailwater_model::{OpenMove, Slot, Slots};
 
-use super::reply::{reply, streaming};
+use super::reply::reply;
 use super::{Client, Routes};
 use crate::Gateway;
 use crate::route::{call_headers, headers, wanted, watch};
 use crate::service::auth::Credentials;
+use crate::service::body::streaming;
 use crate::service::cell::over_two_cells;
 use crate::service::snapshot::{self, Asked};
 use crate::service::stall::Interrupted;

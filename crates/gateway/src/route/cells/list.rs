@@ -15,9 +15,9 @@ use tailwater_fanout::SortBy;
 use tailwater_model::{KeyRange, Revision, Slot, Slots};
 
 use super::Client;
-use super::reply::{Held, streaming};
+use super::reply::Held;
 use crate::route::wanted::Wanted;
-use crate::service::body::framed;
+use crate::service::body::{framed, streaming};
 use crate::service::range::Plan;
 use crate::wire::answers::Answers;
 use crate::wire::methods::Method;

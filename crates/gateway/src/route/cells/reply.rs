@@ -1,20 +1,15 @@
 //! Responses that a node assembles from several cells' responses.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::stream;
 use http::Response;
-use http_body::Frame;
-use http_body_util::StreamBody;
 use prost::Message;
-use tailwater_api::grpc;
 
 use super::Cells;
-use crate::service::body::{check_len, framed};
-use crate::wire::call::mark_as_grpc;
+use crate::service::body::{check_len, framed, streaming};
 use crate::wire::status::{Code, Fault};
 
 /// Maximum total size of the lists that span several cells. A list is never refused if it is small or is the only one
@@ -68,20 +63,4 @@ impl Drop for Held {
 /// Builds a response that consists of one small message.
 pub(in crate::route) fn reply(message: &impl Message) -> Response<Body> {
     streaming(stream::iter([Ok(framed(message))]))
-}
-
-/// Builds a response from framed messages. The first error ends it.
-pub(super) fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'static) -> Response<Body> {
-    let frames = stream::unfold(Some(messages.boxed()), |messages| async {
-        let mut messages = messages?;
-        let (frame, messages) = match messages.next().await {
-            Some(Ok(message)) => (Frame::data(message), Some(messages)),
-            Some(Err(fault)) => (Frame::trailers(grpc::trailers(fault.status().0 as i32, fault.status().1)), None),
-            None => (Frame::trailers(grpc::trailers(0, "")), None),
-        };
-        Some((Ok::<_, Infallible>(frame), messages))
-    });
-    let mut response = Response::new(Body::new(StreamBody::new(frames.fuse())));
-    mark_as_grpc(response.headers_mut());
-    response
 }

@@ -1,0 +1,109 @@
+//! Takes a gateway's [notes](crate::wire::call_notes), so that its lock and election calls are audited, logged and
+//! counted as if this node had served them.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::Response;
+use http::request::Parts;
+use tailwater_api::grpc;
+
+use super::CallRecord;
+use crate::Gateway;
+use crate::service::auth::Credentials;
+use crate::service::body::{framed, streaming};
+use crate::service::cell::only_for_nodes;
+use crate::wire::call::{HAS_LEADER, decode, refusal};
+use crate::wire::call_notes::{ADDED_BYTES_MAX, CallEnd, CallNote, Noted};
+use crate::wire::forwarded::SIGNATURE;
+use crate::wire::methods::{Kind, Method};
+use crate::wire::origin::{JsonCertificate, Origin};
+use crate::wire::position::Place;
+use crate::wire::status::{Code, Fault};
+
+/// The call that a note is about.
+struct NotedCall<'a> {
+    gateway: &'a Gateway,
+    method: Method,
+    head: Parts,
+    credentials: Credentials,
+    request: Bytes,
+}
+
+/// Serves one note.
+pub(crate) async fn take_note(gateway: &Gateway, head: Parts, body: Body) -> Response<Body> {
+    match take(gateway, head, body).await {
+        Ok(user) => streaming(futures_util::stream::iter([Ok(framed(&Noted { user }))])),
+        Err(fault) => refusal(&fault),
+    }
+}
+
+async fn take(gateway: &Gateway, mut head: Parts, body: Body) -> Result<String, Fault> {
+    if !gateway.name_key().is_some_and(|key| key.is_from_node(&head.headers)) {
+        return Err(only_for_nodes());
+    }
+    let bytes_max = gateway.config().message_bytes_max().saturating_add(ADDED_BYTES_MAX);
+    let CallNote { method, request, end } = decode(grpc::collect_unary(body, bytes_max).await?)?;
+    let method = Method::find(&method).ok().filter(|method| method.uses_queue());
+    let method =
+        method.ok_or_else(|| Fault::Other(Code::Unimplemented, "tailwater: no notes for this method".into()))?;
+    if head.headers.contains_key(SIGNATURE) {
+        gateway.accept_signed_name(method, &mut head)?;
+    }
+    let credentials = Credentials::with_origin(&head, Origin::named(&head.headers));
+    let call = NotedCall { gateway, method, head, credentials, request };
+    match end {
+        Some(end) => Ok(call.end(end)),
+        None => call.begin().await,
+    }
+}
+
+impl NotedCall<'_> {
+    /// Returns the user, unless this node would refuse the call. The calls that it makes check the user's rights.
+    async fn begin(&self) -> Result<String, Fault> {
+        let Self { gateway, head, credentials, .. } = self;
+        if self.request.len() > gateway.config().message_bytes_max() {
+            return Err(Fault::RequestTooLarge);
+        }
+        if head.headers.get(HAS_LEADER).is_some_and(|value| value == "true") {
+            gateway.await_leader().await?;
+        }
+        if let Some(place) = Place::asked(&head.headers) {
+            gateway.reach_place(place, &head.headers).await?;
+        }
+        gateway.learn(credentials).await?;
+        let user = gateway.user_of(credentials);
+        gateway.check_audit(|| self.describe(user.clone()))?;
+        Ok(user)
+    }
+
+    /// Records the call, also while the audit log is blocked, because the call has run. Returns the user.
+    fn end(&self, end: CallEnd) -> String {
+        let Self { gateway, method, request, .. } = self;
+        let took = Duration::from_micros(end.took_micros);
+        let mut call = self.describe(end.user);
+        call.fault = (end.code != 0).then(|| Fault::Other(Code::from_number(end.code), end.text));
+        call.response_bytes = end.response_bytes;
+        call.read(*method, request.clone(), call.fault.is_none().then_some(end.response_start));
+        gateway.audit(&call);
+        gateway.calls().started(*method);
+        gateway.calls().received(*method, request.len());
+        gateway.calls().sent(*method, u64::from(end.response_bytes > 0), end.response_bytes);
+        gateway.calls().ended(*method, Code::from_number(end.code) as i32, took);
+        gateway.tenants().activity.add(&call, 1, end.response_bytes);
+        if call.is_refused() || method.kind() == Kind::Unary && took > gateway.config().slow_request {
+            gateway.tenants().log.write(&call, None, took);
+        }
+        call.user
+    }
+
+    fn describe(&self, user: String) -> CallRecord {
+        let certificate = JsonCertificate::of(&self.head, self.credentials.origin);
+        CallRecord {
+            json_certificate: certificate.map(|certificate| certificate.0),
+            traceparent: self.head.headers.get("traceparent").cloned(),
+            ..CallRecord::new(self.method, &self.credentials, user, self.request.len())
+        }
+    }
+}
