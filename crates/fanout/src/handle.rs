@@ -110,7 +110,7 @@ impl Fanout {
         let shared = hub.clone();
         spawn("fanout-deliver", move || {
             shared.wakeups.run(
-                shared.progress_interval(),
+                || shared.progress_interval(),
                 || shared.published.load().revision(),
                 || metrics::report(&shared),
             );
@@ -286,6 +286,18 @@ impl Fanout {
     #[doc(hidden)]
     pub fn set_progress_pace(&self, pace: Duration) {
         self.hub.wakeups.set_pace(pace);
+    }
+
+    /// Changes [`FanoutConfig::progress_interval`], also for open streams.
+    #[doc(hidden)]
+    pub fn set_progress_interval(&self, interval: Duration) {
+        self.hub.set_progress_interval(interval);
+    }
+
+    /// Changes [`FanoutConfig::fragment_bytes_max`].
+    #[doc(hidden)]
+    pub fn set_fragment_bytes_max(&self, bytes: usize) {
+        self.hub.fragment_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the memory limit for large lists, in bytes.

@@ -67,6 +67,9 @@ pub(crate) struct Hub {
     pub(crate) is_memory_short: AtomicBool,
     /// See [`crate::Fanout::set_resumes_quiet_watches`].
     pub(crate) resumes_quiet_watches: AtomicBool,
+    /// These two replace the values in `config`, which are only the first ones.
+    progress_interval_ms: AtomicU64,
+    pub(crate) fragment_bytes_max: AtomicUsize,
     /// When the published state last lost its leader. Written by the tail thread, before it publishes that.
     pub(crate) leader_lost_at: Mutex<Option<Instant>>,
     pub(crate) stopped: AtomicBool,
@@ -77,6 +80,10 @@ pub(crate) struct Hub {
 
 /// The time source: either the operating system or a simulation.
 pub type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
 
 impl Hub {
     pub(crate) fn new(config: FanoutConfig, source: Arc<dyn Source>, clock: Clock) -> Self {
@@ -102,6 +109,8 @@ impl Hub {
             has_read_past: AtomicBool::new(false),
             is_memory_short: AtomicBool::new(false),
             resumes_quiet_watches: AtomicBool::new(true),
+            progress_interval_ms: AtomicU64::new(millis(config.progress_interval)),
+            fragment_bytes_max: AtomicUsize::new(config.fragment_bytes_max),
             leader_lost_at: Mutex::default(),
             stopped: AtomicBool::new(false),
             changes: tokio::sync::watch::Sender::new(()),
@@ -116,7 +125,12 @@ impl Hub {
 
     /// The interval between progress notifications.
     pub(crate) fn progress_interval(&self) -> Duration {
-        self.config.progress_interval.max(Duration::from_millis(100))
+        Duration::from_millis(self.progress_interval_ms.load(Ordering::Relaxed).max(100))
+    }
+
+    pub(crate) fn set_progress_interval(&self, interval: Duration) {
+        self.progress_interval_ms.store(millis(interval), Ordering::Relaxed);
+        self.wakeups.tick_by(self.now() + self.progress_interval());
     }
 
     pub(crate) fn ids(&self) -> NodeIds {

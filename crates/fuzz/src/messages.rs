@@ -223,6 +223,9 @@ messages! {
     "tailwater.tail.v1.TransferTotals" => tail::TransferTotals,
     "tailwater.tail.v1.MaintainRequest" => tail::MaintainRequest,
     "tailwater.tail.v1.MaintainResponse" => tail::MaintainResponse,
+    "tailwater.tail.v1.CellSettings" => tail::CellSettings,
+    "tailwater.tail.v1.MemberSettings" => tail::MemberSettings,
+    "tailwater.tail.v1.Settings" => tail::Settings,
 }
 
 pub(crate) static POOL: LazyLock<DescriptorPool> =

@@ -1,5 +1,7 @@
 //! Gateway settings.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::{AccessControl, AuthConfig};
@@ -47,11 +49,35 @@ impl GatewayConfig {
     /// Returns the reported version in the form "major.minor.0".
     #[must_use]
     pub fn storage_version(&self) -> String {
-        let mut parts = self.reported_version.split('.');
-        match (parts.next(), parts.next()) {
-            (Some(major), Some(minor)) => format!("{major}.{minor}.0"),
-            _ => self.reported_version.clone(),
-        }
+        storage_version(&self.reported_version)
+    }
+}
+
+pub(crate) fn storage_version(reported_version: &str) -> String {
+    let mut parts = reported_version.split('.');
+    match (parts.next(), parts.next()) {
+        (Some(major), Some(minor)) => format!("{major}.{minor}.0"),
+        _ => reported_version.to_owned(),
+    }
+}
+
+/// The maximum size of a message from a client. Clones share it, so a change reaches the forwarders of all cells.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct MessageLimit(Arc<AtomicUsize>);
+
+impl MessageLimit {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self(Arc::new(bytes.into()))
+    }
+
+    pub(crate) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit for later calls.
+    pub fn set(&self, bytes: usize) {
+        self.0.store(bytes, Ordering::Relaxed);
     }
 }
 

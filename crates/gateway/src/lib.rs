@@ -42,6 +42,8 @@ mod route;
 mod service;
 mod wire;
 
+#[doc(hidden)]
+pub use config::MessageLimit;
 pub use config::{AutoCompaction, GatewayConfig};
 #[expect(deprecated, reason = "it was released")]
 pub use deprecated::run_auto_compaction;
@@ -52,10 +54,14 @@ pub use metrics::tell_whether_ready;
 pub use route::ExpectedCell;
 pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded, is_forwarded_for_client};
 pub use route::{Cells, Forwarder, ReplicaInfo};
+#[doc(hidden)]
+pub use service::auth::DelegatedJwts;
 pub use service::auth::{
     AuthConfig, AuthConfigError, AuthDelegate, AuthTeller, JwtConfig, LoginForwarder, TokenConfig,
 };
 pub use service::compactor::auto_compact;
+#[doc(hidden)]
+pub use service::current_config::CurrentConfig;
 pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
 #[doc(hidden)]
 pub use service::http::{probe_without_store, version_without_store};

@@ -286,7 +286,7 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     gauge!("etcd_mvcc_db_total_size_in_use_in_bytes").set(status.disk_bytes_in_use as f64);
     gauge!("etcd_debugging_mvcc_current_revision").set(snapshot.cursor.revision.0 as f64);
     gauge!("etcd_debugging_mvcc_compact_revision").set(snapshot.compacted.0 as f64);
-    gauge!("etcd_server_version", "server_version" => config.reported_version.clone()).set(1.0);
+    gauge!("etcd_server_version", "server_version" => config.reported_version()).set(1.0);
     gauge!("etcd_server_id", "server_id" => format!("{:x}", config.member_id)).set(1.0);
     gauge!("etcd_debugging_auth_revision").set(snapshot.auth.revision as f64);
     if let Ok(keys) = gateway.fanout().range_here(crate::service::http::one_key(true)) {

@@ -36,6 +36,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
 use crate::Gateway;
+use crate::config::MessageLimit;
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::service::auth::Credentials;
 use crate::wire::answers::Answers;
@@ -112,8 +113,7 @@ pub struct Forwarder {
 }
 
 struct Shared {
-    /// Maximum size of a message from a client.
-    message_bytes_max: usize,
+    message_limit: MessageLimit,
     tls: Option<ClientTls>,
     memory: Memory,
     replicas: RwLock<Vec<Arc<Replica>>>,
@@ -155,17 +155,17 @@ impl Forwarder {
         for outcome in OUTCOME_LABELS {
             counter!(SETTLED_WRITES, "outcome" => outcome).increment(0);
         }
-        Self::with(message_bytes_max, tls, Memory::default(), true)
+        Self::with(MessageLimit::new(message_bytes_max), tls, Memory::default(), true)
     }
 
-    fn with(message_bytes_max: usize, tls: Option<ClientTls>, memory: Memory, is_counted: bool) -> Self {
+    fn with(message_limit: MessageLimit, tls: Option<ClientTls>, memory: Memory, is_counted: bool) -> Self {
         let shared = Shared {
             cells: OnceLock::new(),
             is_counted,
             outcomes: ["forwarded", "refused"]
                 .map(|outcome| if is_counted { counter!(FORWARDED, "outcome" => outcome) } else { Counter::noop() }),
             is_updated: AtomicBool::new(false),
-            message_bytes_max,
+            message_limit,
             tls,
             memory,
             replicas: RwLock::default(),
@@ -370,7 +370,14 @@ impl Forwarder {
     }
 
     pub(crate) fn message_bytes_max(&self) -> usize {
-        self.shared.message_bytes_max
+        self.shared.message_limit.get()
+    }
+
+    /// Returns the maximum size of a message from a client, which can be changed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn message_limit(&self) -> &MessageLimit {
+        &self.shared.message_limit
     }
 
     pub(crate) fn highest_term(&self) -> &HighestTerm {
@@ -420,7 +427,7 @@ impl Forwarder {
     /// table instead.
     async fn forward_or_route(&self, method: Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
         headers::check_size(&head.headers)?;
-        let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
+        let message = grpc::collect_unary(body, self.message_bytes_max()).await?;
         let answer = self.forward_unary(method, &head.headers, &message).await;
         if cells::is_misrouted(&answer)
             && let Some(cells) = self.shared.cells.get().and_then(WeakCells::upgrade)
@@ -441,7 +448,7 @@ impl Forwarder {
         if method == Method::LeaseKeepAlive {
             return Box::pin(renewals::open(self, headers, body)).await;
         }
-        let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
+        let message = grpc::collect_unary(body, self.message_bytes_max()).await?;
         self.forward_unary(method, headers, &message).await
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod body;
 pub(crate) mod caller;
 pub(crate) mod cell;
 pub(crate) mod compactor;
+pub(crate) mod current_config;
 mod election;
 pub(crate) mod gateway;
 pub(crate) mod http;

@@ -7,6 +7,7 @@ mod follow;
 mod founding;
 mod healing;
 pub(crate) mod ids;
+mod inherited;
 pub(crate) mod roles;
 pub mod text_file;
 mod tls;
@@ -35,7 +36,7 @@ pub(crate) use self::urls::{CLIENT_URL_DEFAULT, Listen, PEER_FLAG, Place, with_s
 pub use self::urls::{authority, parse as check_urls};
 use crate::data_dir::{DataDir, Founding, Identity};
 use crate::etcd_name::table::has_flag;
-use crate::flags::Flags;
+use crate::flags::{Flags, Given};
 use crate::telemetry::LogConfig;
 use crate::telemetry::audit::AuditConfig;
 use crate::telemetry::traces::TraceConfig;
@@ -59,6 +60,7 @@ const CACHE_BYTES_MIN: usize = 5 << 20;
 pub struct Config {
     pub(crate) name: String,
     pub(crate) roles: Roles,
+    pub(crate) given: Given,
     /// Chosen at random each time the process starts.
     pub(crate) forwarding_secret: ForwardingSecret,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
@@ -100,6 +102,8 @@ pub struct Config {
     strict_reconfig_check: bool,
     heartbeat_interval: Duration,
     election_ticks: usize,
+    /// The election timeout that calls allow for. It can be inherited, unlike the one that detects silent nodes.
+    election_wait: Duration,
     request_bytes_max: usize,
     /// The value of `--max-request-bytes` before it is capped.
     requested_bytes_max: usize,
@@ -207,6 +211,7 @@ impl Config {
         Ok(Self {
             name: flags.name.clone(),
             roles,
+            given: flags.given.clone(),
             forwarding_secret: ForwardingSecret(rand::random::<[u8; 32]>().to_vec().into()),
             upstream,
             ranges,
@@ -243,6 +248,7 @@ impl Config {
             strict_reconfig_check: flags.strict_reconfig_check,
             heartbeat_interval,
             election_ticks,
+            election_wait: heartbeat_interval * u32::try_from(election_ticks).unwrap_or(u32::MAX),
             // Earlier releases accepted any value, so a value above the maximum is capped instead of rejected. `warn`
             // logs this.
             request_bytes_max: (flags.max_request_bytes as usize).min(REQUEST_BYTES_MAX),
@@ -303,7 +309,7 @@ impl Config {
 
     /// Returns the timeout for a proposal.
     pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout()
+        Duration::from_secs(5) + 2 * self.election_wait
     }
 
     /// Returns the write plane configuration.
@@ -355,8 +361,10 @@ impl Config {
         }
     }
 
-    /// Applies the settings that aren't part of [`FanoutConfig`].
+    /// Applies the settings that a running fanout can change.
     pub(crate) fn set_up(&self, fanout: &Fanout) {
+        fanout.set_fragment_bytes_max(self.message_bytes_max());
+        fanout.set_progress_interval(self.progress_interval);
         fanout.set_progress_pace(self.progress_pace);
         fanout.set_resumes_quiet_watches(self.resumes_quiet_watches);
     }
@@ -369,7 +377,7 @@ impl Config {
             request_bytes_max: self.request_bytes_max,
             txn_ops_max: self.txn_ops_max,
             request_timeout: self.request_timeout(),
-            election_timeout: self.election_timeout(),
+            election_timeout: self.election_wait,
             slow_request: self.slow_request,
             reported_version: self.reported_version.clone(),
             quota_bytes: self.quota_bytes,

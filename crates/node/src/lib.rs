@@ -4,7 +4,8 @@
 //!
 //! Start at `serve.rs`. `flags` and `etcd_name` read our command line and etcd's, and `config` validates the result
 //! once. `startup` founds or joins a cluster, and `node` has a file for each kind of node. `clients` and `peers` serve
-//! the two kinds of port. The other modules report on the node: in logs, metrics, `/status` and `/ui`.
+//! the two kinds of port. `settings` passes the members' settings on to fanouts and gateways. The other modules report
+//! on the node: in logs, metrics, `/status` and `/ui`.
 //!
 //! Every item is hidden from the docs, because only the `tailwater` binary uses this crate.
 #![allow(missing_docs, reason = "the public items are only for the program")]
@@ -29,6 +30,7 @@ mod problems;
 mod rejected;
 mod rounds;
 mod serve;
+mod settings;
 mod shared;
 #[doc(hidden)]
 pub mod startup;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::clients::watching::Watching;
 use crate::config::Config;
 use crate::problems::Problems;
+use crate::settings::Inheritance;
 use crate::telemetry::audit::AuditLog;
 
 /// Clones share their state.
@@ -16,12 +17,15 @@ pub(crate) struct Shared {
     /// closes.
     pub(crate) watching: Option<Watching>,
     pub(crate) audit: Option<Arc<AuditLog>>,
+    pub(crate) inheritance: Arc<Inheritance>,
 }
 
 impl Shared {
     pub(crate) fn new(config: &Config) -> Self {
+        let problems = Problems::default();
         Self {
-            problems: Problems::default(),
+            inheritance: Inheritance::new(config, problems.clone()),
+            problems,
             watching: config.progress_on_close.map(Watching::new),
             audit: config.audit.clone().map(AuditLog::new).map(Arc::new),
         }

@@ -56,7 +56,7 @@ pub use tail::{
     fetch_hash, fetch_hash_kv, fetch_report, fetch_snapshot,
 };
 #[doc(hidden)]
-pub use tail::{LoginLink, Maintainer, ask_maintenance};
+pub use tail::{LoginLink, Maintainer, SettingsClient, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]
 pub use workers::LinkWorkers;

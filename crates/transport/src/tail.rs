@@ -23,6 +23,7 @@ mod released;
 mod remote;
 mod server;
 mod serving;
+mod settings;
 mod topology;
 mod uplink;
 
@@ -40,6 +41,7 @@ pub use server::{
     CoreWord, CoreWordTeller, HashForwarder, LoginChecker, Maintainer, SnapshotMessages, SnapshotOpener, SourceFactory,
     TailService, TailServiceConfig,
 };
+pub use settings::SettingsClient;
 pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};
 

@@ -176,7 +176,7 @@ async fn a_move_shuts_out_callers_that_announce_no_level() -> anyhow::Result<()>
     let mut secret = Vec::new();
     for slot in [0, relay] {
         let mut source = TailClient::new(connect(&home.peer_url(slot))?);
-        let described = source.describe(tail::DescribeRequest { protocol_version: 1, cluster_id: 0 }).await?;
+        let described = source.describe(tail::DescribeRequest { protocol_version: 1, ..Default::default() }).await?;
         secret = described.into_inner().cells.context("no table")?.secret.into();
         let cursor = source.transfer(transfer.clone()).await?.into_inner().message().await?.context("no begin")?.at;
         let follow = tail::FollowRequest { protocol_version: 1, cursor, ..Default::default() };

@@ -97,6 +97,17 @@ impl Wakeups {
         self.queued.lock().follow_ups.remove(id);
     }
 
+    /// Brings every later progress tick forward to `latest`. The worker sees that within [`REPORT_INTERVAL`].
+    pub(crate) fn tick_by(&self, latest: Instant) {
+        let mut streams = self.streams.lock();
+        let mut ticks = self.ticks.lock();
+        for (id, stream) in streams.iter_mut().filter(|(_, stream)| stream.next_tick > latest) {
+            ticks.remove(&(stream.next_tick, *id));
+            stream.next_tick = latest;
+            ticks.insert((latest, *id), ());
+        }
+    }
+
     pub(crate) fn set_pace(&self, pace: Duration) {
         self.queued.lock().follow_ups.pace = pace;
     }
@@ -201,11 +212,11 @@ impl Wakeups {
     }
 
     /// Runs until [`Wakeups::stop`] is called. `revision` returns the published revision; `report` updates the metrics.
-    pub(crate) fn run(&self, interval: Duration, revision: impl Fn() -> Revision, report: impl Fn()) {
+    pub(crate) fn run(&self, interval: impl Fn() -> Duration, revision: impl Fn() -> Revision, report: impl Fn()) {
         let mut reported = Instant::now();
         loop {
-            self.wait(reported + REPORT_INTERVAL, interval / TICK_SLACK_PART);
-            let stopped = self.step(Instant::now(), interval, &revision);
+            self.wait(reported + REPORT_INTERVAL, interval() / TICK_SLACK_PART);
+            let stopped = self.step(Instant::now(), interval(), &revision);
             if reported.elapsed() >= REPORT_INTERVAL {
                 report();
                 reported = Instant::now();

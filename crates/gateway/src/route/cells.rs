@@ -113,7 +113,7 @@ impl Cells {
     #[must_use]
     pub fn beside(gateway: &Gateway, tls: Option<ClientTls>) -> Self {
         let forwarder = gateway.forwarder().cloned().unwrap_or_else(|| {
-            let forwarder = Forwarder::with(gateway.config().message_bytes_max(), tls, Arc::default(), false);
+            let forwarder = Forwarder::with(gateway.config().message_limit.clone(), tls, Arc::default(), false);
             forwarder.prefer(gateway.clone());
             forwarder
         });
@@ -341,7 +341,7 @@ impl Cells {
                 Some((_, known)) => known.clone(),
                 None if cell.cluster_id == *own_id => own.clone(),
                 None => Forwarder::with(
-                    own.shared.message_bytes_max,
+                    own.message_limit().clone(),
                     own.shared.tls.clone(),
                     own.shared.memory.clone(),
                     false,

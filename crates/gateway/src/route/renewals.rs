@@ -58,7 +58,7 @@ pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, body: Body)
         upstream: Some(Upstream::open(forwarder, headers).await?),
         forwarder: forwarder.clone(),
         headers: headers.clone(),
-        client: RequestStream::new(body, forwarder.shared.message_bytes_max),
+        client: RequestStream::new(body, forwarder.message_bytes_max()),
         end: None,
         unanswered: VecDeque::new(),
         unanswered_bytes: 0,

@@ -85,7 +85,7 @@ pub(super) fn open(
         is_admitted: false,
         header: None,
         headers,
-        client: RequestStream::new(body, forwarder.shared.message_bytes_max),
+        client: RequestStream::new(body, forwarder.message_bytes_max()),
         is_half_closed: false,
         deferred: None,
         step: None,

@@ -26,10 +26,10 @@ impl Gateway {
         self.settle_for_report().await?;
         let status = match member {
             Some(member) => self.ask_member(member, None).await?.status.unwrap_or_default(),
-            None => pb::StatusResponse {
-                db_size_quota: i64::try_from(self.quota_bytes()).unwrap_or(i64::MAX),
-                ..status_response(self.current_header(), &self.write_plane().status(), self.config())
-            },
+            None => {
+                let version = self.config().reported_version();
+                status_response(self.current_header(), &self.write_plane().status(), &version, self.quota_bytes())
+            }
         };
         let snapshot = self.fanout().snapshot();
         let mut errors = Vec::new();

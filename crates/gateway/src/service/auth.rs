@@ -27,6 +27,7 @@ use crate::wire::status::{Code, Fault};
 
 mod config;
 mod delegated_auth;
+mod delegated_jwts;
 pub(crate) mod fuzzing;
 mod jwt;
 mod password;
@@ -36,10 +37,11 @@ mod token;
 
 pub use config::{AuthConfig, AuthConfigError, TokenConfig};
 pub use delegated_auth::{AuthDelegate, AuthTeller, LoginForwarder};
+pub use delegated_jwts::DelegatedJwts;
 pub use jwt::JwtConfig;
 pub(crate) use password::Passwords;
 pub(crate) use service::is_stale;
-pub(crate) use token::Tokens;
+pub(crate) use token::{Tokens, millis};
 
 /// The credentials that a client sends with a call, and other context that each step of the call needs.
 #[derive(Clone, Debug, Default)]

@@ -144,7 +144,7 @@ impl Gateway {
                 }
             }
         };
-        tokio::time::timeout(self.config().request_timeout, raising).await.unwrap_or(Err(Fault::Timeout))
+        tokio::time::timeout(self.config().request_timeout(), raising).await.unwrap_or(Err(Fault::Timeout))
     }
 
     /// Returns the in-flight closing command, or starts one if there is none. Also returns whether the command is new.
@@ -210,7 +210,7 @@ impl Gateway {
         try_join(self.settle(!request.linearizable), self.raise(Revision(request.floor))).await?;
         let credentials = Credentials::of(head);
         if let Some(txn) = &request.txn {
-            checks::txn(txn, self.config().txn_ops_max)?;
+            checks::txn(txn, self.config().txn_ops_max())?;
             let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, txn, &|_| None);
             self.authorize_settled(&credentials, may).await?;
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use http::HeaderMap;
 use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
@@ -23,6 +23,7 @@ use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
 use crate::service::auth::{AuthView, Credentials, LoginForwarder, Passwords, Tokens, is_stale};
 use crate::service::cell::{Closing, Seen};
+use crate::service::current_config::CurrentConfig;
 use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
 use crate::service::stall::Stall;
@@ -81,9 +82,7 @@ struct Shared {
     seen: Arc<Seen>,
     highest_term: HighestTerm,
     closing: Closing,
-    config: GatewayConfig,
-    tokens: Tokens,
-    passwords: Passwords,
+    config: CurrentConfig,
     /// Cache of the most recently decoded auth state.
     auth: ArcSwap<AuthView>,
     answered: Answered,
@@ -116,8 +115,6 @@ impl Gateway {
         let (serving, _) = watch::channel(true);
         let calls = Calls::new(config.extensive_metrics, storage.is_some());
         crate::service::http::register_checks();
-        let tokens = config.auth.tokens().expect("settings are validated before they are used");
-        let passwords = config.auth.passwords();
         Self {
             shared: Arc::new(Shared {
                 write_plane,
@@ -136,9 +133,7 @@ impl Gateway {
                 seen: Arc::default(),
                 highest_term: HighestTerm::default(),
                 closing: Closing::default(),
-                config,
-                tokens,
-                passwords,
+                config: CurrentConfig::new(config),
                 auth: ArcSwap::from_pointee(AuthView::of(Arc::default())),
                 answered: Answered::default(),
                 is_ahead: AtomicBool::new(false),
@@ -262,12 +257,15 @@ impl Gateway {
         self.shared.serving.subscribe()
     }
 
-    pub(crate) fn config(&self) -> &GatewayConfig {
+    /// Returns the configuration, parts of which can be changed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config(&self) -> &CurrentConfig {
         &self.shared.config
     }
 
-    pub(crate) fn tokens(&self) -> &Tokens {
-        &self.shared.tokens
+    pub(crate) fn tokens(&self) -> Guard<Arc<Tokens>> {
+        self.shared.config.tokens.load()
     }
 
     /// Returns the forwarder for logins, which is used when this node has only redacted secrets.
@@ -276,7 +274,7 @@ impl Gateway {
     }
 
     pub(crate) fn passwords(&self) -> &Passwords {
-        &self.shared.passwords
+        &self.shared.config.passwords
     }
 
     pub(crate) fn auth_view(&self) -> &ArcSwap<AuthView> {
@@ -496,7 +494,8 @@ impl Gateway {
         }
         // Boxed, to keep the future small for calls that don't wait.
         Box::pin(async {
-            let reaching = tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position));
+            let reaching =
+                tokio::time::timeout(self.shared.config.request_timeout(), self.shared.fanout.reach(position));
             tokio::select! {
                 biased;
                 reached = reaching => Ok(reached.map_err(|_| Fault::Timeout)??),
@@ -518,7 +517,7 @@ impl Gateway {
         request_bytes: usize,
         command: Command,
     ) -> Result<Answer, Fault> {
-        if self.raft_bytes(request_bytes) > self.shared.config.request_bytes_max {
+        if self.raft_bytes(request_bytes) > self.shared.config.request_bytes_max() {
             return Err(Fault::RequestTooLarge);
         }
         check_limits(&command)?;

@@ -11,6 +11,7 @@ use tailwater_fanout::RangeQuery;
 use tailwater_model::{AlarmKind, KeyRange};
 use tailwater_state::Auth;
 
+use crate::config::storage_version;
 use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};
 use crate::service::auth::Credentials;
 use crate::service::caller;
@@ -385,10 +386,11 @@ struct Version {
 
 fn version(gateway: &Gateway) -> Response<Body> {
     let decided = gateway.fanout().snapshot().cluster_version.clone();
+    let reported = gateway.config().reported_version();
     let version = Version {
-        etcdserver: gateway.config().reported_version.clone(),
         etcdcluster: if decided.is_empty() { "not_decided".into() } else { decided },
-        storage: Some(gateway.config().storage_version()),
+        storage: Some(storage_version(&reported)),
+        etcdserver: reported,
     };
     let body = serde_json::to_string(&version).expect("three strings are JSON");
     response(StatusCode::OK, "application/json", body)

@@ -53,7 +53,7 @@ impl Gateway {
 
     /// `KV.Txn`. Read-only txns bypass the raft log.
     pub(crate) async fn txn(&self, credentials: &Credentials, request: pb::TxnRequest) -> Result<Answer, Fault> {
-        checks::txn(&request, self.config().txn_ops_max)?;
+        checks::txn(&request, self.config().txn_ops_max())?;
         if txn::is_read_only(&request) {
             return Box::pin(self.read_txn(credentials, &request)).await;
         }

@@ -14,7 +14,7 @@ const LEADERLESS_TIMEOUTS_MAX: f32 = 2.5;
 impl Gateway {
     /// Returns what is left of the patience, which counts from when this node lost its leader.
     pub(crate) fn leaderless_patience(&self) -> Duration {
-        let patience = self.config().election_timeout.mul_f32(LEADERLESS_TIMEOUTS_MAX);
+        let patience = self.config().election_timeout().mul_f32(LEADERLESS_TIMEOUTS_MAX);
         patience.saturating_sub(self.fanout().since_leader_lost().unwrap_or(patience))
     }
 

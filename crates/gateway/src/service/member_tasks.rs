@@ -16,6 +16,7 @@ use tailwater_eventlog::{EventLog, HashError, StoreHash};
 use tailwater_model::{MemberId, Revision};
 use tailwater_plane::ConsensusStatus;
 
+use crate::config::storage_version;
 use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::wire::status::{Code, Fault};
 use crate::{Gateway, GatewayConfig};
@@ -53,7 +54,10 @@ pub async fn maintain(
         raft_term: status.term.0,
     };
     let hash_kv = hash.map(|hash| hash_response(header, hash));
-    Ok(MaintainResponse { status: Some(status_response(header, &status, config)), hash_kv })
+    Ok(MaintainResponse {
+        status: Some(status_response(header, &status, &config.reported_version, config.quota_bytes)),
+        hash_kv,
+    })
 }
 
 /// Returns the member that a call specifies, if any.
@@ -112,12 +116,13 @@ impl Gateway {
 pub(crate) fn status_response(
     header: pb::ResponseHeader,
     status: &ConsensusStatus,
-    config: &GatewayConfig,
+    version: &str,
+    quota_bytes: u64,
 ) -> pb::StatusResponse {
     let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     pb::StatusResponse {
         header: Some(header),
-        version: config.reported_version.clone(),
+        version: version.to_owned(),
         db_size: to_i64(status.disk_bytes),
         leader: status.leader.0,
         // The two indexes aren't read atomically. Every applied entry is committed, so use the higher one.
@@ -126,8 +131,8 @@ pub(crate) fn status_response(
         raft_applied_index: status.applied.0,
         db_size_in_use: to_i64(status.disk_bytes_in_use),
         is_learner: status.is_learner,
-        storage_version: config.storage_version(),
-        db_size_quota: to_i64(config.quota_bytes),
+        storage_version: storage_version(version),
+        db_size_quota: to_i64(quota_bytes),
         ..Default::default()
     }
 }

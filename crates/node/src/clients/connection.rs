@@ -76,11 +76,12 @@ pub(crate) enum Draining {
 pub(super) async fn serve(
     front: Front,
     surface: Surface,
-    limits: ConnectionLimits,
+    mut limits: ConnectionLimits,
     (mut draining, tracker): (watch::Receiver<Draining>, TaskTracker),
     arrived: Arrived,
     (door, stream, peer): (Door, impl Arrival, SocketAddr),
 ) {
+    limits.keepalive.pings_apart = front.inheritance.read(|settings| Duration::from_millis(settings.pings_apart_ms));
     let buffers = Buffers::new(&SockRef::from(&stream), front.share_for_socket());
     let entered = tokio::select! {
         entered = stream.enter(&door, peer) => entered,

@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::problems::wrong_address;
+use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
 use crate::telemetry::audit::AuditLog;
@@ -61,8 +62,7 @@ pub(crate) struct Front {
     is_shut: Arc<AtomicBool>,
     description: Arc<OnceLock<Describe>>,
     cells: Arc<OnceLock<Cells>>,
-    /// The value of `--reported-version`.
-    version: String,
+    pub(super) inheritance: Arc<Inheritance>,
     ui: Ui,
     metrics: PrometheusHandle,
     /// Whether client ports restrict tenant metrics to the root user.
@@ -120,7 +120,6 @@ impl Front {
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
         let ui = Ui::new(config.name.clone(), status_source(config, &description, true), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
-        let version = config.reported_version.clone();
         let front = Self {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),
@@ -133,7 +132,7 @@ impl Front {
             is_shut: Arc::default(),
             description,
             cells: Arc::default(),
-            version,
+            inheritance: shared.inheritance.clone(),
             ui,
             metrics,
             hides_tenants: !config.metrics_listens.is_empty() && !config.has_public_quota_metrics,
@@ -333,7 +332,8 @@ impl Front {
     /// Serves the version, health and metrics on the client port of a node that has no gateway.
     fn serve_outside_api(&self, request: &Request<Body>) -> Response<Body> {
         if self.forwarder.get().is_some() && (request.method(), request.uri().path()) == (&Method::GET, "/version") {
-            return response(StatusCode::OK, "application/json", version_without_store(&self.version));
+            let version = self.inheritance.read(|settings| version_without_store(&settings.reported_version));
+            return response(StatusCode::OK, "application/json", version);
         }
         self.serve_plain(request)
     }

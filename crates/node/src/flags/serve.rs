@@ -8,6 +8,7 @@ use super::archive::ArchivingFlags;
 use super::audit::AuditFlags;
 use super::discovery::DiscoveryFlags;
 use super::follow::FollowFlags;
+use super::given::Given;
 use super::tls::TlsFlags;
 use super::traces::TraceFlags;
 use super::units::{milliseconds, seconds};
@@ -18,6 +19,10 @@ pub(crate) const REPORTED_VERSION: &str = "3.7.3";
 /// Flags of `tailwater serve`. Each may also be given as TAILWATER_NAME or ETCD_NAME in the environment.
 #[derive(Clone, Debug, Args)]
 pub struct Flags {
+    // This must come first, because parsing a later field removes its flag from the matches.
+    #[command(flatten)]
+    pub(crate) given: Given,
+
     /// Name of this node
     #[arg(long, default_value = "default")]
     pub name: String,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{AuthDelegate, Cells, Code, Forwarder, Gateway};
+use tailwater_gateway::{AuthDelegate, Cells, Code, DelegatedJwts, Forwarder, Gateway};
 use tailwater_model::{HistoryId, MemberId, Revision};
 use tailwater_transport::{ClusterReport, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig};
 use tokio::runtime::{Builder, Runtime};
@@ -19,6 +19,7 @@ use crate::node::freshness::{self, STUCK};
 use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
 use crate::node::{archiving, loading};
 use crate::peers::discovery;
+use crate::peers::logins::TokenKind;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Contact, Found, Upstream};
@@ -28,6 +29,7 @@ use crate::problems::Problems;
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
 use crate::rounds::next_round;
+use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::telemetry;
 
@@ -45,6 +47,7 @@ const SILENT_TIMEOUTS_MAX: u32 = 3;
 pub(crate) struct FanoutNode {
     config: Config,
     problems: Problems,
+    inheritance: Arc<Inheritance>,
     /// A random ID that is unique to this run of the process.
     id: MemberId,
     host: Host,
@@ -109,6 +112,7 @@ impl FanoutNode {
         Ok(Self {
             config,
             problems: shared.problems.clone(),
+            inheritance: shared.inheritance.clone(),
             id,
             host,
             front,
@@ -148,6 +152,7 @@ impl FanoutNode {
             (true, false) => Contact::Live,
         };
         tokio::select! {
+            () = self.inherit(started, &found, &routes) => bail!("internal error: the task that inherits settings stopped unexpectedly"),
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),
             () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
@@ -159,6 +164,28 @@ impl FanoutNode {
                 Ok(Ending::Again)
             }
         }
+    }
+
+    /// Applies the members' settings to the running parts, whenever they change.
+    async fn inherit(&self, started: &Started, found: &Found, routes: &RouteKeeper) {
+        let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
+        let logins = logins::Forwarder::new(
+            TokenKind::Jwt,
+            started.fanout.clone(),
+            routes.directory.clone(),
+            self.config.link(),
+        );
+        let apply = |config: &Config, member_keys: Option<_>| {
+            config.set_up(&started.fanout);
+            routes.router.set_request_timeout(config.request_timeout());
+            routes.clients_router.set_request_timeout(config.request_timeout());
+            if let Some(forwarder) = &started.forwarder {
+                forwarder.message_limit().set(config.message_bytes_max());
+            }
+            let jwts = member_keys.map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
+            started.gateway.config().update(&config.gateway(identity), jwts);
+        };
+        self.inheritance.keep(found, apply).await;
     }
 
     /// Continuously discovers other replicas, so that this node can forward requests for keys outside its own ranges.
@@ -217,9 +244,8 @@ impl FanoutNode {
         let stale = elsewhere.clone();
         gateway.forward_snapshots(Box::new(move || Box::pin(elsewhere.clone().current())));
         gateway.forward_stale_snapshots(Box::new(move || Box::pin(stale.clone().stale())));
-        let seen = fanout.clone();
-        let logins = logins::Forwarder::new(directory.clone(), self.config.link());
-        gateway.forward_logins(Box::new(move |shown| Box::pin(logins.clone().ask(seen.snapshot(), shown))));
+        let logins = logins::Forwarder::new(TokenKind::Simple, fanout.clone(), directory.clone(), self.config.link());
+        gateway.forward_logins(logins.for_clients());
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
         let members =
@@ -267,6 +293,7 @@ impl FanoutNode {
             is_ready: Arc::new(move || is_ready.load(Ordering::Relaxed)),
             rejected: self.rejected.clone(),
             problems: self.problems.clone(),
+            inheritance: self.inheritance.clone(),
         };
         let seen = describer.clone();
         let version = tailwater_gateway::version_without_store(&self.config.reported_version);
@@ -276,7 +303,9 @@ impl FanoutNode {
         let state = logins::of_relay(fanout.clone());
         let write_plane = Arc::new(router.clone());
         let delegate = AuthDelegate::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
-        relay.tail.check_logins_with(logins::answer(delegate));
+        relay.tail.check_logins_with(logins::answer(Arc::new(delegate)));
+        let jwts = logins::Forwarder::new(TokenKind::Jwt, fanout.clone(), directory.clone(), self.config.link());
+        relay.tail.check_jwts_with(jwts.for_readers());
         if self.config.is_relay() {
             self.peers.spawn(pacing::run(
                 relay.tail.clone(),
@@ -317,7 +346,10 @@ impl FanoutNode {
         let mut given_up = GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone());
         let remote = started.remote.clone();
         self.front.sample_with(move || freshness::export_age(&remote.freshness().report(Instant::now()), began));
+        self.inheritance.applied().await;
         let mut changes = started.fanout.changes();
+        // The state may be complete by now, so look at once.
+        changes.mark_changed();
         let mut period = WATCH_PERIOD;
         loop {
             tokio::select! {

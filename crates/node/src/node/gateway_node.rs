@@ -15,6 +15,7 @@ use crate::node::host::{Ending, Host, told_to_end};
 use crate::peers::discovery;
 use crate::peers::upstream::{Contact, Upstream};
 use crate::problems::Problems;
+use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::{peers, telemetry};
 
@@ -28,6 +29,7 @@ const TABLE_REMEDY: &str = "see `tailwater cells show`; if all cells were abando
 pub(crate) struct GatewayNode {
     config: Config,
     problems: Problems,
+    inheritance: Arc<Inheritance>,
     host: Host,
     front: Front,
     forwarder: Forwarder,
@@ -80,6 +82,7 @@ impl GatewayNode {
         Ok(Self {
             config: config.clone(),
             problems: shared.problems.clone(),
+            inheritance: shared.inheritance.clone(),
             host,
             front,
             forwarder,
@@ -141,8 +144,14 @@ impl GatewayNode {
         let at = (&self.upstream, found.cluster_id);
         let has_leader = || cells.told().iter().flatten().any(|told| told.has_leader);
         let contact = || if has_leader() { Contact::Live } else { Contact::Lost };
+        let apply = |config: &Config, _| self.forwarder.message_limit().set(config.message_bytes_max());
+        let discover = async {
+            self.inheritance.applied().await;
+            discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell).await;
+        };
         tokio::select! {
-            () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
+            () = self.inheritance.keep(&found, apply) => Ok(Ending::Own),
+            () = discover => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway has no tail to tell it that the cluster is gone, so it polls the upstreams whenever no cell is
             // serving.

@@ -1,5 +1,5 @@
 //! Handles logins on nodes that hold only redacted secrets. Such a node asks a member or relay that has the real
-//! secrets to check the credentials.
+//! secrets to check the credentials. A node that has inherited JWTs, and so has no key, always asks a member.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use rand::seq::SliceRandom as _;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, ReadSnapshot};
-use tailwater_gateway::{AuthDelegate, AuthTeller, Code, Fault};
-use tailwater_model::{Fact, Member, Source as _};
+use tailwater_gateway::{AuthDelegate, AuthTeller, Code, Fault, LoginForwarder};
+use tailwater_model::{Fact, Member, Position, Source as _};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, LoginChecker, LoginLink};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -46,11 +46,18 @@ pub(crate) fn of_relay(fanout: Fanout) -> AuthTeller {
 }
 
 /// Returns the handler that checks credentials for other nodes.
-pub(crate) fn answer(delegate: AuthDelegate) -> LoginChecker {
-    let delegate = Arc::new(delegate);
+pub(crate) fn answer(delegate: Arc<AuthDelegate>) -> LoginChecker {
     Box::new(move |at, shown| {
         let delegate = delegate.clone();
         Box::pin(async move { delegate.check(at, shown).await.map_err(|fault| status(&fault)) })
+    })
+}
+
+/// Returns the handler with which a member issues and verifies JWTs for other nodes.
+pub(crate) fn answer_jwts(delegate: Arc<AuthDelegate>) -> LoginChecker {
+    Box::new(move |at, shown| {
+        let delegate = delegate.clone();
+        Box::pin(async move { delegate.check_jwt(at, shown).await.map_err(|fault| status(&fault)) })
     })
 }
 
@@ -68,8 +75,17 @@ fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
     nodes
 }
 
+/// The kind of token that a [`Forwarder`] has issued and verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TokenKind {
+    Simple,
+    Jwt,
+}
+
 /// Has other nodes check credentials. All checks share one connection for as long as it works.
 pub(crate) struct Forwarder {
+    kind: TokenKind,
+    fanout: Fanout,
     directory: Arc<Directory>,
     link: LinkConfig,
     shared: Mutex<Arc<OnceCell<LoginLink>>>,
@@ -80,19 +96,33 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn new(directory: Arc<Directory>, link: LinkConfig) -> Arc<Self> {
+    pub(crate) fn new(kind: TokenKind, fanout: Fanout, directory: Arc<Directory>, link: LinkConfig) -> Arc<Self> {
         let queues = (0..=QUEUES).map(|_| Semaphore::new(OWN_CHECKS)).collect();
         let shared_checks = Semaphore::new(SHARED_CHECKS);
-        Arc::new(Self { directory, link, shared: Mutex::default(), queues, shared_checks, hasher: RandomState::new() })
+        let hasher = RandomState::new();
+        Arc::new(Self { kind, fanout, directory, link, shared: Mutex::default(), queues, shared_checks, hasher })
     }
 
+    /// Returns the function that asks for this node's clients.
+    pub(crate) fn for_clients(self: Arc<Self>) -> LoginForwarder {
+        Box::new(move |shown| Box::pin(self.clone().ask(Position(0), shown)))
+    }
+
+    /// Returns the handler that asks for the nodes that follow this relay.
+    pub(crate) fn for_readers(self: Arc<Self>) -> LoginChecker {
+        Box::new(move |at, shown| {
+            let asked = self.clone().ask(at, shown);
+            Box::pin(async { asked.await.map_err(|fault| status(&fault)) })
+        })
+    }
+
+    /// The check uses the state at `at` or later, and none older than this node's.
+    ///
     /// # Errors
     /// Fails if no node can check the credentials. The last failure is converted into a client error.
-    pub(crate) async fn ask(
-        self: Arc<Self>,
-        seen: Arc<ReadSnapshot>,
-        shown: Shown,
-    ) -> Result<Option<Authenticated>, Fault> {
+    async fn ask(self: Arc<Self>, at: Position, shown: Shown) -> Result<Option<Authenticated>, Fault> {
+        let seen = self.fanout.snapshot();
+        let at = at.max(seen.cursor.position);
         let queue = match &shown {
             Shown::Password { name, .. } => self.hasher.hash_one(name).to_le_bytes()[0] % QUEUES,
             Shown::Token(_) => QUEUES,
@@ -102,10 +132,10 @@ impl Forwarder {
             turn = self.queues[usize::from(queue)].acquire() => turn,
             turn = self.shared_checks.acquire() => turn,
         };
-        if let Ok(answer) = Box::pin(self.ask_shared(&seen, shown.clone())).await {
+        if let Ok(answer) = Box::pin(self.ask_shared(&seen, at, shown.clone())).await {
             return Ok(answer);
         }
-        Box::pin(self.ask_in_turn(&seen, &shown)).await.map_err(|failed| match failed {
+        Box::pin(self.ask_in_turn(&seen, at, &shown)).await.map_err(|failed| match failed {
             HashFailed::Failed(status) if status.code() != tonic::Code::Unimplemented => fault(&status),
             failed => {
                 Fault::Other(Code::Unavailable, format!("tailwater: no member is available to check logins: {failed}"))
@@ -113,21 +143,31 @@ impl Forwarder {
         })
     }
 
-    async fn ask_shared(&self, seen: &ReadSnapshot, shown: Shown) -> Result<Option<Authenticated>, HashFailed> {
+    async fn ask_shared(
+        &self,
+        seen: &ReadSnapshot,
+        at: Position,
+        shown: Shown,
+    ) -> Result<Option<Authenticated>, HashFailed> {
         let shared = self.shared.lock().clone();
         let opening = shared.get_or_try_init(|| Box::pin(self.in_turn(seen, |url| self.open(url))));
         let link = tokio::time::timeout(SILENCE_MAX, opening).await.map_err(|_| HashFailed::Silent)??;
         tokio::select! {
-            answer = link.check(seen.cursor.position, shown) => answer,
+            answer = link.check(at, shown) => answer,
             () = link.silent_for(SILENCE_MAX) => Err(HashFailed::Silent),
         }
     }
 
     /// Tries each node until one can check the credentials. Its connection becomes the shared one.
-    async fn ask_in_turn(&self, seen: &ReadSnapshot, shown: &Shown) -> Result<Option<Authenticated>, HashFailed> {
+    async fn ask_in_turn(
+        &self,
+        seen: &ReadSnapshot,
+        at: Position,
+        shown: &Shown,
+    ) -> Result<Option<Authenticated>, HashFailed> {
         let question = |url| async move {
             let link = self.open(url).await?;
-            let answer = link.check(seen.cursor.position, shown.clone()).await?;
+            let answer = link.check(at, shown.clone()).await?;
             *self.shared.lock() = Arc::new(link.into());
             Ok(answer)
         };
@@ -135,7 +175,8 @@ impl Forwarder {
     }
 
     async fn open(&self, url: String) -> Result<LoginLink, HashFailed> {
-        LoginLink::open(&url, self.directory.cluster_id(), TIMEOUT, &self.link).await
+        let link = LoginLink::open(&url, self.directory.cluster_id(), TIMEOUT, &self.link).await?;
+        Ok(if self.kind == TokenKind::Jwt { link.for_jwts() } else { link })
     }
 
     async fn in_turn<A, F: Future<Output = Result<A, HashFailed>>>(

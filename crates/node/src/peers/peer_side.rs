@@ -31,6 +31,8 @@ use crate::peers::snapshots;
 use crate::problems::Problems;
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
+use crate::settings::Inheritance;
+use crate::shared::Shared;
 use crate::startup::threads::link_workers;
 
 /// The delay between attempts to copy another member's state.
@@ -66,6 +68,7 @@ pub(crate) struct PeerSide {
     quota_bytes: u64,
     closed_links: ClosedLinks,
     problems: Problems,
+    inheritance: Arc<Inheritance>,
 }
 
 impl PeerSide {
@@ -73,7 +76,7 @@ impl PeerSide {
     ///
     /// # Errors
     /// Fails if a thread can't be spawned.
-    pub(crate) fn new(config: &Config, data_dir: &DataDir, problems: Problems) -> anyhow::Result<Self> {
+    pub(crate) fn new(config: &Config, data_dir: &DataDir, shared: &Shared) -> anyhow::Result<Self> {
         let identity = data_dir.identity;
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
         let directory = Arc::new(Directory::new(identity.cluster_id));
@@ -115,7 +118,8 @@ impl PeerSide {
             quota_bytes: config.quota_bytes,
             age: OnceLock::new(),
             closed_links: ClosedLinks::default(),
-            problems,
+            problems: shared.problems.clone(),
+            inheritance: shared.inheritance.clone(),
         })
     }
 
@@ -163,6 +167,7 @@ impl PeerSide {
         *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle(), workers)?);
         self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
         self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
+        self.runtime.spawn(self.inheritance.clone().keep_as_member(self.announced.id, self.directory()));
         self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone()));
         Ok(())
     }
@@ -202,6 +207,8 @@ impl PeerSide {
         service.report_freshness_with(move || age.for_readers());
         let quota_bytes = self.quota_bytes;
         service.report_quota_with(move || Some(quota_bytes));
+        let (inheritance, id, directory) = (self.inheritance.clone(), self.announced.id, self.directory());
+        service.report_settings_with(move || inheritance.report_as_member(id, &directory));
         let member = consensus.clone();
         service.note_older_nodes_with(move |address| member.note_older_node(address));
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));

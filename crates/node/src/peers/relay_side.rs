@@ -18,6 +18,7 @@ use crate::peers::peer_server::PeerServer;
 use crate::peers::{hashes, snapshots};
 use crate::problems::Problems;
 use crate::rejected::Known;
+use crate::settings::Inheritance;
 
 /// The limit is high because a relay sends from memory, and any fanout it rejects falls back to a member.
 const TRANSFERS_MAX: usize = 32;
@@ -35,6 +36,7 @@ pub(crate) struct Describer {
     /// The list of rejected nodes. This fanout appears in it for a while after discarding its state.
     pub(crate) rejected: Known,
     pub(crate) problems: Problems,
+    pub(crate) inheritance: Arc<Inheritance>,
 }
 
 impl Describer {
@@ -96,6 +98,8 @@ pub(crate) fn serve(
     tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
     let remote = describer.remote.clone();
     tail.report_quota_with(move || remote.quota_bytes());
+    let inheritance = describer.inheritance.clone();
+    tail.report_settings_with(move || inheritance.report());
     tail.report_with(move || describer.describe());
     let members = directory.clone();
     let write_plane = Arc::new(router.clone());

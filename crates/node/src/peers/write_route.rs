@@ -87,7 +87,7 @@ pub(crate) struct RouteKeeper {
 }
 
 impl RouteKeeper {
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(&self) {
         let mut known: Option<(Vec<Member>, MemberId, Term)> = None;
         let mut relay: Option<Member> = None;
         let mut searched: Option<Instant> = None;

@@ -18,6 +18,7 @@ mod logins;
 mod loss;
 mod maintenance;
 mod serving;
+mod settings;
 mod snapshots;
 
 /// A timeout that is generous even on a busy machine.

@@ -37,6 +37,7 @@ pub struct LoginLink {
     received: Received,
     cluster_id: u64,
     timeout: Duration,
+    jwt: bool,
 }
 
 impl LoginLink {
@@ -46,13 +47,19 @@ impl LoginLink {
     /// Fails if the node is unreachable, belongs to another cluster, or can't check credentials.
     pub async fn open(url: &str, cluster_id: u64, timeout: Duration, link: &LinkConfig) -> Result<Self, HashFailed> {
         let (channel, received) = connect_once(url, &link.within(timeout)).await?;
-        let link = Self { channel, received, cluster_id, timeout };
+        let link = Self { channel, received, cluster_id, timeout, jwt: false };
         // Credentials must not reach another cluster. A node checks the cluster ID first, so it belongs to ours if it
         // complains that they are missing.
         match link.call(Position(0), None).await {
             Err(HashFailed::Failed(status)) if status.code() == tonic::Code::InvalidArgument => Ok(link),
             answer => answer.map(|_| link),
         }
+    }
+
+    /// Makes the checks issue and verify JWTs with a member's key, instead of simple tokens.
+    #[must_use]
+    pub fn for_jwts(self) -> Self {
+        Self { jwt: true, ..self }
     }
 
     /// See [`fetch_authenticated`].
@@ -65,6 +72,11 @@ impl LoginLink {
             Shown::Token(token) => Wire::Token(token),
         };
         let answer = self.call(at, Some(shown)).await?;
+        if answer.jwt != self.jwt {
+            return Err(HashFailed::Failed(tonic::Status::unimplemented(
+                "that node's release can't check JWTs for others",
+            )));
+        }
         authenticated_in(answer).map_err(|error| HashFailed::Failed(tonic::Status::internal(error.to_string())))
     }
 
@@ -80,8 +92,8 @@ impl LoginLink {
     }
 
     async fn call(&self, at: Position, shown: Option<Wire>) -> Result<wire::VouchResponse, HashFailed> {
-        let cluster_id = self.cluster_id;
-        let request = wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown };
+        let Self { cluster_id, jwt, .. } = *self;
+        let request = wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown, jwt };
         let mut client = uplink::client(self.channel.clone());
         let answer = tokio::time::timeout(self.timeout, client.vouch(request)).await.map_err(|_| HashFailed::Silent)?;
         Ok(answer.map_err(HashFailed::Failed)?.into_inner())
@@ -89,7 +101,7 @@ impl LoginLink {
 }
 
 fn authenticated_in(answer: wire::VouchResponse) -> Result<Option<Authenticated>, CodecError> {
-    let wire::VouchResponse { user, token, mark } = answer;
+    let wire::VouchResponse { user, token, mark, .. } = answer;
     if user.is_empty() {
         return Ok(None);
     }
@@ -98,7 +110,12 @@ fn authenticated_in(answer: wire::VouchResponse) -> Result<Option<Authenticated>
 }
 
 pub(super) fn authenticated_out(authenticated: Option<Authenticated>) -> wire::VouchResponse {
-    let answer = |Authenticated { user, token, mark }| wire::VouchResponse { user, token, mark: mark.to_vec().into() };
+    let answer = |Authenticated { user, token, mark }| wire::VouchResponse {
+        user,
+        token,
+        mark: mark.to_vec().into(),
+        jwt: false,
+    };
     authenticated.map(answer).unwrap_or_default()
 }
 

@@ -53,7 +53,9 @@ pub async fn fetch_report(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<ClusterReport, DescribeFailed> {
-    DescribeClient { link: link.clone(), last: Arc::default() }.report(url, cluster_id, timeout).await
+    DescribeClient { link: link.clone(), last: Arc::default(), settings_only: false }
+        .report(url, cluster_id, timeout)
+        .await
 }
 
 /// If a request failed because the node at `url` rejected our certificate, returns an error that explains this.
@@ -81,7 +83,10 @@ pub struct DescribeClient {
     link: LinkConfig,
     /// For each URL, either the last connection that worked and when it was opened, or the time of the last failure.
     last: Arc<Mutex<HashMap<String, (Last, Instant)>>>,
+    settings_only: bool,
 }
+
+type Fetched = Result<wire::DescribeResponse, DescribeFailed>;
 
 #[derive(Debug)]
 enum Last {
@@ -94,7 +99,12 @@ impl DescribeClient {
     #[must_use]
     pub fn new(link: &LinkConfig) -> Self {
         // Each request has a timeout, so pings would only add work.
-        Self { link: LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() }, last: Arc::default() }
+        let link = LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() };
+        Self { link, last: Arc::default(), settings_only: false }
+    }
+
+    pub(super) fn for_settings(link: &LinkConfig) -> Self {
+        Self { settings_only: true, ..Self::new(link) }
     }
 
     /// Like [`fetch_report`]. After a failure, the next request opens a new connection and returns within `timeout`, so
@@ -104,6 +114,10 @@ impl DescribeClient {
     /// # Errors
     /// See [`DescribeFailed`].
     pub async fn report(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<ClusterReport, DescribeFailed> {
+        self.fetch(url, cluster_id, timeout).await.map(ClusterReport::from_wire)
+    }
+
+    pub(super) async fn fetch(&self, url: &str, cluster_id: u64, timeout: Duration) -> Fetched {
         match self.last(url) {
             Some((Last::Answered(kept), opened)) => match self.ask(url, cluster_id, timeout, kept, opened).await {
                 Ok(description) => return Ok(description),
@@ -142,7 +156,7 @@ impl DescribeClient {
         self.last.lock().entry(url.to_owned()).or_insert((Last::Failed, Instant::now()));
     }
 
-    async fn ask_anew(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<ClusterReport, DescribeFailed> {
+    async fn ask_anew(&self, url: &str, cluster_id: u64, timeout: Duration) -> Fetched {
         let link = self.link.within(timeout);
         let asking =
             async { self.ask(url, cluster_id, timeout, connect_counting(url, &link).await?, Instant::now()).await };
@@ -156,8 +170,10 @@ impl DescribeClient {
         timeout: Duration,
         (channel, received): (Channel, Received),
         opened: Instant,
-    ) -> Result<ClusterReport, DescribeFailed> {
-        let request = announcing_level(wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id });
+    ) -> Fetched {
+        let settings_only = self.settings_only;
+        let request =
+            announcing_level(wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id, settings_only });
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),
@@ -165,6 +181,6 @@ impl DescribeClient {
             _ => DescribeFailed::Failed(status),
         })?;
         self.last.lock().insert(url.to_owned(), (Last::Answered((channel, received)), opened));
-        Ok(ClusterReport::from_wire(answer.into_inner()))
+        Ok(answer.into_inner())
     }
 }

@@ -229,6 +229,7 @@ impl ClusterReport {
             turned_away: self.turned_away.iter().map(RejectedNode::to_wire).collect(),
             first_peer_urls: self.first_peer_urls.clone(),
             cells: self.cells.as_ref().map(|table| table.message().clone()),
+            settings: None,
         }
     }
 

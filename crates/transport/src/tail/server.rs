@@ -146,9 +146,11 @@ struct Inner {
     /// The clock values in heartbeats are measured from this instant.
     started: Instant,
     description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
+    settings: OnceLock<Box<dyn Fn() -> wire::CellSettings + Send + Sync>>,
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
     login_checker: OnceLock<LoginChecker>,
+    jwt_checker: OnceLock<LoginChecker>,
     maintainer: OnceLock<Maintainer>,
     on_older_node: OnceLock<Box<dyn Fn(IpAddr) + Send + Sync>>,
     marked: Marked,
@@ -190,9 +192,11 @@ impl TailService {
             quota_bytes: OnceLock::new(),
             started: Instant::now(),
             description: OnceLock::new(),
+            settings: OnceLock::new(),
             hashes: OnceLock::new(),
             snapshots: OnceLock::new(),
             login_checker: OnceLock::new(),
+            jwt_checker: OnceLock::new(),
             maintainer: OnceLock::new(),
             on_older_node: OnceLock::new(),
             marked: Marked::default(),
@@ -240,6 +244,15 @@ impl TailService {
         assert!(self.inner.quota_bytes.set(Box::new(report)).is_ok(), "the quota reporter is already set");
     }
 
+    /// Sets the function that reports the members' settings. Without it, this node answers as releases up to 0.4.0 do.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn report_settings_with(&self, report: impl Fn() -> wire::CellSettings + Send + Sync + 'static) {
+        assert!(self.inner.settings.set(Box::new(report)).is_ok(), "the settings reporter is already set");
+    }
+
     /// Sets the handler that forwards Hash requests if this node has no log.
     ///
     /// # Panics
@@ -262,6 +275,15 @@ impl TailService {
     /// If called twice.
     pub fn check_logins_with(&self, answerer: LoginChecker) {
         assert!(self.inner.login_checker.set(answerer).is_ok(), "the Vouch handler is already set");
+    }
+
+    /// Sets the handler for Vouch requests that ask for a JWT to be issued or verified.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn check_jwts_with(&self, answerer: LoginChecker) {
+        assert!(self.inner.jwt_checker.set(answerer).is_ok(), "the handler for JWTs is already set");
     }
 
     /// Sets the handler for Maintain requests.
@@ -504,6 +526,9 @@ impl Tail for TailService {
         let remote = request.remote_addr();
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
+        if let Some(report) = self.inner.settings.get().filter(|_| request.settings_only) {
+            return Ok(Response::new(wire::DescribeResponse { settings: Some(report()), ..Default::default() }));
+        }
         let teller = self.inner.description.get();
         let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
         let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
@@ -533,12 +558,12 @@ impl Tail for TailService {
     async fn vouch(&self, request: Request<wire::VouchRequest>) -> Result<Response<wire::VouchResponse>, Status> {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
-        let answerer = self.inner.login_checker.get();
+        let answerer = if request.jwt { self.inner.jwt_checker.get() } else { self.inner.login_checker.get() };
         let answerer =
             answerer.ok_or_else(|| Status::unavailable("this node is not ready to authenticate clients yet"))?;
         let shown = shown_in(request.shown).ok_or_else(|| Status::invalid_argument("no credentials were given"))?;
         let authenticated = answerer(Position(request.position), shown).await?;
-        Ok(Response::new(authenticated_out(authenticated)))
+        Ok(Response::new(wire::VouchResponse { jwt: request.jwt, ..authenticated_out(authenticated) }))
     }
 }
 

@@ -219,7 +219,11 @@ impl Wishes {
     /// Returns a source's rating and format level. A source is rated before it is used, because a transfer takes a long
     /// time and should not burden the leader, which is already busy.
     async fn judge(&self, mut client: TailClient<Channel>, received: &Received) -> (Worth, u32) {
-        let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
+        let request = wire::DescribeRequest {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id: self.cluster_id,
+            settings_only: false,
+        };
         match received.wait(self.answer_max, client.describe(announcing_level(request))).await {
             Some(Ok(answer)) => {
                 let source = ClusterReport::from_wire(answer.into_inner());

@@ -5,7 +5,7 @@ mod questions;
 
 use std::collections::HashMap;
 use std::future::ready;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -75,6 +75,8 @@ struct Inner {
     replica: Option<Arc<dyn Plane>>,
     greeter: Greeter,
     config: RouterConfig,
+    /// Replaces [`RouterConfig::request_timeout`], which is only the first value.
+    request_timeout_ms: AtomicU64,
     leader: LeaderWatch,
     permits: Permits,
     streams: Mutex<HashMap<MemberId, Arc<LeaderStream>>>,
@@ -104,6 +106,7 @@ impl Router {
         let inner = Inner {
             leader: LeaderWatch::start(replica.clone(), &handle),
             permits: Permits::new(config.requests_max, config.request_bytes_max),
+            request_timeout_ms: AtomicU64::new(millis(config.request_timeout)),
             replica,
             greeter,
             config,
@@ -130,6 +133,12 @@ impl Router {
         self.inner.log.get_or_init(|| Box::new(log));
     }
 
+    /// Changes [`RouterConfig::request_timeout`] for later requests.
+    #[doc(hidden)]
+    pub fn set_request_timeout(&self, timeout: Duration) {
+        self.inner.request_timeout_ms.store(millis(timeout), Ordering::Relaxed);
+    }
+
     /// Sets the current leader. Used by nodes without a replica, which learn the leader from the tail.
     pub fn set_leader(&self, leader: MemberId) {
         self.inner.leader.hint(leader);
@@ -142,7 +151,7 @@ impl Router {
 
     #[cfg(test)]
     pub(super) fn turns(&self) -> usize {
-        self.inner.turn.load(std::sync::atomic::Ordering::Relaxed)
+        self.inner.turn.load(Ordering::Relaxed)
     }
 
     #[cfg(test)]
@@ -261,11 +270,15 @@ impl Inner {
         if must_ask {
             self.handle.spawn(ask_barriers(self.clone()));
         }
-        match tokio::time::timeout(self.config.request_timeout, answer).await {
+        match tokio::time::timeout(self.request_timeout(), answer).await {
             Ok(answer) => answer.unwrap_or(Err(ProposeError::Stopped)),
             Err(_) if self.leader.now() == MemberId(0) => Err(ProposeError::NoLeader),
             Err(_) => Err(ProposeError::Timeout),
         }
+    }
+
+    fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.request_timeout_ms.load(Ordering::Relaxed))
     }
 
     /// Returns the local replica if it is the leader.
@@ -289,6 +302,10 @@ impl Inner {
         };
         streams.entry(leader).or_insert_with(start).clone()
     }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Sends one request per batch of waiting barriers, until none are left.

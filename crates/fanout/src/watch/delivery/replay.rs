@@ -2,6 +2,7 @@
 //! fit in one piece of stream output.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
@@ -152,7 +153,11 @@ impl Delivery {
         if let (Phase::Measure(_), Some(bytes)) = (&message.phase, known) {
             return Ok(self.begin_produce(message, published, bytes));
         }
-        let most = if matches!(message.phase, Phase::Fragment(_)) { self.hub.config.fragment_bytes_max } else { chunk };
+        let most = if matches!(message.phase, Phase::Fragment(_)) {
+            self.hub.fragment_bytes_max.load(Ordering::Relaxed)
+        } else {
+            chunk
+        };
         let wanted = Wanted {
             watch_id: message.watch_id,
             group: message.group.clone(),

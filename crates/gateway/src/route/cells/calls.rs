@@ -76,7 +76,7 @@ impl Routes {
         if method.kind() == Kind::BidiStream {
             return Box::pin(self.stream(method, head, body)).await;
         }
-        let message = grpc::collect_unary(body, shared.own.1.shared.message_bytes_max).await?;
+        let message = grpc::collect_unary(body, shared.own.1.message_bytes_max()).await?;
         let mut routes = self;
         let mut attempts = 1;
         loop {

@@ -133,7 +133,7 @@ impl WatchBody {
         if self.upstreams.len() >= MERGED_MAX {
             return Err(format!("tailwater: a stream may have at most {MERGED_MAX} watches that span several cells"));
         }
-        let merge = Merge::new(client.clone(), self.forwarder.shared.message_bytes_max);
+        let merge = Merge::new(client.clone(), self.forwarder.message_bytes_max());
         self.upstreams.push(Upstream::new(Lane::Cells(Box::new(merge))));
         Ok(Some(self.upstreams.len() - 1))
     }

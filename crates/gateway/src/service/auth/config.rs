@@ -51,9 +51,8 @@ impl AuthConfig {
     pub(crate) fn tokens(&self) -> Result<Tokens, AuthConfigError> {
         match &self.token {
             TokenConfig::None => Ok(Tokens::None),
-            TokenConfig::Simple(ttl) => {
-                let ttl = if ttl.is_zero() { TOKEN_TTL_DEFAULT } else { *ttl };
-                let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+            TokenConfig::Simple(_) => {
+                let ttl_ms = u64::try_from(self.simple_ttl().as_millis()).unwrap_or(u64::MAX);
                 Ok(Tokens::Simple(SimpleTokens::new(ttl_ms)))
             }
             TokenConfig::Jwt(config) => {
@@ -70,9 +69,37 @@ impl AuthConfig {
         self.tokens().map(drop)
     }
 
+    /// Returns the lifetime of simple tokens, or its default if this node uses none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn simple_ttl(&self) -> Duration {
+        match self.token {
+            TokenConfig::Simple(ttl) if !ttl.is_zero() => ttl,
+            _ => TOKEN_TTL_DEFAULT,
+        }
+    }
+
+    /// Returns a number that is equal on nodes that accept each other's JWTs, or `None` if this node uses no JWTs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn jwt_key_id(&self) -> Option<u64> {
+        self.jwts().map(|jwts| jwts.key_id())
+    }
+
+    pub(super) fn jwts(&self) -> Option<JwtTokens> {
+        let TokenConfig::Jwt(config) = &self.token else { return None };
+        JwtTokens::new(config).ok()
+    }
+
+    /// Returns the bcrypt cost that is used.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cost(&self) -> u32 {
+        if BCRYPT_COSTS.contains(&self.bcrypt_cost) { self.bcrypt_cost } else { BCRYPT_COST_DEFAULT }
+    }
+
     pub(crate) fn passwords(&self) -> Passwords {
-        let cost = if BCRYPT_COSTS.contains(&self.bcrypt_cost) { self.bcrypt_cost } else { BCRYPT_COST_DEFAULT };
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Passwords::new(cost, (cpus / 2).max(1))
+        Passwords::new(self.cost(), (cpus / 2).max(1))
     }
 }

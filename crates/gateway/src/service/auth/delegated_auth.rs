@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use tailwater_model::fair::Flow;
 use tailwater_model::{AuthFacts, Position};
 use tailwater_plane::Plane;
-use tailwater_state::{Auth, Authenticated, Shown};
+use tailwater_state::{Auth, Authenticated, LoginMark, Shown};
 use tokio::time::Instant;
 
+use super::jwt::JwtTokens;
 use super::service::{LOGINS_MAX, choose_secret};
 use super::token::wall_ms;
-use super::{AuthConfig, Credentials, Passwords, simple};
+use super::{AuthConfig, Credentials, Passwords, Tokens, simple};
 use crate::Gateway;
 use crate::wire::status::{Code, Fault};
 
@@ -35,6 +36,7 @@ pub type AuthTeller = Box<dyn Fn() -> Option<(Position, AuthFacts)> + Send + Syn
 pub struct AuthDelegate {
     state: AuthTeller,
     passwords: Passwords,
+    jwts: Option<Arc<JwtTokens>>,
     write_plane: Arc<dyn Plane>,
     /// How long to wait for the auth state to reach a position.
     patience: Duration,
@@ -47,7 +49,8 @@ impl AuthDelegate {
     /// Creates an `AuthDelegate` that gets the auth state from `state`.
     #[must_use]
     pub fn with_plane(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn Plane>, patience: Duration) -> Self {
-        Self { state, passwords: config.passwords(), write_plane, patience, last: Mutex::default() }
+        let jwts = config.jwts().map(Arc::new);
+        Self { state, passwords: config.passwords(), jwts, write_plane, patience, last: Mutex::default() }
     }
 
     /// Identifies the user. Returns `None` if the token, user name or password is invalid.
@@ -61,12 +64,7 @@ impl AuthDelegate {
                 _ if !rules.is_enabled() => None,
                 Shown::Token(token) => simple::signer(&rules, token).map(|user| (user, token.clone())),
                 Shown::Password { name, password } => {
-                    let Some(user) = rules.user(name) else { return Ok(None) };
-                    if !self
-                        .passwords
-                        .fits(Flow::new(name.as_bytes(), 0), password.clone(), user.password.clone())
-                        .await?
-                    {
+                    if !self.fits(&rules, name, password).await? {
                         return Ok(None);
                     }
                     if rules.token_secret().is_empty() {
@@ -82,6 +80,37 @@ impl AuthDelegate {
             }));
         }
         Err(Fault::AuthOldRevision)
+    }
+
+    /// Like [`AuthDelegate::check`], but issues or verifies a JWT with this node's key.
+    ///
+    /// # Errors
+    /// Also fails if this node doesn't have the key that this takes.
+    #[doc(hidden)]
+    pub async fn check_jwt(&self, at: Position, shown: Shown) -> Result<Option<Authenticated>, Fault> {
+        let no_key = || Fault::Other(Code::Unavailable, "tailwater: this member has no --auth-token=jwt".into());
+        let jwts = self.jwts.clone().ok_or_else(no_key)?;
+        let rules = self.rules(at).await?;
+        if let Shown::Password { name, password } = &shown
+            && !(rules.is_enabled() && self.fits(&rules, name, password).await?)
+        {
+            return Ok(None);
+        }
+        // A signature can take milliseconds, and this thread also carries raft's messages.
+        let signing = tokio::task::spawn_blocking(move || match shown {
+            Shown::Token(token) => Ok(jwts.caller(&token, wall_ms() / 1000).map(|caller| (caller.user, token))),
+            Shown::Password { name, .. } => {
+                let token = jwts.assign(&name, rules.revision(), wall_ms() / 1000);
+                token.map(|token| Some((name, token))).ok_or(Fault::VerifyOnly)
+            }
+        });
+        let found = signing.await.map_err(|_| Fault::Stopped)??;
+        Ok(found.map(|(user, token)| Authenticated { user, token, mark: LoginMark::default() }))
+    }
+
+    async fn fits(&self, rules: &Auth, name: &str, password: &str) -> Result<bool, Fault> {
+        let Some(user) = rules.user(name) else { return Ok(false) };
+        self.passwords.fits(Flow::new(name.as_bytes(), 0), password.to_owned(), user.password.clone()).await
     }
 
     async fn rules(&self, at: Position) -> Result<Arc<Auth>, Fault> {
@@ -125,9 +154,12 @@ impl Gateway {
     }
 
     /// Asks another node to identify a client, using a state at least as recent as this node's.
-    pub(super) async fn ask_elsewhere(&self, shown: Shown) -> Result<Option<Authenticated>, Fault> {
+    pub(super) async fn ask_elsewhere(&self, tokens: &Tokens, shown: Shown) -> Result<Option<Authenticated>, Fault> {
         let unserved = || Fault::Other(Code::Unavailable, "tailwater: no known node can check logins".into());
-        let forwarder = self.logins().get().ok_or_else(unserved)?;
+        let forwarder = match tokens {
+            Tokens::Delegated(jwts) => &jwts.forwarder,
+            _ => self.logins().get().ok_or_else(unserved)?,
+        };
         forwarder(shown).await
     }
 
@@ -139,8 +171,10 @@ impl Gateway {
     pub(crate) async fn learn(&self, credentials: &Credentials) -> Result<(), Fault> {
         let Some(token) = &credentials.token else { return Ok(()) };
         let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
-        if let Some(authenticated) = Box::pin(self.ask_elsewhere(Shown::Token(token))).await? {
-            self.tokens().learn(&authenticated);
+        // The answer only holds for the kind of token and the keys that were current when it was asked for.
+        let tokens = Arc::clone(&self.tokens());
+        if let Some(authenticated) = Box::pin(self.ask_elsewhere(&tokens, Shown::Token(token))).await? {
+            tokens.learn(&authenticated);
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use p521::ecdsa::signature::{Signer as _, Verifier as _};
 use p521::pkcs8::DecodePrivateKey as _;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
-use ring::{hmac, rsa};
+use ring::{digest, hmac, rsa};
 use serde::{Deserialize, Serialize};
 use tailwater_api::write::Caller;
 
@@ -66,7 +66,7 @@ struct Claims<'a> {
 
 /// The claims of a token, which may come from another issuer.
 #[derive(Deserialize)]
-struct Claimed {
+pub(super) struct Claimed {
     exp: Option<f64>,
     nbf: Option<f64>,
     revision: f64,
@@ -117,25 +117,52 @@ impl JwtTokens {
     /// Returns the token's user if the token is currently valid.
     pub(super) fn caller(&self, token: &str, now_seconds: u64) -> Option<Caller> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let (head, claims) = signed.split_once('.')?;
+        let (head, _) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&BASE64.decode(head).ok()?).ok()?;
         // Always verify with the configured method. Never let the token choose it.
         if header.alg != self.method || !self.verifier.holds(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
-        let claimed: Claimed = serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()?;
+        Claimed::read(token)?.caller(now_seconds)
+    }
+
+    /// Identifies the method and the key that verifies tokens.
+    pub(super) fn key_id(&self) -> u64 {
+        let mut id = digest::Context::new(&digest::SHA256);
+        id.update(self.method.as_bytes());
+        match &self.verifier {
+            Verifier::Public(_, key) => id.update(key),
+            Verifier::P521(key) => id.update(&key.to_sec1_bytes()),
+            // Like any token, this is the signature of a known text, so it makes the secret no easier to guess.
+            Verifier::Hmac(key) => id.update(hmac::sign(key, b"key id").as_ref()),
+        }
+        u64::from_be_bytes(*id.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+impl Claimed {
+    /// Reads a token's claims without verifying them.
+    pub(super) fn read(token: &str) -> Option<Self> {
+        let (signed, _) = token.rsplit_once('.')?;
+        let (_, claims) = signed.split_once('.')?;
+        serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
+    }
+
+    pub(super) fn is_current(&self, now_seconds: u64) -> bool {
         #[expect(clippy::cast_precision_loss, reason = "seconds since 1970 are far below 2^53")]
         let now = now_seconds as f64;
-        if claimed.exp.is_some_and(|exp| now >= exp) || claimed.nbf.is_some_and(|nbf| now < nbf) {
-            return None;
-        }
+        self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| now >= nbf)
+    }
+
+    /// Returns the user, unless the token has expired or isn't valid yet.
+    pub(super) fn caller(&self, now_seconds: u64) -> Option<Caller> {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "it saturates, as a claim may be anything"
         )]
-        let auth_revision = claimed.revision as u64;
-        Some(Caller { user: claimed.username, auth_revision })
+        let auth_revision = self.revision as u64;
+        self.is_current(now_seconds).then(|| Caller { user: self.username.clone(), auth_revision })
     }
 }
 

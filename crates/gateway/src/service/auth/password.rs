@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -20,7 +21,7 @@ const REMEMBERED_MAX: usize = 4096;
 /// Running more than a few at a time would slow down everything else.
 #[derive(Clone)]
 pub(crate) struct Passwords {
-    cost: u32,
+    cost: Arc<AtomicU32>,
     turns: Turns,
     /// Maps each stored hash to a keyed hash of the password that last matched it. Neither the keyed hash nor the key
     /// leaves this process.
@@ -32,7 +33,11 @@ impl Passwords {
     pub(crate) fn new(cost: u32, at_once: usize) -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new())
             .expect("the system has random numbers");
-        Self { cost, turns: Turns::new(at_once), remembered: Arc::new((key, Mutex::default())) }
+        Self { cost: Arc::new(cost.into()), turns: Turns::new(at_once), remembered: Arc::new((key, Mutex::default())) }
+    }
+
+    pub(crate) fn set_cost(&self, cost: u32) {
+        self.cost.store(cost, Ordering::Relaxed);
     }
 
     /// Hashes a password. The result is base64-encoded, as it is in requests.
@@ -44,7 +49,7 @@ impl Passwords {
             let text = format!("bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes");
             return Err(Fault::Other(Code::Unknown, text));
         }
-        let cost = self.cost;
+        let cost = self.cost.load(Ordering::Relaxed);
         let hashed = self.run(Flow::URGENT, move || bcrypt::hash_with_result(password, cost)).await?;
         match hashed {
             // Use the version prefix that Go's bcrypt writes. The hash itself is the same.

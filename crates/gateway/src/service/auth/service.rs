@@ -1,6 +1,8 @@
 //! The Auth service. Reads wait until this process has caught up with the leader, and then use its copy of the auth
 //! state. Changes go through the raft log, with passwords already hashed.
 
+use std::sync::Arc;
+
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
@@ -8,7 +10,7 @@ use tailwater_model::Position;
 use tailwater_plane::{Plane, Proposal, ProposeError};
 use tailwater_state::{Answer, Shown};
 
-use super::Credentials;
+use super::{Credentials, Tokens};
 use crate::Gateway;
 use crate::service::kv::mismatched;
 use crate::wire::status::Fault;
@@ -35,6 +37,7 @@ impl Gateway {
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, Fault> {
         self.settle(false).await?;
+        let tokens = Arc::clone(&self.tokens());
         for _ in 0..LOGINS_MAX {
             let view = self.auth();
             if !view.rules.is_enabled() {
@@ -44,8 +47,8 @@ impl Gateway {
             if user.options.as_ref().is_some_and(|options| options.no_password) {
                 return Err(Fault::NoPasswordUser);
             }
-            if view.rules.has_marks() {
-                return self.authenticate_elsewhere(request).await;
+            if view.rules.has_marks() || tokens.is_delegated() {
+                return self.authenticate_elsewhere(&tokens, request).await;
             }
             let fits = self
                 .passwords()
@@ -57,12 +60,12 @@ impl Gateway {
             if !fits {
                 return Err(wrong_password(&request.name));
             }
-            if view.rules.token_secret().is_empty() && self.tokens().needs_secret() {
+            if view.rules.token_secret().is_empty() && tokens.needs_secret() {
                 let chosen = choose_secret(self.write_plane()).await?;
                 self.reach(chosen).await?;
                 continue;
             }
-            let token = self.tokens().assign(&view.rules, &request.name)?;
+            let token = tokens.assign(&view.rules, &request.name)?;
             return Ok(pb::AuthenticateResponse { header: Some(self.current_header()), token });
         }
         Err(Fault::AuthOldRevision)
@@ -71,12 +74,13 @@ impl Gateway {
     /// Forwards a login to a node that can verify the password.
     async fn authenticate_elsewhere(
         &self,
+        tokens: &Tokens,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, Fault> {
         let pb::AuthenticateRequest { name, password } = request;
-        let authenticated = self.ask_elsewhere(Shown::Password { name: name.clone(), password }).await?;
+        let authenticated = self.ask_elsewhere(tokens, Shown::Password { name: name.clone(), password }).await?;
         let authenticated = authenticated.ok_or_else(|| wrong_password(&name))?;
-        let token = self.tokens().take_over(&self.auth().rules, authenticated)?;
+        let token = tokens.take_over(&self.auth().rules, authenticated)?;
         Ok(pb::AuthenticateResponse { header: Some(self.current_header()), token })
     }
 

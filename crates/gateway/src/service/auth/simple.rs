@@ -19,6 +19,7 @@
 //! everything before the second dot). Numbers are big-endian 64-bit integers.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -46,7 +47,7 @@ pub(crate) struct Moment {
 
 /// Issues and verifies simple tokens.
 pub(crate) struct SimpleTokens {
-    ttl_ms: u64,
+    ttl_ms: AtomicU64,
     /// The starting point of the monotonic clock.
     began: Instant,
     /// When each token was last seen, on the monotonic clock. Keyed by signature.
@@ -107,13 +108,21 @@ pub(super) fn make(rules: &Auth, user: &str, now_ms: u64) -> Option<String> {
     Some(format!("{signed}.{}", BASE64.encode(signature)))
 }
 
-fn digest(token: &str) -> [u8; 32] {
+pub(super) fn digest(token: &str) -> [u8; 32] {
     digest::digest(&digest::SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 impl SimpleTokens {
     pub(super) fn new(ttl_ms: u64) -> Self {
-        Self { ttl_ms, began: Instant::now(), seen: Mutex::default(), authenticated: Mutex::default() }
+        Self { ttl_ms: ttl_ms.into(), began: Instant::now(), seen: Mutex::default(), authenticated: Mutex::default() }
+    }
+
+    pub(super) fn ttl_ms(&self) -> u64 {
+        self.ttl_ms.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_ttl_ms(&self, ttl_ms: u64) {
+        self.ttl_ms.store(ttl_ms, Ordering::Relaxed);
     }
 
     pub(super) fn now(&self) -> Moment {
@@ -152,10 +161,12 @@ impl SimpleTokens {
     /// does with a new password or token secret.
     pub(super) fn learn(&self, client: &Authenticated, now: Moment) {
         let Some(said) = Said::read(&client.token) else { return };
+        // After a login, the TTL starts now and not with the token's first use.
+        self.is_alive(said.signature, said.made_ms, now);
         let mut authenticated = self.authenticated.lock();
         if authenticated.len() >= SEEN_MAX {
             let seen = self.seen.lock();
-            let is_alive = |last_ms: &u64| now.steady_ms.saturating_sub(*last_ms) < self.ttl_ms;
+            let is_alive = |last_ms: &u64| now.steady_ms.saturating_sub(*last_ms) < self.ttl_ms();
             authenticated.retain(|signature, _| seen.get(signature).is_some_and(is_alive));
         }
         if authenticated.len() >= SEEN_MAX {
@@ -170,18 +181,18 @@ impl SimpleTokens {
         let mut seen = self.seen.lock();
         if let Some(last_ms) = seen.get_mut(&signature) {
             // Keep the entry even if the token has expired. Otherwise the token would look new on its next use.
-            let is_alive = is_seen_within(*last_ms, self.ttl_ms);
+            let is_alive = is_seen_within(*last_ms, self.ttl_ms());
             if is_alive {
                 *last_ms = now.steady_ms;
             }
             return is_alive;
         }
-        let age_ms_max = self.ttl_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
+        let age_ms_max = self.ttl_ms().saturating_add(CLOCKS_DIFFER_MS_MAX);
         if seen.len() >= SEEN_MAX {
             seen.retain(|_, last_ms| is_seen_within(*last_ms, age_ms_max));
         }
         if seen.len() >= SEEN_MAX {
-            return made_ms.abs_diff(now.wall_ms) < self.ttl_ms;
+            return made_ms.abs_diff(now.wall_ms) < self.ttl_ms();
         }
         let is_alive = made_ms.abs_diff(now.wall_ms) < age_ms_max;
         if is_alive {

@@ -6,6 +6,7 @@ use http::HeaderValue;
 use tailwater_api::write::Caller;
 use tailwater_state::{Auth, Authenticated};
 
+use super::DelegatedJwts;
 use super::jwt::JwtTokens;
 use super::simple::SimpleTokens;
 use crate::wire::status::Fault;
@@ -18,6 +19,8 @@ pub(crate) enum Tokens {
     Simple(SimpleTokens),
     /// See [`JwtTokens`].
     Jwt(Box<JwtTokens>),
+    /// See [`DelegatedJwts`].
+    Delegated(DelegatedJwts),
 }
 
 impl Tokens {
@@ -30,6 +33,7 @@ impl Tokens {
             Self::None => Err(Fault::AuthFailed),
             Self::Simple(tokens) => tokens.assign(rules, user, tokens.now()).ok_or(Fault::AuthFailed),
             Self::Jwt(tokens) => tokens.assign(user, rules.revision(), wall_ms() / 1000).ok_or(Fault::VerifyOnly),
+            Self::Delegated(_) => Err(Fault::VerifyOnly),
         }
     }
 
@@ -39,6 +43,7 @@ impl Tokens {
         match self {
             Self::None => None,
             Self::Jwt(tokens) => tokens.caller(token, wall_ms() / 1000),
+            Self::Delegated(tokens) => tokens.caller(token, wall_ms() / 1000),
             Self::Simple(tokens) => {
                 let user = tokens.user(rules, token, tokens.now())?;
                 Some(Caller { user, auth_revision: rules.revision() })
@@ -52,8 +57,8 @@ impl Tokens {
     /// See [`Tokens::assign`].
     pub(crate) fn take_over(&self, rules: &Auth, authenticated: Authenticated) -> Result<String, Fault> {
         match self {
-            Self::Simple(tokens) => {
-                tokens.learn(&authenticated, tokens.now());
+            Self::Simple(_) | Self::Delegated(_) => {
+                self.learn(&authenticated);
                 Ok(authenticated.token)
             }
             // The JWT key comes from the operator, not from the auth state, so this node signs the token itself.
@@ -63,16 +68,40 @@ impl Tokens {
 
     /// Returns the token as a string if it still has to be verified by another node.
     pub(crate) fn unknown(&self, rules: &Auth, token: &HeaderValue) -> Option<String> {
-        let Self::Simple(tokens) = self else { return None };
         let token = text_of(token)?;
-        tokens.is_unknown(rules, token).then(|| token.to_owned())
+        let is_unknown = match self {
+            Self::Simple(tokens) => tokens.is_unknown(rules, token),
+            Self::Delegated(tokens) => rules.is_enabled() && tokens.is_unknown(token, wall_ms() / 1000),
+            Self::Jwt(_) | Self::None => false,
+        };
+        is_unknown.then(|| token.to_owned())
     }
 
     /// Caches a token that another node has verified.
     pub(crate) fn learn(&self, authenticated: &Authenticated) {
-        if let Self::Simple(tokens) = self {
-            tokens.learn(authenticated, tokens.now());
+        match self {
+            Self::Simple(tokens) => tokens.learn(authenticated, tokens.now()),
+            Self::Delegated(tokens) => tokens.learn(&authenticated.token, wall_ms() / 1000),
+            Self::Jwt(_) | Self::None => {}
         }
+    }
+
+    /// Takes on the settings of `wanted`, and keeps what is known about the clients' tokens. Returns `false` if
+    /// `wanted` must replace `self` instead.
+    pub(crate) fn try_become(&self, wanted: &Self) -> bool {
+        match (self, wanted) {
+            (Self::Simple(tokens), Self::Simple(wanted)) => {
+                tokens.set_ttl_ms(wanted.ttl_ms());
+                true
+            }
+            (Self::Delegated(tokens), Self::Delegated(wanted)) => tokens.key_ids == wanted.key_ids,
+            _ => false,
+        }
+    }
+
+    /// Whether only a member can issue tokens.
+    pub(crate) fn is_delegated(&self) -> bool {
+        matches!(self, Self::Delegated(_))
     }
 
     /// Whether tokens are signed with the secret in the auth state.
@@ -86,7 +115,7 @@ pub(super) fn wall_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-pub(super) fn millis(time: Duration) -> u64 {
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

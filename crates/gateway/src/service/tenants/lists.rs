@@ -159,7 +159,7 @@ impl Gateway {
                 turns
             })
         };
-        let deadline = Instant::now() + self.config().request_timeout;
+        let deadline = Instant::now() + self.config().request_timeout();
         let mut turn = pin!(turns.acquire_owned());
         while Instant::now() < deadline {
             if let Ok(turn) = timeout(STALL_MAX / 4, &mut turn).await {

@@ -61,7 +61,7 @@ impl MemberNode {
 
         // 3. Start the replica. It receives no messages yet, so it can't vote or acknowledge entries while its disk is
         //    being checked.
-        let peer = PeerSide::new(config, &data_dir, shared.problems.clone())?;
+        let peer = PeerSide::new(config, &data_dir, shared)?;
         let Some((consensus, source)) = start_replica(config, &host, &data_dir, &peer)? else { return Ok(None) };
         if let Some(audit) = shared.audit.clone() {
             consensus.on_lease_end(move |lease, cause| audit.write_lease_end(lease, cause));
@@ -122,7 +122,9 @@ impl MemberNode {
         let tail = peer.tail().context("internal error: the service that streams changes to fanouts hasn't started")?;
         let state = logins::of_member(source.clone());
         let delegate = AuthDelegate::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
-        tail.check_logins_with(logins::answer(delegate));
+        let delegate = Arc::new(delegate);
+        tail.check_logins_with(logins::answer(delegate.clone()));
+        tail.check_jwts_with(logins::answer_jwts(delegate));
         tail.maintain_with(maintenance::own(consensus.clone(), config.gateway(identity)));
         let replica = consensus.clone();
         let pacing =

@@ -3,20 +3,20 @@
 use super::*;
 use crate::route::with_auth;
 
-async fn login(server: &Server, name: &str, password: &str) -> Result<String, Status> {
+pub(super) async fn login(server: &Server, name: &str, password: &str) -> Result<String, Status> {
     let mut auth = pb::auth_client::AuthClient::new(server.channel().await);
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     auth.authenticate(request).await.map(|answer| answer.into_inner().token)
 }
 
-fn by<T>(token: &str, request: T) -> tonic::Request<T> {
+pub(super) fn by<T>(token: &str, request: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(request);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
 }
 
 /// Gets a key that the user may read, and returns the outcome.
-async fn outcome_of(server: &Server, token: &str) -> Result<(), String> {
+pub(super) async fn outcome_of(server: &Server, token: &str) -> Result<(), String> {
     let answer = server.kv().await.range(by(token, range("/a/k"))).await;
     answer.map(|_| ()).map_err(|status| status.message().to_owned())
 }

@@ -44,7 +44,7 @@ struct Former {
 impl Inner {
     /// Sends a request to the leader, retrying until it gets a response or times out.
     pub(super) async fn ask<Q: Question>(&self, question: &Q) -> Result<Q::Answer, ProposeError> {
-        let deadline = Instant::now() + self.config.request_timeout;
+        let deadline = Instant::now() + self.request_timeout();
         let mut attempts = Attempts { route: Route::new(question.repeat()), deadline, permit: None, former: None };
         loop {
             let known = self.leader.now();

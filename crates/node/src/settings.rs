@@ -1,0 +1,143 @@
+//! Fanouts and gateways inherit the settings that a client can notice from the members of their cell.
+//!
+//! Every node keeps what it has heard of each member's settings (`heard`), and renews that once a second (`asking`).
+//! `rule` combines them with the node's own flags, and `differences` finds those that will fail calls. Members inherit
+//! nothing, but pass on what they know. See docs/internals/design/0032-inherited-settings.md.
+
+mod asking;
+mod differences;
+mod flag;
+mod heard;
+mod rule;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tailwater_api::tail::{CellSettings, Settings};
+use tailwater_model::MemberId;
+use tailwater_transport::Directory;
+use tokio::sync::watch;
+
+use self::asking::Asker;
+use self::heard::Heard;
+use crate::config::Config;
+use crate::peers::upstream::Found;
+use crate::problems::Problems;
+use crate::rounds::next_round;
+
+/// The settings that a node uses.
+#[derive(Clone, Debug, PartialEq)]
+struct InUse {
+    settings: Settings,
+    /// Identifies the members' keys if this node has them issue and verify JWTs.
+    member_keys: Option<BTreeSet<u64>>,
+}
+
+/// What a node knows about the members' settings, and which settings it uses as a result.
+pub(crate) struct Inheritance {
+    config: Config,
+    /// The settings from this node's flags and their defaults.
+    own: Settings,
+    problems: Problems,
+    heard: Mutex<Heard>,
+    /// `None` until a first answer has been applied, and always on a member.
+    in_use: watch::Sender<Option<InUse>>,
+    /// The differences that were last logged.
+    logged: Mutex<Option<String>>,
+}
+
+impl Inheritance {
+    pub(crate) fn new(config: &Config, problems: Problems) -> Arc<Self> {
+        Arc::new(Self {
+            config: config.clone(),
+            own: config.settings(),
+            problems,
+            heard: Mutex::default(),
+            in_use: watch::Sender::default(),
+            logged: Mutex::default(),
+        })
+    }
+
+    /// Reads from the settings that are in use.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Settings) -> T) -> T {
+        read(self.in_use.borrow().as_ref().map_or(&self.own, |in_use| &in_use.settings))
+    }
+
+    /// Waits until [`Inheritance::keep`] has applied the first answer. A node must not turn ready before that.
+    pub(crate) async fn applied(&self) {
+        self.in_use.subscribe().wait_for(Option::is_some).await.expect("this holds the sender");
+    }
+
+    /// Returns what a relay tells the nodes that ask it.
+    pub(crate) fn report(&self) -> CellSettings {
+        self.heard.lock().report(Instant::now())
+    }
+
+    /// Returns what the member `id` tells the nodes that ask it.
+    pub(crate) fn report_as_member(&self, id: MemberId, directory: &Directory) -> CellSettings {
+        self.heard.lock().set_own(id, &self.own, directory.members(), Instant::now());
+        self.report()
+    }
+
+    /// Makes a fanout or gateway follow the members' settings. `apply` gets each new configuration, and the IDs of the
+    /// members' keys if JWTs are to be delegated. Runs until dropped.
+    pub(crate) async fn keep(&self, found: &Found, apply: impl Fn(&Config, Option<BTreeSet<u64>>)) {
+        let asker = Asker::new(&self.config.link(), found.cluster_id, &self.heard);
+        let mut upstream = found.urls.clone();
+        loop {
+            if asker.ask_upstream(&mut upstream, &found.local_urls).await {
+                self.inherit(&apply);
+                self.show_differences();
+            }
+            next_round(asking::PERIOD).await;
+        }
+    }
+
+    /// Makes the member `id` learn the other members' settings. Runs until dropped.
+    pub(crate) async fn keep_as_member(self: Arc<Self>, id: MemberId, directory: Arc<Directory>) {
+        let asker = Asker::new(&self.config.link(), directory.cluster_id(), &self.heard);
+        loop {
+            let members = directory.members();
+            let others = members.iter().filter(|member| member.id != id).flat_map(|member| member.peer_urls.clone());
+            asker.ask_all(&others.collect::<Vec<_>>()).await;
+            self.heard.lock().set_own(id, &self.own, members, Instant::now());
+            self.show_differences();
+            next_round(asking::PERIOD).await;
+        }
+    }
+
+    fn inherit(&self, apply: impl Fn(&Config, Option<BTreeSet<u64>>)) {
+        let members: Vec<_> = self.heard.lock().settings().into_iter().map(|(_, settings)| settings).collect();
+        let next = rule::inherit(&self.own, &self.config.given, &members);
+        if self.in_use.borrow().as_ref() == Some(&next) {
+            return;
+        }
+        apply(&self.config.with_settings(&next.settings), next.member_keys.clone());
+        let changed = self.read(|before| flag::changed(before, &next.settings));
+        self.in_use.send_replace(Some(next));
+        if !changed.is_empty() {
+            tracing::info!(settings = changed.join(" "), "inherited settings from the members");
+        }
+    }
+
+    fn show_differences(&self) {
+        let members = self.heard.lock().settings();
+        let found = self.read(|settings| differences::find(settings, self.config.roles, &self.config.given, &members));
+        let (summary, detail) = found.unzip();
+        let mut logged = self.logged.lock();
+        if *logged == detail {
+            return;
+        }
+        match &detail {
+            Some(detail) => tracing::warn!(detail, "some calls will fail, because settings differ from the members'"),
+            None => tracing::info!("the settings no longer differ from the members'"),
+        }
+        self.problems.set("settings-differ", &summary.unwrap_or_default(), detail.clone());
+        *logged = detail;
+    }
+}
+
+#[cfg(test)]
+mod tests;

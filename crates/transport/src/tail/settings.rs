@@ -1,0 +1,66 @@
+//! Fetches what a node knows about the settings of its cell's members.
+
+use std::time::Duration;
+
+use tailwater_api::tail as wire;
+
+use super::describe::{DescribeClient, DescribeFailed};
+use crate::LinkConfig;
+
+/// A client that reuses its connections.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct SettingsClient(DescribeClient);
+
+impl SettingsClient {
+    /// Creates a client with no open connections.
+    #[must_use]
+    pub fn new(link: &LinkConfig) -> Self {
+        Self(DescribeClient::for_settings(link))
+    }
+
+    /// Asks the node at a peer URL. `timeout` limits how long the node may be silent.
+    ///
+    /// # Errors
+    /// See [`DescribeFailed`].
+    pub async fn fetch(
+        &self,
+        url: &str,
+        cluster_id: u64,
+        timeout: Duration,
+    ) -> Result<wire::CellSettings, DescribeFailed> {
+        self.0.fetch(url, cluster_id, timeout).await.map(settings_in)
+    }
+}
+
+/// Releases up to 0.4.0 answer with their description. It names the members, and shows that the sender reports no
+/// settings.
+fn settings_in(answer: wire::DescribeResponse) -> wire::CellSettings {
+    let sender = answer.self_.map(|node| node.id);
+    let without_settings = |member: wire::Member| wire::MemberSettings {
+        age_ms: (Some(member.id) == sender).then_some(0),
+        member: Some(member),
+        settings: None,
+    };
+    let members = answer.members.unwrap_or_default().members;
+    answer
+        .settings
+        .unwrap_or_else(|| wire::CellSettings { members: members.into_iter().map(without_settings).collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_of_an_earlier_release_answers_only_for_itself() {
+        let members = [1, 2].map(|id| wire::Member { id, ..Default::default() }).to_vec();
+        let answer = wire::DescribeResponse {
+            self_: Some(wire::Node { id: 2, ..Default::default() }),
+            members: Some(wire::Members { members }),
+            ..Default::default()
+        };
+        let found: Vec<_> = settings_in(answer).members.into_iter().map(|it| (it.age_ms, it.settings)).collect();
+        assert_eq!(found, [(None, None), (Some(0), None)]);
+    }
+}
