@@ -10,7 +10,7 @@ use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_fanout::TextMemory;
 use tailwater_plane::route::Step;
 
-use crate::route::{Forwarder, member_list};
+use crate::route::{Forwarder, LaterWrite, member_list};
 use crate::service::stall::Interrupted;
 use crate::service::tenants::take_note;
 use crate::wire::call;
@@ -43,7 +43,7 @@ impl Gateway {
             let serve = |request| self.serve_from(peer, request);
             return Box::pin(inflating(request, self.config().message_bytes_max(), serve)).await;
         }
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
             Ok(method) => method,
             Err(_) if head.uri.path() == call_notes::PATH => return Box::pin(take_note(self, head, body)).await,
@@ -81,7 +81,17 @@ impl Gateway {
         if headers::has(&head.headers, &ROUTING_HEADER) {
             return self.call_forwarded(origin, method, head, body).await;
         }
-        let response = match (self.routes(), self.forwarder()) {
+        let routes = self.routes();
+        // A member routes watches only with cells or in a stall, both through its own cell's forwarder.
+        let watch_router = match self.forwarder() {
+            None if routes.is_some() || self.stall().is_on() => self.stall_forwarder(),
+            forwarder => forwarder.cloned(),
+        };
+        let write = match &watch_router {
+            Some(router) => router.watching_connections().on_call(peer, method, &mut body).await,
+            None => None,
+        };
+        let response = match (routes, self.forwarder()) {
             // Refuse a call that was forwarded without a routing header, because its sender doesn't have the table of
             // cells. Such a node sends no revision floors, so its clients could see revisions go backwards.
             (Some(_), _) if is_forwarded => return refusal(&Fault::other_cell()),
@@ -101,12 +111,12 @@ impl Gateway {
             (None, _) => {
                 let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
                 let Some(Interrupted(message)) = response.extensions_mut().remove().filter(|_| !is_forwarded) else {
-                    return response;
+                    return LaterWrite::observe(write, response);
                 };
                 Box::pin(self.forward_in_stall(peer, method, head, call::with_prefix(&message).into())).await
             }
         };
-        self.highest_term().apply(method, response)
+        self.highest_term().apply(method, LaterWrite::observe(write, response))
     }
 
     /// Serves one HTTP request on a listener that only offers metrics and health checks.
@@ -128,7 +138,7 @@ impl Forwarder {
             let serve = |request| self.call_from(peer, request);
             return Box::pin(inflating(request, self.message_bytes_max(), serve)).await;
         }
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
             Ok(_) if headers::has(&head.headers, &POSITION_MIN) => return refuse_forwarded(),
             Ok(method) => method,
@@ -140,12 +150,13 @@ impl Forwarder {
             let response = Box::pin(self.call_from(peer, Request::from_parts(head, body))).await;
             return Box::pin(member_list::complete(response, urls)).await;
         }
+        let write = self.watching_connections().on_call(peer, method, &mut body).await;
         let response = if method.uses_queue() {
             Box::pin(self.serve_queue_call(peer, method, head, body)).await
         } else {
             self.serve(peer, method, head, body).await
         };
-        self.highest_term().apply(method, response)
+        self.highest_term().apply(method, LaterWrite::observe(write, response))
     }
 
     /// Serves a request to the JSON API.

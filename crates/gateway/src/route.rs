@@ -88,6 +88,7 @@ use health::Health;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica, Simulated};
 use unanswered::Retry;
+pub(crate) use watch::LaterWrite;
 
 /// Maximum number of attempts for one call. One that has sent nothing doesn't count.
 const ATTEMPTS_MAX: usize = 3;
@@ -140,6 +141,7 @@ struct Shared {
     /// What discovery has last seen of the log. Without it, writes get no request IDs.
     log: Mutex<Option<KnownLog>>,
     serving: signal::Sender<bool>,
+    watching_connections: watch::WatchingConnections,
     /// Round-robin counter for choosing among equally loaded replicas.
     turn: AtomicUsize,
 }
@@ -180,6 +182,7 @@ impl Forwarder {
             request_ids: RequestIds::new(rand::random()),
             log: Mutex::default(),
             serving: signal::channel(true).0,
+            watching_connections: watch::WatchingConnections::default(),
             turn: AtomicUsize::new(0),
         };
         Self { shared: Arc::new(shared) }
@@ -382,6 +385,10 @@ impl Forwarder {
 
     pub(crate) fn highest_term(&self) -> &HighestTerm {
         &self.shared.highest_term
+    }
+
+    pub(crate) fn watching_connections(&self) -> &watch::WatchingConnections {
+        &self.shared.watching_connections
     }
 
     fn has_replica(&self) -> bool {

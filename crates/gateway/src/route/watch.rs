@@ -11,6 +11,8 @@
 //! * The fragments of a response are contiguous.
 //! * A progress notification is correct for every watcher that it covers (see `progress`).
 //!
+//! A watcher without a start revision gets the writes that follow its request on the connection (see `overtaking`).
+//!
 //! Identical watchers, across all streams, get their events from one watch at the replica (see `sharing`).
 //!
 //! A watcher whose range spans several cells has its own streams, and their events are merged (see `merge`).
@@ -20,16 +22,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use http::{HeaderMap, HeaderValue, Response, header};
 use http_body::Frame;
-use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
-use tailwater_api::grpc::{self, FrameError, RequestStream};
+use tailwater_api::grpc::{self, RequestStream};
 use tailwater_model::{KeyRange, Slot};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
@@ -39,14 +42,18 @@ use super::cells::Client;
 use super::response::{Parsed, ResponseHead, with_id};
 use crate::wire::marks::WatchMarks;
 use crate::wire::open_watches::OpenWatches;
+use crate::wire::origin::Origin;
 use crate::wire::status::{Code, Fault};
 
+mod arrivals;
 mod closing;
 mod create;
 mod feeding;
 mod group;
 mod link;
 mod merge;
+mod missed;
+mod overtaking;
 mod progress;
 mod ready;
 mod resume_points;
@@ -54,10 +61,14 @@ mod ring;
 mod shared_link;
 mod sharing;
 
+use arrivals::{Arrival, Arrivals};
 use closing::Closing;
 pub(super) use group::Groups;
 use link::{Link, Request};
 use merge::Merge;
+use missed::Starting;
+use overtaking::NewWatch;
+pub(crate) use overtaking::{LaterWrite, WatchingConnections};
 use progress::{Answer, Progress};
 use ready::Ready;
 use resume_points::{ResumePoint, ResumePoints};
@@ -79,14 +90,15 @@ pub(super) fn open(
     let ready = Ready::default();
     let waker = ready.source(0);
     let control = (ready, waker);
+    let connection = forwarder.watching_connections().enter(Origin::named(&headers).peer);
     let watch = WatchBody {
         forwarder: forwarder.clone(),
         cells,
         is_admitted: false,
         header: None,
         headers,
-        client: RequestStream::new(body, forwarder.message_bytes_max()),
-        is_half_closed: false,
+        client: Arrivals::new(RequestStream::new(body, forwarder.message_bytes_max()), connection),
+        new_watch: None,
         deferred: None,
         step: None,
         reached: Vec::new(),
@@ -131,6 +143,8 @@ struct Upstream {
     progress: Option<Answer>,
     /// Whether the upstream's stream has ended.
     has_ended: bool,
+    /// The responses that replace a create response. The lane isn't read until they have been sent.
+    held: Option<BoxStream<'static, Parsed>>,
 }
 
 /// A create request that is waiting for the replica's response.
@@ -141,6 +155,8 @@ struct Pending {
     used: Option<i64>,
     progress_notify: bool,
     resume_point: Option<Box<ResumePoint>>,
+    /// Set while a write may have overtaken the request.
+    starting: Option<Starting>,
 }
 
 /// An asynchronous step that must finish before the next request is handled.
@@ -171,8 +187,9 @@ struct WatchBody {
     /// The header of the last create response, if `cells` is set.
     header: Option<pb::ResponseHeader>,
     headers: HeaderMap,
-    client: RequestStream<Body>,
-    is_half_closed: bool,
+    client: Arrivals,
+    /// Set if the current request creates a watch without a start revision.
+    new_watch: Option<Arc<NewWatch>>,
     /// A request that couldn't be handled yet.
     deferred: Option<RequestUnion>,
     step: Option<Step>,
@@ -203,6 +220,7 @@ struct WatchBody {
 
 impl WatchBody {
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
+        self.client.read(cx);
         for _ in 0..REQUESTS_PER_TURN {
             if let Some(step) = &mut self.step {
                 let Poll::Ready(done) = step.as_mut().poll(cx) else { return Ok(()) };
@@ -236,6 +254,7 @@ impl WatchBody {
                 }
             } else {
                 self.reached.clear();
+                self.new_watch = None;
             }
         }
         cx.waker().wake_by_ref();
@@ -244,23 +263,11 @@ impl WatchBody {
 
     /// Returns the client's next request, if one is available.
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<Option<RequestUnion>, Fault> {
-        while !self.is_half_closed {
-            let message = match self.client.poll_message(cx) {
-                Poll::Pending => return Ok(None),
-                Poll::Ready(Ok(None)) => {
-                    // Watches continue after a half-close, as in etcd.
-                    self.is_half_closed = true;
-                    return Ok(None);
-                }
-                Poll::Ready(Ok(Some(message))) => message,
-                Poll::Ready(Err(FrameError::Transport(_))) => return Err(Fault::WatchCanceled),
-                Poll::Ready(Err(error)) => return Err(error.into()),
-            };
-            let marks = WatchMarks::of(&message);
+        while let Some(Arrival { request, marks, new_watch, .. }) = self.client.next(cx)? {
+            self.new_watch = new_watch;
             self.progress.is_last |= marks.is_last;
             self.progress.is_only_for_notified |= marks.is_last && marks.is_only_for_notified;
-            let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
-            if let Some(request) = request.request_union {
+            if let Some(request) = request {
                 if matches!(request, RequestUnion::ProgressRequest(_)) {
                     self.progress.on_client_request();
                 }
@@ -452,10 +459,16 @@ impl http_body::Body for WatchBody {
 
 impl Upstream {
     fn new(lane: Lane) -> Self {
-        Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None, has_ended: false }
+        Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None, has_ended: false, held: None }
     }
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parsed, Fault>> {
+        if let Some(held) = &mut self.held {
+            match ready!(held.as_mut().poll_next(cx)) {
+                Some(response) => return Poll::Ready(Ok(response)),
+                None => self.held = None,
+            }
+        }
         match &mut self.lane {
             _ if self.has_ended => Poll::Pending,
             Lane::Replica(_, sharing) => sharing.poll_response(cx),

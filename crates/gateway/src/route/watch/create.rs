@@ -8,6 +8,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
 
+use super::missed::{Source, Starting};
 use super::{Done, Lane, Link, Merge, Pending, ResumePoint, SharedLink, Turn, Upstream, WatchBody, range_of};
 use crate::route::response::ResponseHead;
 use crate::service::body::framed;
@@ -51,6 +52,7 @@ impl WatchBody {
             used: taken.is_none().then_some(used),
             progress_notify,
             resume_point,
+            starting: self.new_watch.take().map(Starting::new),
         });
         self.pending_at = at;
         self.is_admitted = false;
@@ -159,9 +161,12 @@ impl WatchBody {
     }
 
     pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), Fault> {
+        if self.must_hold(at, head, message) {
+            return Ok(());
+        }
         let unexpected = |what: &str| Fault::Other(Code::Internal, format!("tailwater: the replica {what}"));
         let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
-        let Pending { wanted, used, progress_notify, resume_point } =
+        let Pending { wanted, used, progress_notify, resume_point, .. } =
             pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
         if self.cells.is_some() {
             self.header = pb::WatchResponse::decode(message.clone()).ok().and_then(|created| created.header);
@@ -183,6 +188,20 @@ impl WatchBody {
         self.upstreams[at].progress = None;
         self.emit(message, head, watch_id);
         Ok(())
+    }
+
+    /// Holds a create response if a write may have overtaken its request. Returns whether it is held.
+    fn must_hold(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> bool {
+        let pending = self.pending.front_mut().filter(|_| self.pending_at == at && !head.is_canceled);
+        let Some(starting) = pending.and_then(|pending| pending.starting.take()) else { return false };
+        let Upstream { lane, held, .. } = &mut self.upstreams[at];
+        *held = starting.on_created((message.clone(), head.clone()), || match lane {
+            Lane::Replica(_, shared) => {
+                Source::Replica(shared.link.forwarder.clone(), shared.link.replica.clone(), self.headers.clone())
+            }
+            Lane::Cells(merge) => Source::Cells(Box::new(merge.sibling())),
+        });
+        held.is_some()
     }
 
     fn assign_id(&mut self) -> i64 {

@@ -70,6 +70,13 @@ impl Request {
     pub(super) fn cancel(watch_id: i64) -> Self {
         RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }).into()
     }
+
+    fn framed(self) -> Bytes {
+        let mut message = pb::WatchRequest { request_union: Some(self.request) }.encode_to_vec();
+        WatchFloor { floor: self.floor }.encode_raw(&mut message);
+        self.marks.encode_raw(&mut message);
+        with_prefix(&message)
+    }
 }
 
 impl From<RequestUnion> for Request {
@@ -90,9 +97,23 @@ impl Link {
         purpose: Purpose,
         headers: &HeaderMap,
     ) -> Result<Self, (Fault, Retry)> {
+        Self::open_with(forwarder, replica, purpose, headers, Vec::new()).await
+    }
+
+    /// Like [`Link::open_at`], but sends `first` without waiting for the replica to accept the stream.
+    pub(super) async fn open_with(
+        forwarder: &Forwarder,
+        replica: Arc<Replica>,
+        purpose: Purpose,
+        headers: &HeaderMap,
+        first: Vec<Request>,
+    ) -> Result<Self, (Fault, Retry)> {
         let (requests, body) = channel();
+        for request in first {
+            requests.send(request.framed());
+        }
         let request = forwarder.request(Method::Watch, headers, Body::new(body));
-        // Opening a stream has no effect until a request is sent, so it is always safe to retry.
+        // Opening a stream has no effect that outlasts it, so it is always safe to retry.
         let call = replica.unless_silent(pin!(replica.call(Method::Watch, purpose, request))).await;
         let mut call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
         if let Some(status) = status_of(call.response.headers()) {
@@ -151,11 +172,8 @@ impl Link {
         }
     }
 
-    pub(super) fn send(&self, Request { request, floor, marks }: Request) {
-        let mut message = pb::WatchRequest { request_union: Some(request) }.encode_to_vec();
-        WatchFloor { floor }.encode_raw(&mut message);
-        marks.encode_raw(&mut message);
-        self.requests.send(with_prefix(&message));
+    pub(super) fn send(&self, request: Request) {
+        self.requests.send(request.framed());
     }
 
     /// Polls for the next complete message. An error means that the stream has ended.

@@ -101,6 +101,11 @@ impl Merge {
         }
     }
 
+    /// Returns a merge for another watcher of the same client.
+    pub(super) fn sibling(&self) -> Self {
+        Self::new(self.client.clone(), self.fragment_bytes)
+    }
+
     /// Whether one of the replicas sends progress before it ends its stream.
     pub(super) fn has_progress_on_close(&self) -> bool {
         self.watcher.iter().flat_map(|watcher| &watcher.links).any(|link| link.has_progress_on_close)
