@@ -7,6 +7,7 @@
 //! * `closing`: quiet watchers can resume after their connection has aged.
 //! * `unasked`: with the flags of the chart, a watcher gets no response that it didn't ask for.
 //! * `headers`: clients can rely on the revision and the term in a header.
+//! * `overtaking`: a watch gets the writes that follow it on its connection.
 //!
 //! `ACCEPTANCE=1` opens 20,000 streams, and compares for five minutes.
 
@@ -16,6 +17,7 @@ mod closing;
 mod comparison;
 mod headers;
 mod limits;
+mod overtaking;
 mod proxies;
 pub(crate) mod support;
 mod tokens;

@@ -60,7 +60,7 @@ async fn replace(cluster: &mut Cluster, slot: usize, program: Option<&PathBuf>, 
 }
 
 /// Finds the program of a release, or reports the test as skipped.
-fn released(commit: &str) -> Option<PathBuf> {
+pub(crate) fn released(commit: &str) -> Option<PathBuf> {
     let found = tool(&format!("release-{commit}"));
     found
         .inspect_err(|_| left_out(&format!("the upgrade from {commit}"), "tests/upgrade/build.sh hasn't built it"))
