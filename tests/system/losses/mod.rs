@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod exactly_once;
+mod ledger;
 mod locks;
 mod streams;
 pub(crate) mod writers;
@@ -24,14 +26,14 @@ async fn start(members: usize, flags: &[&str]) -> Cluster {
 
 async fn start_gateway(cluster: &mut Cluster) -> usize {
     let gateway = cluster.start_fanout(Fanout::following([0]).with(&["--roles=gateway"])).await.unwrap();
-    until_all_are_used(cluster, gateway).await;
+    until_it_uses(cluster, gateway, gateway).await;
     gateway
 }
 
-/// Waits until the gateway uses the nodes in all slots before its own.
-async fn until_all_are_used(cluster: &Cluster, gateway: usize) {
+/// Waits until the gateway uses this many replicas.
+async fn until_it_uses(cluster: &Cluster, gateway: usize, replicas: usize) {
     let ready = async || metric(cluster.url(gateway), "tailwater_gateway_replicas{state=\"ready\"}").await.ok();
-    until("the gateway uses all replicas", async || ready().await == Some(gateway as f64)).await;
+    until("the gateway uses all replicas", async || ready().await == Some(replicas as f64)).await;
 }
 
 /// Runs `fault` on the leader, under writes through a follower, a relay, a fanout behind that, and a gateway.

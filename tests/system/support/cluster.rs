@@ -100,6 +100,8 @@ struct Member {
     proxy: PeerProxy,
     /// The proxy that is advertised instead of the client URL; see [`Cluster::divide`].
     client_proxy: Option<PeerProxy>,
+    /// See [`Cluster::advertise`].
+    advertised: Option<String>,
     /// `--initial-cluster` and `--initial-cluster-state`.
     initial: (String, &'static str),
     /// Fanout settings, or `None` for a member.
@@ -210,6 +212,11 @@ impl Cluster {
     /// under test.
     pub fn set_program(&mut self, slot: usize, program: Option<PathBuf>) {
         self.members[slot].program = program;
+    }
+
+    /// Makes gateways call `slot` at `url` from its next start on. [`Cluster::url`] stays direct.
+    pub fn advertise(&mut self, slot: usize, url: &str) {
+        self.members[slot].advertised = Some(url.to_owned());
     }
 
     /// The command that starts the program of `slot`, without arguments.
@@ -352,7 +359,7 @@ impl Cluster {
         let advertised = member.client_proxy.as_ref().map_or_else(|| member.client.clone(), PeerProxy::url);
         for (flag, value) in [
             ("listen-client-urls", member.client.as_str()),
-            ("advertise-client-urls", &advertised),
+            ("advertise-client-urls", member.advertised.as_ref().unwrap_or(&advertised)),
             ("listen-peer-urls", &format!("{}://{}", self.links.scheme(), member.peer)),
             ("initial-advertise-peer-urls", &member.proxy.url()),
             ("initial-cluster", &member.initial.0),
@@ -527,6 +534,7 @@ impl Member {
             peer,
             proxy,
             client_proxy: None,
+            advertised: None,
             initial,
             fanout: None,
             environment: Vec::new(),

@@ -103,9 +103,8 @@ impl Cluster {
         let member = &mut self.members[slot];
         member.lives += 1;
         command.args(["serve", "--name", &member.name]).args(arguments);
-        for flag in ["listen-client-urls", "advertise-client-urls"] {
-            command.arg(format!("--{flag}={}", member.client));
-        }
+        command.arg(format!("--listen-client-urls={}", member.client));
+        command.arg(format!("--advertise-client-urls={}", member.advertised.as_ref().unwrap_or(&member.client)));
         command.envs(member.environment.iter().cloned());
         Ok(command)
     }

@@ -1,0 +1,199 @@
+//! Kills, cuts and pauses behind gateways leave each acknowledged write in the history once, and each failed one at most
+//! once. Four clusters run side by side. `ACCEPTANCE=1` gives them 300 faults in all.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tailwater_testkit::{eventually, scaled};
+use tailwater_tests::Kind;
+use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, Setup};
+use tokio::time::sleep;
+
+use super::ledger::{Ledger, WriteKind};
+use super::until_it_uses;
+use crate::gateway::support::client::Client;
+use crate::gateway::support::proxy::{ErrorPage, Proxy, Settings};
+use crate::upgrade::released;
+
+const RELEASE: &str = "5db797d";
+const MEMBERS: usize = 3;
+const FANOUT: usize = MEMBERS;
+const REPLICAS: usize = MEMBERS + 1;
+/// Around each fault, each gateway gets this many writes of each kind. They start at random times within the span.
+const WRITES: usize = 4;
+const SPAN_MILLIS: u64 = 200;
+/// The delay between the gateways and the replicas, so that a fault finds requests and answers under way.
+const DISTANCE: Link = Link::Delayed(Duration::from_millis(20));
+
+struct Shape {
+    name: &'static str,
+    /// The slots that run the release. The two gateways follow the replicas.
+    released: &'static [usize],
+    /// Set if each replica is behind an HTTP/2 proxy.
+    proxy: Option<ErrorPage>,
+}
+
+const SHAPES: [Shape; 4] = [
+    Shape { name: "new replicas, a new and a released gateway", released: &[5], proxy: None },
+    Shape { name: "new nodes, with proxies", released: &[], proxy: Some(ErrorPage::Envoy) },
+    Shape { name: "released replicas, new gateways", released: &[0, 1, 2, 3], proxy: None },
+    Shape { name: "mixed replicas and gateways, with proxies", released: &[0, 3, 5], proxy: Some(ErrorPage::Nginx) },
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Kill,
+    /// The node hears no member before it is killed. A leader leaves entries that only the next one can commit.
+    KillDeaf,
+    Pause,
+    CutFromMembers,
+    CutFromGateways,
+    /// The gateways' bytes are held without an error, and then arrive late.
+    HoldFromGateways,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Leader,
+    Follower,
+    Fanout,
+}
+
+/// In the short run, each cluster gets another four of these.
+const FAULTS: [(Fault, Target); 16] = [
+    (Fault::KillDeaf, Target::Leader),
+    (Fault::CutFromGateways, Target::Fanout),
+    (Fault::Pause, Target::Follower),
+    (Fault::HoldFromGateways, Target::Leader),
+    (Fault::CutFromGateways, Target::Leader),
+    (Fault::Kill, Target::Fanout),
+    (Fault::Pause, Target::Leader),
+    (Fault::CutFromMembers, Target::Follower),
+    (Fault::Kill, Target::Leader),
+    (Fault::CutFromMembers, Target::Fanout),
+    (Fault::CutFromGateways, Target::Leader),
+    (Fault::HoldFromGateways, Target::Fanout),
+    (Fault::CutFromMembers, Target::Leader),
+    (Fault::Pause, Target::Fanout),
+    (Fault::Kill, Target::Follower),
+    (Fault::KillDeaf, Target::Leader),
+];
+
+struct World {
+    cluster: Cluster,
+    /// The gateways reach each replica through its proxy, if there is one, and then through its gate.
+    gates: Vec<Gate>,
+    _proxies: Vec<Proxy>,
+}
+
+impl World {
+    async fn start(shape: &Shape, release: Option<&PathBuf>) -> anyhow::Result<Self> {
+        let flags = ["--heartbeat-interval=50", "--election-timeout=500"].map(String::from).into();
+        let mut cluster = Cluster::new(Setup { flags, ..Setup::new(Kind::Tailwater, MEMBERS) }).await?;
+        for roles in [&[][..], &["--roles=gateway"], &["--roles=gateway"]] {
+            cluster.add_fanout(Fanout::following(0..MEMBERS).with(roles)).await?;
+        }
+        let mut gates = Vec::new();
+        let mut proxies = Vec::new();
+        for slot in 0..REPLICAS {
+            gates.push(Gate::start(cluster.url(slot)).await?);
+            let mut url = gates[slot].url();
+            if let Some(error_page) = shape.proxy {
+                proxies.push(Proxy::start(url, Settings { error_page, ..Settings::default() }).await);
+                url = &proxies[slot].url;
+            }
+            cluster.advertise(slot, url);
+        }
+        for &slot in shape.released {
+            cluster.set_program(slot, release.cloned());
+        }
+        let mut world = Self { cluster, gates, _proxies: proxies };
+        world.heal().await?;
+        Ok(world)
+    }
+
+    async fn heal(&mut self) -> anyhow::Result<()> {
+        for gate in &self.gates {
+            gate.set(DISTANCE);
+        }
+        self.cluster.heal().await?;
+        for gateway in REPLICAS..self.cluster.slots() {
+            until_it_uses(&self.cluster, gateway, REPLICAS).await;
+        }
+        Ok(())
+    }
+
+    async fn slot_of(&mut self, target: Target) -> anyhow::Result<usize> {
+        let leader = self.cluster.leader().await?;
+        Ok(match target {
+            Target::Leader => leader,
+            Target::Follower => (leader + rand::random_range(1..MEMBERS)) % MEMBERS,
+            Target::Fanout => FANOUT,
+        })
+    }
+
+    /// Injects a fault in the middle of the span of writes. Some faults end before an election, and most after it.
+    async fn suffer(&mut self, fault: Fault, slot: usize) -> anyhow::Result<()> {
+        if fault == Fault::KillDeaf {
+            self.cluster.set_inbound(slot, Link::Held);
+        }
+        sleep(Duration::from_millis(SPAN_MILLIS / 2)).await;
+        match fault {
+            Fault::Kill | Fault::KillDeaf => self.cluster.kill(slot)?,
+            Fault::Pause => self.cluster.pause(slot)?,
+            Fault::CutFromMembers => self.cluster.isolate(slot, Link::Cut),
+            Fault::CutFromGateways => self.gates[slot].set(Link::Cut),
+            Fault::HoldFromGateways => self.gates[slot].set(Link::Held),
+        }
+        sleep(Duration::from_millis(rand::random_range(100..2500))).await;
+        self.heal().await
+    }
+}
+
+/// Sends writes of each kind through each gateway, and records their answers.
+async fn write(ledger: &mut Ledger, gateways: &[Client]) {
+    let mut calls = Vec::new();
+    for gateway in gateways {
+        // One grant more than revocations leaves leases to check.
+        let kinds = WriteKind::ALL.repeat(WRITES).into_iter().chain([WriteKind::Grant]);
+        calls.extend(kinds.filter_map(|kind| ledger.plan(kind)).map(|write| async move {
+            sleep(Duration::from_millis(rand::random_range(0..SPAN_MILLIS))).await;
+            (write, write.send(gateway).await)
+        }));
+    }
+    for (write, answer) in join_all(calls).await {
+        ledger.record(write, answer);
+    }
+}
+
+async fn run(shape: &Shape, release: Option<&PathBuf>, faults: impl Iterator<Item = (Fault, Target)>) {
+    let mut world = World::start(shape, release).await.unwrap();
+    let gateways: Vec<_> = world.cluster.urls()[REPLICAS..].iter().map(|url| Client::new(url)).collect();
+    let mut ledger = Ledger::default();
+    let mut counts = BTreeMap::<_, usize>::new();
+    write(&mut ledger, &gateways).await;
+    for (fault, target) in faults {
+        let slot = world.slot_of(target).await.unwrap();
+        let (suffered, ()) = tokio::join!(world.suffer(fault, slot), write(&mut ledger, &gateways));
+        suffered.unwrap();
+        *counts.entry((fault, target)).or_default() += 1;
+    }
+    write(&mut ledger, &gateways).await;
+    eprintln!("{}: {} faults\n  {counts:?}\n{ledger}", shape.name, counts.values().sum::<usize>());
+    let reader = Client::new(world.cluster.url(0));
+    let problems = eventually("a member lists its keys and leases", async || ledger.problems(&reader).await.ok()).await;
+    assert!(problems.is_empty(), "{}: {problems:#?}", shape.name);
+    assert!(WriteKind::ALL.iter().all(|&kind| ledger.count(kind).0 > 0), "{}: some kind never succeeded", shape.name);
+    world.cluster.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_write_through_a_gateway_is_applied_once() {
+    let release = released(RELEASE);
+    let each = scaled(FAULTS.len(), 300) / SHAPES.len();
+    let shapes = SHAPES.iter().enumerate().filter(|(_, shape)| release.is_some() || shape.released.is_empty());
+    let faults = |at: usize| FAULTS.into_iter().cycle().skip(at * each).take(each);
+    join_all(shapes.map(|(at, shape)| Box::pin(run(shape, release.as_ref(), faults(at))))).await;
+}
