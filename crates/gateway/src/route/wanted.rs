@@ -7,7 +7,7 @@ use tailwater_model::KeyRange;
 use crate::service::txn;
 use crate::service::write_lists::{returns_list, values_max};
 use crate::wire::call::{Decoded, decode};
-use crate::wire::methods::Method;
+use crate::wire::methods::{Audited, Method};
 use crate::wire::status::Fault;
 
 /// The routing requirements of a call that sends a single request message.
@@ -58,7 +58,10 @@ pub(super) fn ranges(method: Method, message: &Bytes, decoded: Decoded) -> Resul
             let ranges = compared.chain(read).map(|(key, end)| KeyRange::from_etcd(key, end)).collect();
             Ok(Wanted { ranges, is_read: true, is_small })
         }
-        _ => Ok(Wanted { is_small, ..Wanted::default() }),
+        _ => {
+            let is_read = message.is_empty() && method.audited() == Audited::AsAdminUnlessEmpty;
+            Ok(Wanted { is_read, is_small, ..Wanted::default() })
+        }
     }
 }
 
