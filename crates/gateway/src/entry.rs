@@ -10,7 +10,7 @@ use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_fanout::TextMemory;
 use tailwater_plane::route::Step;
 
-use crate::route::{Forwarder, LaterWrite, member_list};
+use crate::route::{Forwarder, LaterWrite, member_list, own_health};
 use crate::service::stall::Interrupted;
 use crate::service::tenants::take_note;
 use crate::wire::call;
@@ -141,6 +141,9 @@ impl Forwarder {
         let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
             Ok(_) if headers::has(&head.headers, &POSITION_MIN) => return refuse_forwarded(),
+            Ok(method @ (Method::HealthCheck | Method::HealthWatch)) => {
+                return Box::pin(own_health::answer(self, method, body)).await.unwrap_or_else(|fault| refusal(&fault));
+            }
             Ok(method) => method,
             Err(refused) => return *refused,
         };

@@ -61,6 +61,7 @@ pub(crate) mod headers;
 mod health;
 mod identify;
 pub(crate) mod member_list;
+pub(crate) mod own_health;
 mod position_checks;
 mod probe;
 mod queues;

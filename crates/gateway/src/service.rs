@@ -3,7 +3,7 @@
 //! [`rpc`] runs a call's method, and most other modules each implement one service. [`gateway`] holds their shared
 //! state.
 
-mod admin;
+pub(crate) mod admin;
 pub(crate) mod auth;
 pub(crate) mod body;
 pub(crate) mod caller;

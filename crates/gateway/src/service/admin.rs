@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::stream::BoxStream;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
@@ -74,11 +75,16 @@ impl Gateway {
 
     /// `grpc.health.v1.Health/Check`. Only the server as a whole has a status, not individual services.
     pub(crate) fn health_check(&self, request: &HealthCheckRequest) -> Result<HealthCheckResponse, Fault> {
-        if !request.service.is_empty() {
-            return Err(Fault::Other(Code::NotFound, "unknown service".into()));
-        }
-        Ok(serving_status(*self.serving().borrow() && !self.refuses_audited()))
+        health_of(request, *self.serving().borrow() && !self.refuses_audited())
     }
+}
+
+/// Answers a health check for a node in the given state.
+pub(crate) fn health_of(request: &HealthCheckRequest, is_serving: bool) -> Result<HealthCheckResponse, Fault> {
+    if !request.service.is_empty() {
+        return Err(Fault::Other(Code::NotFound, "unknown service".into()));
+    }
+    Ok(serving_status(is_serving))
 }
 
 fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
@@ -95,15 +101,19 @@ fn serving_status(is_serving: bool) -> HealthCheckResponse {
 
 /// `grpc.health.v1.Health/Watch`: sends the current status and every change.
 pub(crate) struct HealthWatch {
-    states: WatchStream<bool>,
+    states: BoxStream<'static, bool>,
     is_known: bool,
     is_sent: bool,
 }
 
 impl HealthWatch {
     pub(crate) fn open(gateway: &Gateway, request: &HealthCheckRequest) -> Self {
-        let is_known = request.service.is_empty();
-        Self { states: WatchStream::new(gateway.serving()), is_known, is_sent: false }
+        Self::of(Box::pin(WatchStream::new(gateway.serving())), request)
+    }
+
+    /// `states` yields whether the node serves: at once, and after each change.
+    pub(crate) fn of(states: BoxStream<'static, bool>, request: &HealthCheckRequest) -> Self {
+        Self { states, is_known: request.service.is_empty(), is_sent: false }
     }
 }
 
