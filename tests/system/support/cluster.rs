@@ -98,7 +98,7 @@ struct Member {
     client: String,
     peer: SocketAddr,
     proxy: PeerProxy,
-    /// The proxy that is advertised instead of the client URL; see [`Cluster::divide`].
+    /// The proxy that is advertised instead of the client URL; see [`Cluster::proxy_client_ports`].
     client_proxy: Option<PeerProxy>,
     /// See [`Cluster::advertise`].
     advertised: Option<String>,
@@ -153,6 +153,20 @@ impl Cluster {
             }
         }
         Ok(Self { setup, dir, links, members, replaced: 0, passed: false })
+    }
+
+    /// Makes the nodes in all present slots advertise a proxy for their client port, so that a link also carries a
+    /// gateway's calls. Call it before any of them starts. [`Cluster::url`] stays direct.
+    ///
+    /// # Errors
+    /// When no port is free.
+    pub async fn proxy_client_ports(&mut self) -> anyhow::Result<()> {
+        for (slot, member) in self.members.iter_mut().enumerate() {
+            let client: SocketAddr = member.client.strip_prefix("http://").context("not an http URL")?.parse()?;
+            let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
+            member.client_proxy = Some(PeerProxy::start(listener, slot, client, self.links.clone())?);
+        }
+        Ok(())
     }
 
     /// Number of members. They occupy the first slots.
@@ -356,10 +370,10 @@ impl Cluster {
         let member = &mut self.members[slot];
         member.lives += 1;
         command.args(["--name", &member.name, "--data-dir"]).arg(&member.data);
-        let advertised = member.client_proxy.as_ref().map_or_else(|| member.client.clone(), PeerProxy::url);
+        let advertised = member.advertised_client_url();
         for (flag, value) in [
             ("listen-client-urls", member.client.as_str()),
-            ("advertise-client-urls", member.advertised.as_ref().unwrap_or(&advertised)),
+            ("advertise-client-urls", &advertised),
             ("listen-peer-urls", &format!("{}://{}", self.links.scheme(), member.peer)),
             ("initial-advertise-peer-urls", &member.proxy.url()),
             ("initial-cluster", &member.initial.0),
@@ -543,6 +557,11 @@ impl Member {
             node,
             lives: 0,
         })
+    }
+
+    fn advertised_client_url(&self) -> String {
+        let proxy = || self.client_proxy.as_ref().map(PeerProxy::url);
+        self.advertised.clone().or_else(proxy).unwrap_or_else(|| self.client.clone())
     }
 
     fn named_url(&self) -> String {

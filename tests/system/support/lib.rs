@@ -28,7 +28,7 @@ pub mod s3;
 mod wall_clock;
 
 pub use disk::{Cut, SyncedDisk, written_end};
-pub use methods::{Method, methods};
+pub use methods::{Method, client_port_methods, methods};
 pub use metrics::metric;
 pub use node::{Node, copy_tree};
 pub use process::{Kind, Options, Server, program, wait_until_serving};

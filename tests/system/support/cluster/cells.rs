@@ -1,12 +1,9 @@
 //! Several cells whose nodes share one set of slots and links.
 
-use std::net::SocketAddr;
-
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use tailwater_testkit::command;
-use tokio::net::TcpListener;
 
-use super::{Cluster, Member, PeerProxy};
+use super::{Cluster, Member};
 
 impl Cluster {
     /// Makes every `size` consecutive members found a raft group of their own. Call it before any of them starts.
@@ -23,11 +20,7 @@ impl Cluster {
                 member.initial.0 = all.join(",");
             }
         }
-        for (slot, member) in self.members.iter_mut().enumerate() {
-            let client: SocketAddr = member.client.strip_prefix("http://").context("not an http URL")?.parse()?;
-            let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
-            member.client_proxy = Some(PeerProxy::start(listener, slot, client, self.links.clone())?);
-        }
+        self.proxy_client_ports().await?;
         // The commands that set up the cells are no nodes.
         self.links.admit_strangers();
         // The proxies of a dozen nodes need more than the usual 1,024 descriptors.

@@ -104,7 +104,7 @@ impl Cluster {
         member.lives += 1;
         command.args(["serve", "--name", &member.name]).args(arguments);
         command.arg(format!("--listen-client-urls={}", member.client));
-        command.arg(format!("--advertise-client-urls={}", member.advertised.as_ref().unwrap_or(&member.client)));
+        command.arg(format!("--advertise-client-urls={}", member.advertised_client_url()));
         command.envs(member.environment.iter().cloned());
         Ok(command)
     }
