@@ -18,6 +18,7 @@ mod losses;
 mod manual;
 mod mirror;
 mod odd;
+mod shapes;
 mod steps;
 mod tail;
 mod tidy;

@@ -1,0 +1,142 @@
+//! The one list of what may fail when a node is lost.
+
+use tailwater_tests::Failure;
+use tonic::Code;
+
+use super::losses::Victim;
+use super::nodes::Shape;
+use super::rows::{Row, rows};
+use super::run::Stage;
+
+struct Exception {
+    /// The manual's words.
+    text: &'static str,
+    /// The names of rows, or of methods with all their rows.
+    calls: &'static [&'static str],
+    applies: fn(Situation) -> bool,
+}
+
+/// Where and when a call is made.
+#[derive(Clone, Copy)]
+pub(super) struct Situation {
+    pub(super) shape: Shape,
+    pub(super) victim: Victim,
+    pub(super) begins: Stage,
+}
+
+const EXCEPTIONS: &[Exception] = &[
+    Exception {
+        text: "It administers the cluster: it compacts, defragments or downgrades, or changes members, the \
+               leader, users, roles, alarms, quotas, cells or a mirror.",
+        calls: &[
+            "KV/Compact",
+            "Cluster/MemberAdd",
+            "Cluster/MemberRemove",
+            "Cluster/MemberUpdate",
+            "Cluster/MemberPromote",
+            "Maintenance/Alarm, disarm",
+            "Maintenance/Defragment",
+            "Maintenance/MoveLeader",
+            "Maintenance/Downgrade",
+            "Auth/AuthEnable",
+            "Auth/AuthDisable",
+            "Auth/UserAdd",
+            "Auth/UserDelete",
+            "Auth/UserChangePassword",
+            "Auth/UserGrantRole",
+            "Auth/UserRevokeRole",
+            "Auth/RoleAdd",
+            "Auth/RoleDelete",
+            "Auth/RoleGrantPermission",
+            "Auth/RoleRevokePermission",
+            "Tenants/Quotas, remove",
+            "Tenants/Report",
+        ],
+        applies: |_| true,
+    },
+    Exception {
+        text: "It is a write whose answer has stored values: it asks for `prev_kv`, or reads in the branch that \
+               writes. Kubernetes sends no such writes.",
+        calls: &["KV/Put, previous value", "KV/DeleteRange, previous values", "KV/Txn, writes and reads"],
+        applies: |_| true,
+    },
+    Exception {
+        text: "It is a write, and the lost node is a relay or fanout that carries it. A gateway writes through a \
+               fanout if the leader has no client port.",
+        calls: &[
+            "KV/Put",
+            "KV/DeleteRange",
+            "KV/Txn, large",
+            "KV/Txn, writes or else reads",
+            "KV/Txn, comparison fails",
+            "KV/Txn, most operations",
+            "Lease/LeaseGrant",
+            "Lease/LeaseRevoke",
+            "Lock/Lock",
+            "Lock/Unlock",
+            "Election/Campaign",
+            "Election/Proclaim",
+            "Election/Resign",
+        ],
+        // A lock that already waits has made its writes.
+        applies: |it| it.shape == Shape::BelowRelay && it.victim == Victim::Relay && it.begins != Stage::Well,
+    },
+    Exception {
+        text: "It is a write through a gateway that the lost leader would have refused anyway.",
+        calls: &["KV/Txn, too many operations"],
+        applies: |it| it.shape == Shape::Gateway && it.victim == Victim::Leader,
+    },
+    Exception {
+        text: "It is a watch that a gateway has passed on to the lost node. The client \
+               [resumes](#what-a-watcher-is-promised) it.",
+        calls: &["Watch/Watch, events", "Watch/Watch, history", "Watch/Watch, progress"],
+        applies: |it| it.shape == Shape::Gateway,
+    },
+    Exception {
+        text: "The lost node has sent part of a long answer, such as a snapshot or a large list.",
+        calls: &["Maintenance/Snapshot"],
+        applies: |it| it.shape != Shape::Follower,
+    },
+    untried("The client's own node is lost."),
+    untried("It is a write, its connection to the leader breaks before it arrives, and the leader stays."),
+    untried(
+        "No leader is elected within 5 s plus two election timeouts, or the next one has just started or was restored.",
+    ),
+    untried("It is a write to a mirror."),
+];
+
+/// An exception that allows no row to fail, because this suite doesn't bring its case about.
+const fn untried(text: &'static str) -> Exception {
+    Exception { text, calls: &[], applies: |_| false }
+}
+
+pub(super) fn may_fail(row: &Row, situation: Situation) -> bool {
+    let covers = |exception: &Exception| exception.calls.iter().any(|call| names(call, row));
+    EXCEPTIONS.iter().any(|exception| covers(exception) && (exception.applies)(situation))
+}
+
+/// Whether the error tells a client that the outcome is unknown. Locks and elections turn every code into Unknown.
+pub(super) fn is_about_a_loss(failure: &Failure) -> bool {
+    matches!(Code::from(failure.code), Code::Unavailable | Code::Unknown)
+}
+
+fn names(call: &str, row: &Row) -> bool {
+    call == row.name || call == row.method()
+}
+
+#[test]
+fn each_exception_names_rows() {
+    let rows = rows();
+    for call in EXCEPTIONS.iter().flat_map(|exception| exception.calls) {
+        assert!(rows.iter().any(|row| names(call, row)), "no row is named {call}");
+    }
+}
+
+#[test]
+fn the_manual_has_the_same_list() {
+    let manual = crate::manual::read("docs/concepts/README.md");
+    let (_, section) = manual.split_once("## When a node is lost\n").unwrap();
+    let lines = section.lines().take_while(|line| !line.starts_with('#'));
+    let listed: Vec<_> = lines.filter_map(|line| line.strip_prefix("* ")).collect();
+    assert_eq!(listed, EXCEPTIONS.iter().map(|exception| exception.text).collect::<Vec<_>>());
+}
