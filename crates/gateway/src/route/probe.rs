@@ -200,8 +200,13 @@ impl Probe {
     fn fail_for_wrong_address(&self, index: usize, who: &str) {
         let url = self.url_at(index);
         let problem = format!("{who} answers at {url}, the --advertise-client-urls of node {:x}", self.id);
-        if self.fail(index, Cause::WrongAddress, problem.clone()) {
+        if !self.fail(index, Cause::WrongAddress, problem.clone()) {
+            return;
+        }
+        if self.with(|health| health.wrong_address().is_some()) {
             tracing::warn!(url, problem, "not using a replica, because its address leads elsewhere");
+        } else {
+            tracing::warn!(url, problem, "one client URL of a replica leads elsewhere; trying its others");
         }
     }
 

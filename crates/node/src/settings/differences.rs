@@ -6,6 +6,9 @@ use super::flag::{self, Flag};
 use crate::config::roles::Roles;
 use crate::flags::Given;
 
+/// A flag, and whether a member's value for it makes calls fail.
+type Check<'a> = (Flag, &'a dyn Fn(&Settings) -> bool);
+
 /// Returns a summary that anyone may see, and the details with a remedy. `members` has each member's name and settings.
 pub(super) fn find(
     own: &Settings,
@@ -16,7 +19,7 @@ pub(super) fn find(
     let overrides = |flag: Flag| !roles.is_member() && given.has(flag.name);
     // A gateway leaves txns and tokens to its replicas.
     let answers_calls = matches!(roles, Roles::All | Roles::Fanout);
-    let checks: [(Flag, &dyn Fn(&Settings) -> bool); 4] = [
+    let checks: [Check<'_>; 4] = [
         (flag::REQUEST_BYTES, &|member| {
             // The leader applies its limit too.
             let is_in_vain = overrides(flag::REQUEST_BYTES) && own.request_bytes_max > member.request_bytes_max;
@@ -41,7 +44,7 @@ pub(super) fn find(
     }
     let summary = format!("some calls will fail, because a member has another {}", flags.join(" and "));
     let remedy = if roles.is_member() {
-        "Give all members the same value"
+        "Give all members the same value, and remove any member that is gone for good"
     } else {
         "Start this node without the flag, and it inherits the members' value"
     };
