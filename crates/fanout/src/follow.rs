@@ -245,10 +245,12 @@ impl Follower {
             highest_term: published.highest_term,
             serves: false,
         };
-        self.change_status(|reached| reached.ready = false);
+        self.reached.send_modify(|reached| reached.ready = false);
         self.hub.published.store(Arc::new(lost));
         self.hub.awaited.store(0, Ordering::Relaxed);
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.into()));
+        // Announce this last. A node that hears of it ends the streams too, without telling them to list again.
+        self.hub.changes.send_replace(());
         if let Some(ring) = self.hub.ring.swap(None) {
             ring.close();
         }
