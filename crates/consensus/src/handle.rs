@@ -253,7 +253,7 @@ impl Consensus {
         list: impl FnOnce(&mut Inbox) -> &mut Vec<oneshot::Sender<Result<T, ProposeError>>>,
     ) -> Result<T, ProposeError> {
         let (waiter, answer) = oneshot::channel();
-        {
+        let awaits_confirmation = {
             let mut inbox = self.shared.inbox.lock();
             if self.shared.stopping() {
                 return Err(ProposeError::Stopped);
@@ -263,8 +263,11 @@ impl Consensus {
                 return Err(ProposeError::TooManyRequests);
             }
             list.push(waiter);
+            inbox.awaits_confirmation
+        };
+        if !awaits_confirmation {
+            self.shared.take_turn();
         }
-        self.shared.wake();
         match tokio::time::timeout(self.shared.config.request_timeout, answer).await {
             Ok(answer) => answer.unwrap_or(Err(ProposeError::Stopped)),
             Err(_) if self.status().leader == MemberId(0) => Err(ProposeError::NoLeader),

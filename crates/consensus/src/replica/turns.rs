@@ -1,8 +1,8 @@
 //! Decides which thread runs the driver, and when.
 //!
 //! The replica thread generates the ticks, and runs the driver whenever no other thread does. Waking it costs more than
-//! a turn of the driver. So a thread that brings a single proposal, a peer's messages or a finished sync runs the driver
-//! itself, unless that could block.
+//! a turn of the driver. So a thread that brings a single proposal, a read, a peer's messages or a finished sync
+//! runs the driver itself, unless that could block.
 
 use std::ops::Add;
 use std::sync::Arc;

@@ -60,6 +60,10 @@ impl Barriers {
         self.in_flight.is_none() && !(reads.is_empty() && renewals.is_empty() && recovering.is_empty())
     }
 
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
     pub(super) fn awaits_applied(&self) -> bool {
         !self.confirmed.is_empty()
     }
