@@ -8,9 +8,10 @@ mod replay;
 use std::process::Output;
 
 use anyhow::Context;
-use tailwater_testkit::{command, left_out};
+use tailwater_testkit::{PATIENCE, command, left_out, until};
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server, program};
+use tailwater_transport::{LinkConfig, fetch_text};
 
 /// A short workload that watches a few keys with `prev_kv`.
 const WATCH: &[&str] = &[
@@ -132,6 +133,26 @@ async fn consistent_reads_ask_for_progress_only_beside_puts_and_at_most_every_10
         let busy = passes(server.url(), &reads).await?;
         let requests = count(&busy, "progress requests/s")?;
         anyhow::ensure!(requests >= 1.0 && requests <= 1.0 + seconds(&busy)? * 10.0, "{kind:?}: {busy}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_api_servers_watch_at_every_endpoint() -> anyhow::Result<()> {
+    let servers = [
+        Server::start(Kind::Tailwater, &Options::default()).await?,
+        Server::start(Kind::Tailwater, &Options::default()).await?,
+    ];
+    let endpoints = format!("--endpoints={},{}", servers[0].url(), servers[1].url());
+    let mut kube = tokio::process::Command::from(command(program(Kind::Tailwater)?));
+    kube.args(["bench", "kube", "--api-servers=2", "--prefixes=3", "--nodes=10", "--seconds=600", &endpoints]);
+    let _running = kube.kill_on_drop(true).spawn()?;
+    for server in &servers {
+        until("each endpoint has one API server's watchers", async || {
+            let status = fetch_text(server.url(), "/status", PATIENCE, &LinkConfig::default()).await;
+            status.is_ok_and(|json| json.contains("\"watchers\":3,"))
+        })
+        .await;
     }
     Ok(())
 }

@@ -347,7 +347,8 @@ impl Kube {
         anyhow::ensure!(self.api_servers > 0 && self.nodes > 0, "--nodes and --api-servers must be at least 1");
         let validator = common.validate.then(|| Arc::new(Validator::default()));
         // Like a real API server, each simulated one uses only a few connections: one for requests and one for watches.
-        let channels = common.channels_of(self.api_servers * 2).await?;
+        let channels = common.channels_of(self.api_servers).await?;
+        let watch_channels = common.channels_of(self.api_servers).await?;
         let begin = Instant::now();
         let shared = Arc::new(Shared {
             kube: self.clone(),
@@ -374,9 +375,9 @@ impl Kube {
         let mut pod_caches = Vec::new();
         for server in 0..self.api_servers {
             for number in 0..self.prefixes {
-                let feed = Feed::open(&channels[server * 2 + 1], &resource(number), prev_kv).await?;
+                let feed = Feed::open(&watch_channels[server], &resource(number), prev_kv).await?;
                 if number == PODS {
-                    pod_caches.push((Arc::clone(&feed.cache), kv(&channels[server * 2])));
+                    pod_caches.push((Arc::clone(&feed.cache), kv(&channels[server])));
                 }
                 let checked = validator
                     .as_ref()
@@ -384,7 +385,7 @@ impl Kube {
                     .map(|(validator, group)| (validator.clone(), validator.watcher(*group)));
                 beside.spawn(watch(feed, Arc::clone(&watched), checked));
             }
-            beside.spawn(list_pods(kv(&channels[server * 2])));
+            beside.spawn(list_pods(kv(&channels[server])));
         }
         beside.spawn(compact(kv(&channels[0]), Arc::clone(&shared)));
         let progress = common.progress("writes");
@@ -397,8 +398,8 @@ impl Kube {
             let known = Arc::default();
             let writers = (0..CLIENTS_PER_SERVER * self.api_servers).map(|at| Writer {
                 kind,
-                kv: kv(&channels[at % self.api_servers * 2]),
-                leases: pb::lease_client::LeaseClient::new(channels[at % self.api_servers * 2].clone()),
+                kv: kv(&channels[at % self.api_servers]),
+                leases: pb::lease_client::LeaseClient::new(channels[at % self.api_servers].clone()),
                 shared: Arc::clone(&shared),
                 known: Arc::clone(&known),
             });
