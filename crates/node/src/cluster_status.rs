@@ -1,28 +1,29 @@
 //! Queries every node that can be found, and collects the members, the tree of fanouts, and each node's load.
 //! `tailwater status` prints the result, and `/ui` draws it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
-use tailwater_transport::{LinkConfig, fetch_report, fetch_text};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tailwater_transport::{LinkConfig, fetch_report};
+use tokio::time::Instant;
 
 use crate::status::{CellStatus, MemberStatus, Node, Rejected, Status};
 
 mod answers;
 mod apart;
+mod asker;
 pub mod cells;
 mod releases;
+mod sources;
 pub mod table;
+
+pub(crate) use asker::{Asker, Reach};
 
 /// Timeout for querying a member on a client's behalf.
 const PATIENCE_FOR_OTHERS: Duration = Duration::from_secs(2);
-/// Maximum number of endpoints asked to fetch the status of a member that has no client URL.
-const HELPERS_MAX: usize = 3;
 /// The path prefix under which every node serves a member's status. The member's ID is appended to it.
 pub(crate) const MEMBER_STATUS: &str = "/status/members/";
 /// How long a node is remembered after it was last reported.
@@ -250,125 +251,20 @@ impl Lately {
 /// Queries the nodes at the URLs in `doors` and the recently seen nodes in `lately`. Also queries every node listed in
 /// a response or in `own`, which is the status of the calling node.
 pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, asking: &Asking) -> ClusterStatus {
-    let until = Instant::now() + asking.patience_in_all;
-    let mut answers = answers::Answers::default();
-    let mut errors = Vec::new();
-    let mut asked = BTreeSet::<Doors>::new();
-    let endpoints =
-        doors.iter().flatten().filter_map(|door| if let Door::Client(url) = door { Some(url.clone()) } else { None });
-    let helpers: Vec<String> = endpoints.take(HELPERS_MAX).collect();
-    let mut waiting: VecDeque<_> = doors.into_iter().map(|doors| (None, doors)).collect();
-    if let Some(own) = own {
-        answers.add(&own);
-        waiting.extend(named(&own, asking).filter(|(id, _)| *id != own.node.id).map(|(id, doors)| (Some(id), doors)));
-    }
-    waiting.extend(
-        lately.iter().map(|node| (Some(node.id.clone()), doors_of(&node.client_urls, &node.peer_urls, asking))),
-    );
-    let mut under_way = JoinSet::new();
-    loop {
-        for (meant, doors) in waiting.drain(..).filter(|(_, doors)| !doors.is_empty()) {
-            if asked.len() < asking.nodes_max && asked.insert(doors.clone()) {
-                under_way.spawn(ask(meant, doors, asking.clone()));
-            }
-        }
-        match timeout_at(until, under_way.join_next()).await {
-            Ok(Some(Ok(Ok(Answered { status, instead })))) => {
-                if let Some((url, other)) = instead {
-                    answers.note_wrong_url(url, &status.node, &other.node);
-                }
-                // Find the listed nodes that haven't answered yet. This includes the responding node itself, because a
-                // different process may be listening at the URLs listed for its ID.
-                let new: Vec<_> = named(&status, asking).filter(|(id, _)| !answers.by_id.contains_key(id)).collect();
-                if answers.add(&status) {
-                    for (id, mut doors) in new {
-                        // The peer port may be unreachable from this machine, or may trust a different CA.
-                        if status.members.iter().any(|member| member.id == id && member.client_urls.is_empty()) {
-                            doors.extend(helpers.iter().map(|url| Door::Through(url.clone(), id.clone())));
-                        }
-                        waiting.push_back((Some(id), doors));
-                    }
-                }
-            }
-            Ok(Some(Ok(Err(unanswered)))) => errors.push(unanswered),
-            Ok(Some(Err(_))) => {}
-            // All queries have finished, or the overall timeout has expired.
-            Ok(None) | Err(_) => break,
-        }
-    }
-    errors.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
-    let mut cluster_status = compose(&answers.by_id, lately, errors);
-    cluster_status.wrong_urls = answers.wrong_urls;
-    let found = [cluster_status.unaudited(), cluster_status.outdated_fanouts(), cluster_status.orphaned_gateways()];
-    cluster_status.warnings.extend(answers.warnings.into_iter().chain(found.into_iter().flatten()));
-    cluster_status
-}
-
-/// Returns the ID and URLs of each node listed in a response.
-fn named(status: &Status, asking: &Asking) -> impl Iterator<Item = (String, Doors)> {
-    let readers = status.readers.iter().map(|node| (&node.id, &node.client_urls, &node.peer_urls));
-    let members = status.members.iter().map(|member| (&member.id, &member.client_urls, &member.peer_urls));
-    readers.chain(members).map(|(id, client, peer)| (id.clone(), doors_of(client, peer, asking)))
-}
-
-fn doors_of(client: &[String], peer: &[String], asking: &Asking) -> Doors {
-    let client = client.iter().cloned().map(Door::Client);
-    let peer = peer.iter().cloned().map(Door::Peer);
-    if asking.prefers_peers { peer.chain(client).collect() } else { client.chain(peer).collect() }
-}
-
-/// A node's answer.
-struct Answered {
-    status: Status,
-    /// One of its client URLs, and the answer that another node gave there.
-    instead: Option<(String, Status)>,
-}
-
-/// Tries the URLs until the node with the ID `meant` answers. If it doesn't, returns the answer of whoever has taken its
-/// place.
-async fn ask(meant: Option<String>, doors: Doors, asking: Asking) -> Result<Answered, Unanswered> {
-    let fetch = async |url: &str, path: &str| {
-        let text = fetch_text(url, path, asking.patience, &asking.clients).await.map_err(|error| error.to_string())?;
-        serde_json::from_str(&text).map_err(|error| error.to_string())
-    };
-    let mut last = Unanswered::default();
-    let mut instead = None;
-    for door in doors {
-        let answer = match &door {
-            Door::Client(url) => fetch(url, "/status").await,
-            Door::Peer(url) => fetch_status(url, asking.patience, &asking.peers).await,
-            Door::Through(url, id) => fetch(url, &format!("{MEMBER_STATUS}{id}")).await,
-        };
-        match (answer, door) {
-            (Ok(status), Door::Client(url)) if meant.as_ref().is_some_and(|id| *id != status.node.id) => {
-                instead = Some((url, status));
-            }
-            (Ok(status), _) => {
-                let instead = instead.filter(|(_, other)| other.node.id != status.node.id);
-                return Ok(Answered { status, instead });
-            }
-            (Err(reason), Door::Client(endpoint) | Door::Peer(endpoint)) => last = Unanswered { endpoint, reason },
-            // The error from the node's own URL is more informative.
-            (Err(_), Door::Through(..)) => {}
-        }
-    }
-    instead.map(|(_, status)| Answered { status, instead: None }).ok_or(last)
+    Asker::new(asking.clone()).ask_all(Reach::All, doors, own, lately).await
 }
 
 /// Queries a member through its peer URLs on behalf of a client.
 pub(crate) async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Status, String> {
     let mut answer = Err("the member has no peer URL".to_owned());
     for url in urls {
-        answer = fetch_status(url, PATIENCE_FOR_OTHERS, link).await;
+        let report = fetch_report(url, 0, PATIENCE_FOR_OTHERS, link).await;
+        answer = report.map(Status::from).map_err(|error| error.to_string());
         if answer.is_ok() {
             break;
         }
     }
     answer
-}
-
-async fn fetch_status(peer_url: &str, patience: Duration, link: &LinkConfig) -> Result<Status, String> {
-    fetch_report(peer_url, 0, patience, link).await.map(Status::from).map_err(|error| error.to_string())
 }
 
 /// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over

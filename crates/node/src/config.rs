@@ -22,7 +22,7 @@ use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AccessControl, AuditLevel, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
-use tailwater_transport::{LinkConfig, NodeReport};
+use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
 
 use self::archiving::Archiving;
 pub use self::archiving::open_archive;
@@ -65,6 +65,7 @@ pub struct Config {
     pub(crate) forwarding_secret: ForwardingSecret,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
     pub(crate) upstream: Vec<String>,
+    pub(crate) upstream_policy: UpstreamPolicy,
     /// The key ranges that a fanout holds. Empty means all keys.
     pub(crate) ranges: Vec<KeyRange>,
     pub data_dir: PathBuf,
@@ -214,6 +215,7 @@ impl Config {
             given: flags.given.clone(),
             forwarding_secret: ForwardingSecret(rand::random::<[u8; 32]>().to_vec().into()),
             upstream,
+            upstream_policy: upstream_policy(roles, flags)?,
             ranges,
             data_dir,
             wal_dir: flags.wal_dir.as_ref().filter(|place| !place.is_empty()).map(PathBuf::from),
@@ -503,6 +505,17 @@ fn skip_unreadable_entries(flags: &Flags) -> Result<bool, String> {
             .into())
     } else {
         Ok(flags.skip_unreadable_entries)
+    }
+}
+
+fn upstream_policy(roles: Roles, flags: &Flags) -> Result<UpstreamPolicy, String> {
+    match flags.upstream_policy.as_deref() {
+        Some(_) if roles != Roles::Fanout => {
+            Err("--upstream-policy is for fanouts and relays only; other nodes follow no upstream".into())
+        }
+        Some("strict") => Ok(UpstreamPolicy::Strict),
+        Some("equal") => Ok(UpstreamPolicy::Equal),
+        _ => Ok(UpstreamPolicy::Ordered),
     }
 }
 

@@ -18,7 +18,7 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
     // The log files are already open, so the new umask doesn't lock out log collectors.
     data_dir::keep_new_files_private();
     open_files::prepare()?;
-    threads::prepare(config.roles)?;
+    threads::prepare(&config)?;
     config.tls.prepare()?;
     config.warn();
     let shared = Shared::new(&config);

@@ -82,11 +82,25 @@ impl Inheritance {
     }
 
     /// Makes a fanout or gateway follow the members' settings. `apply` gets each new configuration, and the IDs of the
-    /// members' keys if JWTs are to be delegated. Runs until dropped.
-    pub(crate) async fn keep(&self, found: &Found, apply: impl Fn(&Config, Option<BTreeSet<u64>>)) {
+    /// members' keys if JWTs are to be delegated. `source` returns the URL of a fanout's source. Runs until dropped.
+    pub(crate) async fn keep(
+        &self,
+        found: &Found,
+        source: impl Fn() -> Option<String>,
+        apply: impl Fn(&Config, Option<BTreeSet<u64>>),
+    ) {
         let asker = Asker::new(&self.config.link(), found.cluster_id, &self.heard);
         let mut upstream = found.urls.clone();
+        let mut preferred = None;
         loop {
+            // Ask the source of the tail, so that these questions are spread out in the same way. If its report won't
+            // do, another upstream takes its place for a while.
+            let source = source();
+            if preferred.as_ref().is_none_or(|(url, until)| *url != source || Instant::now() >= *until) {
+                let at = upstream.iter().position(|url| Some(url) == source.as_ref());
+                upstream.swap(0, at.unwrap_or(0));
+                preferred = Some((source, Instant::now() + asking::RETURN_PERIOD));
+            }
             if asker.ask_upstream(&mut upstream, &found.local_urls).await {
                 self.inherit(&apply);
                 self.show_differences();

@@ -48,6 +48,8 @@ const RETRY: &str = "retry: 1000\n\n";
 
 /// A pending query for the cluster status.
 pub(crate) type StatusQuery = Pin<Box<dyn Future<Output = ClusterStatus> + Send>>;
+/// Starts such queries. It keeps its connections to the other nodes until it is dropped.
+pub(crate) type StatusSource = Box<dyn Fn() -> StatusQuery + Send>;
 
 /// Serves the web UI. Clones share the list of viewers.
 #[derive(Clone)]
@@ -58,7 +60,8 @@ pub(crate) struct Ui {
 struct Shared {
     /// This node's name.
     name: String,
-    cluster_status: Box<dyn Fn() -> StatusQuery + Send + Sync>,
+    /// Called when the first viewer arrives.
+    status_source: Box<dyn Fn() -> StatusSource + Send + Sync>,
     /// Whether every client that reaches the client port may currently read every key.
     is_open: Box<dyn Fn() -> bool + Send + Sync>,
     runtime: Handle,
@@ -83,29 +86,29 @@ struct Viewer {
 }
 
 impl Ui {
-    /// Creates a UI that runs `cluster_status` on `runtime`. Keys are shown only if both `is_open` and [`Viewer::may_see_keys`]
-    /// are true.
+    /// Creates a UI that collects the cluster status on `runtime`. Keys are shown only if both `is_open` and
+    /// [`Viewer::may_see_keys`] are true.
     pub(crate) fn new(
         name: String,
-        cluster_status: impl Fn() -> StatusQuery + Send + Sync + 'static,
+        status_source: impl Fn() -> StatusSource + Send + Sync + 'static,
         is_open: impl Fn() -> bool + Send + Sync + 'static,
         runtime: Handle,
     ) -> Self {
-        Self::with_period(name, cluster_status, is_open, runtime, PERIOD)
+        Self::with_period(name, status_source, is_open, runtime, PERIOD)
     }
 
     fn with_period(
         name: String,
-        cluster_status: impl Fn() -> StatusQuery + Send + Sync + 'static,
+        status_source: impl Fn() -> StatusSource + Send + Sync + 'static,
         is_open: impl Fn() -> bool + Send + Sync + 'static,
         runtime: Handle,
         period: Duration,
     ) -> Self {
-        let cluster_status = Box::new(cluster_status);
+        let status_source = Box::new(status_source);
         let is_open = Box::new(is_open);
         let begun = Instant::now();
         let viewers = Mutex::default();
-        Self { shared: Arc::new(Shared { name, cluster_status, is_open, runtime, period, begun, viewers }) }
+        Self { shared: Arc::new(Shared { name, status_source, is_open, runtime, period, begun, viewers }) }
     }
 
     /// Answers a GET request. Returns `None` if the path doesn't belong to the UI.
@@ -162,6 +165,7 @@ impl Ui {
 
 /// Periodically collects the cluster status and sends it to the viewers, until none remain.
 async fn sample(shared: Arc<Shared>) {
+    let query = (shared.status_source)();
     let mut ticks = tokio::time::interval(shared.period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -169,7 +173,7 @@ async fn sample(shared: Arc<Shared>) {
         if !shared.is_watched() {
             return;
         }
-        let cluster_status = (shared.cluster_status)().await;
+        let cluster_status = query().await;
         shared.show(&cluster_status);
     }
 }

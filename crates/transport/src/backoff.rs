@@ -24,11 +24,16 @@ impl Backoff {
         pause
     }
 
-    /// Records a failure and sleeps for 50 % to 100 % of the delay, so that nodes that failed together don't all retry
+    /// Records a failure and returns 50 % to 100 % of the delay, so that nodes that failed together don't all retry
     /// together.
+    pub(crate) fn jittered_pause(&mut self) -> Duration {
+        self.pause().mul_f64(rand::random_range(0.5..=1.0))
+    }
+
+    /// Records a failure and sleeps for a jittered delay.
     #[doc(hidden)]
     pub async fn wait(&mut self) {
-        tokio::time::sleep(self.pause().mul_f64(rand::random_range(0.5..=1.0))).await;
+        tokio::time::sleep(self.jittered_pause()).await;
     }
 
     /// Resets the delay to its minimum after a successful attempt.

@@ -21,6 +21,9 @@ use crate::workers::LinkTasks;
 
 /// Traffic below this rate doesn't count as progress, because pings alone cause some traffic.
 const BYTES_PER_SECOND_MIN: u64 = 1000;
+/// Maximum age of a connection that is reused for queries. Over time, a host name may resolve to a different node, or a
+/// certificate may change.
+pub(crate) const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Settings for connections between nodes.
 #[derive(Clone, Debug)]

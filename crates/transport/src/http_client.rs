@@ -1,18 +1,22 @@
 //! Plain HTTP requests to other nodes. Also defines the format of `/members`, which a joining node fetches from a peer
 //! URL.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use crate::LinkConfig;
-use crate::endpoint::target_of;
+use crate::endpoint::{CONNECTION_AGE_MAX, target_of};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
+use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tailwater_model::{Member, MemberId};
 use tailwater_tls::Protocol;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The header that carries the cluster ID in the `/members` response, as in etcd.
 pub(crate) const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
@@ -90,7 +94,7 @@ pub enum FetchError {
 /// # Errors
 /// See [`FetchError`].
 pub async fn fetch_members(url: &str, timeout: Duration, link: &LinkConfig) -> Result<MemberList, FetchError> {
-    let (headers, body) = fetch(url, "/members", timeout, link).await?;
+    let (headers, body) = Connection::open(url, timeout, link).await?.get("/members", timeout, link).await?;
     let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
     let cluster_id = headers.get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
     let cluster_id = cluster_id.and_then(|text| u64::from_str_radix(text, 16).ok());
@@ -104,30 +108,103 @@ pub async fn fetch_members(url: &str, timeout: Duration, link: &LinkConfig) -> R
 /// # Errors
 /// See [`FetchError`].
 pub async fn fetch_text(url: &str, path: &str, timeout: Duration, link: &LinkConfig) -> Result<String, FetchError> {
-    let (_, body) = fetch(url, path, timeout, link).await?;
-    let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
-    String::from_utf8(body.into()).map_err(|error| answer(error.to_string()))
+    TextClient::new(link).fetch(url, path, timeout).await
 }
 
-/// Fails if the node doesn't respond within `timeout` at any step.
-async fn fetch(url: &str, path: &str, timeout: Duration, link: &LinkConfig) -> Result<(HeaderMap, Bytes), FetchError> {
-    let unreachable =
-        |error: &dyn std::error::Error| FetchError::Unreachable { url: url.to_owned(), reason: error.to_string() };
-    let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
-    let silent = |_| FetchError::Unreachable { url: url.to_owned(), reason: "timed out waiting for a response".into() };
-    let target = target_of(url, link).map_err(|_| FetchError::Url(url.to_owned()))?;
-    let stream =
-        target.dial_within(link.tls.as_ref(), Protocol::Http1, timeout).await.map_err(|error| unreachable(&error))?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
-    let request = Request::get(path).header(header::HOST, target.authority()).body(Body::empty());
-    let request = request.map_err(|error| answer(error.to_string()))?;
-    let exchange = async move {
-        let response = match tokio::time::timeout(timeout, sender.send_request(request)).await.map_err(silent)? {
+/// A client that reuses connections to fetch text repeatedly. Dropping it closes them.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TextClient {
+    link: LinkConfig,
+    idle: Mutex<HashMap<String, Connection>>,
+}
+
+impl TextClient {
+    /// Creates a client with no open connections.
+    #[must_use]
+    pub fn new(link: &LinkConfig) -> Self {
+        Self { link: link.clone(), idle: Mutex::default() }
+    }
+
+    /// Like [`fetch_text`].
+    ///
+    /// # Errors
+    /// See [`FetchError`].
+    pub async fn fetch(&self, url: &str, path: &str, timeout: Duration) -> Result<String, FetchError> {
+        if let Some(connection) = self.take_idle(url) {
+            let began = Instant::now();
+            let fetched = self.fetch_on(connection, path, timeout).await;
+            // A quick failure may only mean that the node has just closed this connection.
+            if fetched.is_ok() || began.elapsed() >= timeout {
+                return fetched;
+            }
+        }
+        self.fetch_on(Connection::open(url, timeout, &self.link).await?, path, timeout).await
+    }
+
+    fn take_idle(&self, url: &str) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        let now = Instant::now();
+        idle.retain(|_, connection| now - connection.opened < CONNECTION_AGE_MAX);
+        idle.remove(url).filter(|connection| !connection.sender.is_closed())
+    }
+
+    async fn fetch_on(&self, mut connection: Connection, path: &str, timeout: Duration) -> Result<String, FetchError> {
+        let (_, body) = connection.get(path, timeout, &self.link).await?;
+        let url = connection.url.clone();
+        self.idle.lock().insert(url.clone(), connection);
+        String::from_utf8(body.into()).map_err(|error| FetchError::Answer { url, reason: error.to_string() })
+    }
+}
+
+/// An HTTP/1.1 connection. Each step fails if the node doesn't respond within its `timeout`.
+#[derive(Debug)]
+struct Connection {
+    url: String,
+    authority: String,
+    sender: SendRequest<Body>,
+    opened: Instant,
+    _task: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl Connection {
+    async fn open(url: &str, timeout: Duration, link: &LinkConfig) -> Result<Self, FetchError> {
+        let unreachable =
+            |error: &dyn std::error::Error| FetchError::Unreachable { url: url.to_owned(), reason: error.to_string() };
+        let target = target_of(url, link).map_err(|_| FetchError::Url(url.to_owned()))?;
+        let dialled = target.dial_within(link.tls.as_ref(), Protocol::Http1, timeout).await;
+        let stream = dialled.map_err(|error| unreachable(&error))?;
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
+        Ok(Self {
+            url: url.to_owned(),
+            authority: target.authority(),
+            sender,
+            opened: Instant::now(),
+            _task: AbortOnDropHandle::new(tokio::spawn(connection)),
+        })
+    }
+
+    async fn get(
+        &mut self,
+        path: &str,
+        timeout: Duration,
+        link: &LinkConfig,
+    ) -> Result<(HeaderMap, Bytes), FetchError> {
+        let Self { url, authority, sender, .. } = self;
+        let answer = |reason: String| FetchError::Answer { url: url.clone(), reason };
+        let silent =
+            |_| FetchError::Unreachable { url: url.clone(), reason: "timed out waiting for a response".into() };
+        let request = Request::get(path).header(header::HOST, &*authority).body(Body::empty());
+        let request = request.map_err(|error| answer(error.to_string()))?;
+        let sending = async {
+            sender.ready().await?;
+            sender.send_request(request).await
+        };
+        let response = match tokio::time::timeout(timeout, sending).await.map_err(silent)? {
             Ok(response) => response,
             Err(error) => {
                 let reason = link.refusal_by(url).await.unwrap_or_else(|| error.to_string());
-                return Err(FetchError::Unreachable { url: url.to_owned(), reason });
+                return Err(FetchError::Unreachable { url: url.clone(), reason });
             }
         };
         let (head, body) = response.into_parts();
@@ -140,11 +217,5 @@ async fn fetch(url: &str, path: &str, timeout: Duration, link: &LinkConfig) -> R
             return Err(answer(head.status.to_string()));
         }
         Ok((head.headers, bytes.into()))
-    };
-    // Drive the connection until the exchange completes.
-    let mut exchange = std::pin::pin!(exchange);
-    tokio::select! {
-        fetched = &mut exchange => fetched,
-        _ = connection => exchange.await,
     }
 }

@@ -42,6 +42,8 @@ pub use directory::Directory;
 pub use endpoint::{ConnectError, LinkConfig, connect};
 pub use healing::{HealingService, send_claim};
 pub use hello::{Greeter, PROTOCOL_VERSION, RefusalReason};
+#[doc(hidden)]
+pub use http_client::TextClient;
 pub use http_client::{FetchError, MemberList, fetch_members, fetch_text};
 pub use listener::{Listener, Listening};
 pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
@@ -56,7 +58,7 @@ pub use tail::{
     fetch_hash, fetch_hash_kv, fetch_report, fetch_snapshot,
 };
 #[doc(hidden)]
-pub use tail::{LoginLink, Maintainer, SettingsClient, ask_maintenance};
+pub use tail::{Followed, LoginLink, Maintainer, SettingsClient, Sources, UpstreamPolicy, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]
 pub use workers::LinkWorkers;

@@ -18,6 +18,7 @@ mod hash;
 mod level;
 pub mod metrics;
 mod pieces;
+mod ranking;
 mod rate;
 mod released;
 mod remote;
@@ -35,8 +36,9 @@ pub(crate) use describe::explain;
 pub use describe::{DescribeClient, DescribeFailed, fetch_report};
 pub use description::{ClusterReport, NodeReport, RejectedNode};
 pub use hash::{HashFailed, ask_maintenance, fetch_hash, fetch_hash_kv, fetch_snapshot};
+pub use ranking::UpstreamPolicy;
 pub use released::{Description, DescriptionTeller, NodeDescription, describe};
-pub use remote::{RemoteSource, RemoteSourceConfig};
+pub use remote::{Followed, RemoteSource, RemoteSourceConfig};
 pub use server::{
     CoreWord, CoreWordTeller, HashForwarder, LoginChecker, Maintainer, SnapshotMessages, SnapshotOpener, SourceFactory,
     TailService, TailServiceConfig,
@@ -44,6 +46,7 @@ pub use server::{
 pub use settings::SettingsClient;
 pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};
+pub use uplink::Sources;
 
 #[cfg(test)]
 mod tests;

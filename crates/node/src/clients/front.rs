@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::clients::addresses::Addresses;
 use crate::clients::rebalance;
 use crate::clients::watching::Watching;
-use crate::cluster_status::{Asking, Door, Doors, Lately, MEMBER_STATUS, ask_all, ask_peer};
+use crate::cluster_status::{Asker, Asking, Door, Doors, Lately, MEMBER_STATUS, Reach, ask_peer};
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
@@ -34,7 +34,7 @@ use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;
-use crate::ui::{self, StatusQuery, Ui};
+use crate::ui::{self, StatusSource, Ui};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
@@ -118,7 +118,7 @@ impl Front {
         let description = Arc::default();
         let opened = gateway.clone();
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
-        let ui = Ui::new(config.name.clone(), status_source(config, &description, true), is_open, control.clone());
+        let ui = Ui::new(config.name.clone(), status_source(config, &description), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
         let front = Self {
             addresses: Addresses::default(),
@@ -188,10 +188,7 @@ impl Front {
     /// Balances connections across this node's tier, if it has one. Runs until dropped.
     pub(crate) async fn rebalance(&self, config: &Config) {
         match self.watching.clone().zip(self.description.get()).filter(|_| !self.tier.is_empty()) {
-            Some((watching, describe)) => {
-                let cluster_status = status_source(config, &self.description, false);
-                rebalance::run(self.tier.to_string(), describe().node.id, watching, cluster_status).await;
-            }
+            Some((watching, describe)) => rebalance::run(&self.tier, &watching, &asking(config, false), describe).await,
             None => std::future::pending().await,
         }
     }
@@ -461,35 +458,41 @@ fn to_ui() -> Response<Body> {
     response
 }
 
-/// Returns a function that collects the cluster status. It starts from the nodes that this process knows about, or from
-/// the upstreams if no members are known yet.
-fn status_source(
-    config: &Config,
-    description: &Arc<OnceLock<Describe>>,
-    prefers_peers: bool,
-) -> impl Fn() -> StatusQuery + Send + Sync + use<> {
-    let asking = Asking {
+fn asking(config: &Config, prefers_peers: bool) -> Asking {
+    Asking {
         clients: LinkConfig::for_client_urls(config.tls.client_dialer.clone()),
         peers: config.link(),
         prefers_peers,
         patience: PATIENCE,
         patience_in_all: PATIENCE_IN_ALL,
         nodes_max: NODES_MAX,
-    };
+    }
+}
+
+/// Returns a function that creates a source of the cluster status. Each query starts from the nodes that this process
+/// knows about, or from the upstreams if no members are known yet.
+fn status_source(
+    config: &Config,
+    description: &Arc<OnceLock<Describe>>,
+) -> impl Fn() -> StatusSource + Send + Sync + use<> {
+    let asking = asking(config, true);
     let upstream: Vec<Doors> = config.upstream.iter().map(|url| vec![Door::Peer(url.clone())]).collect();
     let description = description.clone();
     let lately = Arc::new(Mutex::new(Lately::default()));
     move || {
-        let own = description.get().map(|describe| describe());
-        let knows_members = own.as_ref().is_some_and(|own| !own.members.is_empty());
-        let doors = if knows_members { Vec::new() } else { upstream.clone() };
-        let asking = asking.clone();
-        let lately = lately.clone();
-        Box::pin(async move {
-            let known = lately.lock().nodes();
-            let cluster_status = ask_all(doors, own, known, &asking).await;
-            lately.lock().note(&cluster_status, Instant::now());
-            cluster_status
+        let asker = Asker::new(asking.clone());
+        let (upstream, description, lately) = (upstream.clone(), description.clone(), lately.clone());
+        Box::new(move || {
+            let own = description.get().map(|describe| describe());
+            let knows_members = own.as_ref().is_some_and(|own| !own.members.is_empty());
+            let doors = if knows_members { Vec::new() } else { upstream.clone() };
+            let (asker, lately) = (asker.clone(), lately.clone());
+            Box::pin(async move {
+                let known = lately.lock().nodes();
+                let cluster_status = asker.ask_all(Reach::All, doors, own, known).await;
+                lately.lock().note(&cluster_status, Instant::now());
+                cluster_status
+            })
         })
     }
 }

@@ -1,20 +1,21 @@
 //! Closes some of a fanout's connections when it has far more than its share, so that new fanouts get some of the load.
 //!
-//! Each fanout decides independently, based on the `/status` of the others. The load balancer picks a client's next
-//! node, and may pick the same one again. So a fanout checks that closing connections helps, and backs off if it
-//! doesn't.
+//! Each fanout decides independently, based on the `/status` of a sample of the others. The load balancer picks a
+//! client's next node, and may pick the same one again. So a fanout checks that closing connections helps, and backs
+//! off if it doesn't.
+
+mod sample;
+mod survey;
 
 use std::time::Duration;
 
 use crate::clients::watching::Watching;
-use crate::cluster_status::ClusterStatus;
-use crate::ui::StatusQuery;
+use crate::cluster_status::Asking;
+use crate::status::Status;
+use survey::Survey;
 
 const CLOSED: &str = "tailwater_rebalanced_connections_total";
-/// Minimum length of a round. Rounds are longer in a large cluster, so that no node is queried more than twice a
-/// second.
-const ROUND_MIN: Duration = Duration::from_secs(5);
-const ROUND_PER_NODE: Duration = Duration::from_millis(500);
+const ROUND: Duration = Duration::from_secs(5);
 /// Number of rounds after which a fanout checks whether closing connections has helped.
 const TRIAL_ROUNDS: u32 = 6;
 /// The initial and maximum backoff, in rounds.
@@ -30,18 +31,22 @@ struct Balance {
 }
 
 struct Trial {
+    own: u64,
     excess: u64,
     closed: u64,
     rounds: u32,
 }
 
 impl Balance {
-    /// Returns how many connections to close in this round.
-    fn round(&mut self, own: u64, others: &[u64]) -> u64 {
-        if others.len() > self.others {
+    /// Records the number of other fanouts. A new one is a reason to try again soon.
+    fn on_fanouts(&mut self, others: usize) {
+        if others > std::mem::replace(&mut self.others, others) {
             self.pause_left = self.pause_left.min(PAUSES.0);
         }
-        self.others = others.len();
+    }
+
+    /// Returns how many connections to close in this round. `others` holds the counts of some other fanouts.
+    fn round(&mut self, own: u64, others: &[u64]) -> u64 {
         let mean = (own + others.iter().sum::<u64>()).div_ceil(others.len() as u64 + 1);
         let excess = own.saturating_sub(mean);
         // The threshold for starting to rebalance is higher than the one for stopping, which keeps connections from
@@ -55,7 +60,10 @@ impl Balance {
             return 0;
         }
         let ended = self.trial.take_if(|trial| trial.rounds == TRIAL_ROUNDS);
-        if ended.is_some_and(|trial| excess + trial.closed / 20 >= trial.excess) {
+        // The excess alone isn't reliable, because the mean is an estimate.
+        let has_helped =
+            |trial: &Trial| excess + trial.closed / 20 < trial.excess || own + trial.closed / 20 < trial.own;
+        if ended.is_some_and(|trial| !has_helped(&trial)) {
             self.last_pause = (2 * self.last_pause).clamp(PAUSES.0, PAUSES.1);
             self.pause_left = self.last_pause;
             tracing::warn!(
@@ -67,7 +75,7 @@ impl Balance {
             return 0;
         }
         let count = excess.min(own.div_ceil(10));
-        let trial = self.trial.get_or_insert(Trial { excess, closed: 0, rounds: 0 });
+        let trial = self.trial.get_or_insert(Trial { own, excess, closed: 0, rounds: 0 });
         trial.rounds += 1;
         trial.closed += count;
         tracing::info!(own, mean, count, "rebalancing connections");
@@ -75,15 +83,20 @@ impl Balance {
     }
 }
 
-/// Runs until dropped. `id` is this node's ID as shown in the cluster status.
-pub(super) async fn run(tier: String, id: String, watching: Watching, cluster_status: impl Fn() -> StatusQuery) {
+/// Runs until dropped. `describe` returns this node's status.
+pub(super) async fn run(tier: &str, watching: &Watching, asking: &Asking, describe: impl Fn() -> Status) {
     let mut balance = Balance::default();
+    let mut survey = Survey::new(tier, asking);
     let mut failed_rounds = 0;
     let closed = metrics::counter!(CLOSED);
     loop {
         // A node with only one or two connections never needs to rebalance.
-        let ClusterStatus { nodes, errors, .. } =
-            if watching.count() > 2 { cluster_status().await } else { ClusterStatus::default() };
+        let errors = if watching.count() > 2 {
+            survey.round(describe()).await
+        } else {
+            survey = Survey::new(tier, asking);
+            Vec::new()
+        };
         failed_rounds = if errors.is_empty() { 0 } else { failed_rounds + 1 };
         if failed_rounds % PAUSES.1 == TRIAL_ROUNDS {
             tracing::warn!(
@@ -91,17 +104,14 @@ pub(super) async fn run(tier: String, id: String, watching: Watching, cluster_st
                 "rebalancing is ignoring nodes that aren't responding; if they use TLS, check --replica-server-names"
             );
         }
-        let ready = nodes.iter().filter(|it| it.answered && it.node.ready && it.node.id != id);
-        let same = ready.filter_map(|it| it.node.tier.as_ref().filter(|other| other.name == tier));
-        let others: Vec<u64> = same.map(|other| other.connections).collect();
-        let count = u32::try_from(balance.round(watching.count(), &others)).unwrap_or(0);
-        let round = ROUND_MIN.max(ROUND_PER_NODE * u32::try_from(nodes.len()).unwrap_or(0));
+        balance.on_fanouts(survey.sample.fanouts());
+        let count = u32::try_from(balance.round(watching.count(), &survey.sample.counts())).unwrap_or(0);
         for _ in 0..count {
             closed.increment(watching.rebalance_one().into());
-            tokio::time::sleep(round / 2 / count).await;
+            tokio::time::sleep(ROUND / 2 / count).await;
         }
         // Give the last client time to reconnect before counting again.
-        tokio::time::sleep(if count > 0 { round / 2 } else { round }).await;
+        tokio::time::sleep(if count > 0 { ROUND / 2 } else { ROUND }).await;
     }
 }
 
@@ -110,6 +120,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
+    use super::sample::{Answer, Sample};
     use super::*;
 
     #[test]
@@ -123,6 +134,33 @@ mod tests {
                     assert!(round < 36 || closed == 0 && counts[at] <= 61, "seed {seed}, round {round}: {counts:?}");
                     counts[at] -= closed;
                     (0..closed).for_each(|_| counts[random.random_range(0..4)] += 1);
+                }
+            }
+        }
+    }
+
+    /// The load balancer is fair, so no fanout has a reason to pause.
+    #[test]
+    fn a_doubled_fleet_evens_out_by_samples_and_then_rests() {
+        for size in [32, 128] {
+            let mut random = StdRng::seed_from_u64(size as u64);
+            let mut counts: Vec<u64> = (0..size).map(|at| if at < size / 2 { 200 } else { 0 }).collect();
+            let mut fanouts: Vec<(Balance, Sample)> = (0..size).map(|_| Default::default()).collect();
+            for (at, (_, sample)) in fanouts.iter_mut().enumerate() {
+                sample.set_fanouts(&(0..size).filter(|id| *id != at).map(|id| id.to_string()).collect(), &mut random);
+            }
+            for round in 0..120 {
+                for (at, (balance, sample)) in fanouts.iter_mut().enumerate() {
+                    for id in sample.take_turns() {
+                        let count = counts[id.parse::<usize>().expect("a number")];
+                        sample.on_answer(id, Answer::Connections(count));
+                    }
+                    let closed = balance.round(counts[at], &sample.counts());
+                    assert_eq!(balance.pause_left, 0, "{size} fanouts, round {round}: {counts:?}");
+                    assert!(round < 36 || counts[at] <= 130, "{size} fanouts, round {round}: {counts:?}");
+                    assert!(round < 90 || closed == 0, "{size} fanouts, round {round}: {counts:?}");
+                    counts[at] -= closed;
+                    (0..closed).for_each(|_| counts[random.random_range(0..size)] += 1);
                 }
             }
         }

@@ -1,5 +1,6 @@
 use tailwater_testkit::time_limit;
 
+use super::asker::named;
 use super::table::{render, render_cells};
 use super::*;
 
@@ -95,10 +96,10 @@ fn reported_nodes_are_queried_at_their_preferred_urls() {
     status.members[1].peer_urls = vec!["http://p:2".into()];
     status.members[1].client_urls = vec!["http://c:2".into()];
     let [client, peer] = [Door::Client("http://c:2".into()), Door::Peer("http://p:2".into())];
-    let found: Vec<_> = named(&status, &asking(false)).collect();
+    let found: Vec<_> = named(&status, Reach::All, &asking(false)).collect();
     assert_eq!(found[0], ("a".into(), vec![Door::Client("http://c:a".into())]));
     assert_eq!(found[2], ("2".into(), vec![client.clone(), peer.clone()]));
-    assert_eq!(named(&status, &asking(true)).nth(2), Some(("2".into(), vec![peer, client])));
+    assert_eq!(named(&status, Reach::All, &asking(true)).nth(2), Some(("2".into(), vec![peer, client])));
 }
 
 fn asking(prefers_peers: bool) -> Asking {
@@ -275,4 +276,27 @@ fn a_range_gets_its_keys_back_from_their_escapes() {
     let start: Vec<u8> = (0..=255).chain(*br"\n\\x41").collect();
     let keys = crate::status::Range::new(&start, &[0]).keys();
     assert_eq!(keys, Some(tailwater_model::KeyRange::From(start.into())));
+}
+
+#[tokio::test]
+async fn an_asker_keeps_its_connections_until_it_is_dropped() {
+    use std::io::{BufRead as _, BufReader, Write as _};
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let door = Door::Client(format!("http://{}", listener.local_addr().expect("bound")));
+    // Serves a single connection until it is closed, and returns the number of its requests.
+    let serving = tokio::task::spawn_blocking(move || {
+        let (stream, _) = listener.accept().expect("a connection");
+        let body = crate::status::json(&Status { node: node("1", &["1"], 9), ..Status::default() });
+        let ends = BufReader::new(&stream).lines().map_while(Result::ok).filter(String::is_empty);
+        ends.take_while(|_| write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).is_ok())
+            .count()
+    });
+    let patience = tailwater_testkit::PATIENCE;
+    let asker = Asker::new(Asking { patience, patience_in_all: patience, ..asking(false) });
+    for _ in 0..3 {
+        assert!(asker.ask_all(Reach::All, vec![vec![door.clone()]], None, Vec::new()).await.nodes[0].answered);
+    }
+    drop(asker);
+    assert_eq!(serving.await.expect("no panic"), 3);
 }

@@ -9,7 +9,9 @@ use anyhow::bail;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{AuthDelegate, Cells, Code, DelegatedJwts, Forwarder, Gateway};
 use tailwater_model::{HistoryId, MemberId, Revision};
-use tailwater_transport::{ClusterReport, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig};
+use tailwater_transport::{
+    ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
+};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::clients::front::{Front, Plain};
@@ -20,7 +22,7 @@ use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
 use crate::node::{archiving, loading};
 use crate::peers::discovery;
 use crate::peers::logins::TokenKind;
-use crate::peers::peer_server::PeerServer;
+use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Contact, Found, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
@@ -42,6 +44,8 @@ const WATCH_PERIOD: Duration = Duration::from_millis(50);
 const USUAL_WATCH_PERIOD: Duration = Duration::from_secs(1);
 /// The tail stream no longer counts as live after this many election timeouts without a message.
 const SILENT_TIMEOUTS_MAX: u32 = 3;
+/// How long a stopping relay still carries its readers' calls, while they switch to other sources.
+const HANDOVER: Duration = Duration::from_secs(1);
 
 /// The components of a fanout process.
 pub(crate) struct FanoutNode {
@@ -53,6 +57,8 @@ pub(crate) struct FanoutNode {
     host: Host,
     front: Front,
     peer_listeners: parking_lot::Mutex<Vec<Bound>>,
+    /// Takes over a relay's links under heavy traffic. Declared before `peers`, so that it shuts down first.
+    workers: Option<Runtime>,
     /// Runs the services for other nodes, and the stream that carries their requests to the leader.
     peers: Runtime,
     started: OnceLock<Started>,
@@ -94,6 +100,7 @@ impl FanoutNode {
         let host = Host::bind(config)?;
         let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
         let peers = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
+        let workers = config.is_relay().then(start_link_workers).transpose()?;
         let front = Front::new(Arc::new(Waiting), telemetry::start_metrics()?, config, shared, host.control.handle());
         front.shut(true);
         let id = MemberId(rand::random_range(1..=u64::MAX));
@@ -117,6 +124,7 @@ impl FanoutNode {
             host,
             front,
             peer_listeners,
+            workers,
             peers,
             started,
             rejected: Known::default(),
@@ -142,7 +150,7 @@ impl FanoutNode {
         let upstream = Upstream::new(&self.config);
         let found = upstream.find().await?;
         found.local_urls.report(&self.problems);
-        let (started, routes) = self.start(&found, donors::choose(&self.config, &found).await)?;
+        let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
         self.front.open(started.gateway.clone());
         let _archiving =
             archiving::start(&self.config, &self.problems, Arc::new(routes.router.clone()), started.fanout.source())?;
@@ -185,7 +193,8 @@ impl FanoutNode {
             let jwts = member_keys.map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
             started.gateway.config().update(&config.gateway(identity), jwts);
         };
-        self.inheritance.keep(found, apply).await;
+        let source = || started.remote.followed().map(|source| source.url);
+        self.inheritance.keep(found, source, apply).await;
     }
 
     /// Continuously discovers other replicas, so that this node can forward requests for keys outside its own ranges.
@@ -199,14 +208,15 @@ impl FanoutNode {
         }
     }
 
-    fn start(&self, found: &Found, donors: Vec<String>) -> anyhow::Result<(&Started, RouteKeeper)> {
+    fn start(&self, found: &Found, donors: Sources) -> anyhow::Result<(&Started, RouteKeeper)> {
         let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
+        let sources = Sources::new(self.config.upstream.clone(), self.config.upstream_policy, found.reports.clone());
         let remote = Arc::new(
-            RemoteSource::new(self.remote_config(found))?
+            RemoteSource::with_sources(self.remote_config(found), sources)?
                 .with_stuck_timeout(self.config.stuck_timeout)
                 .with_forwarding_secret(self.config.forwarding_secret.clone())
                 .in_any_order()
-                .copying_from(donors),
+                .copying_from_best(donors),
         );
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
@@ -258,8 +268,6 @@ impl FanoutNode {
             directory,
             fanout: fanout.clone(),
             remote: remote.clone(),
-            upstream: self.config.upstream.clone(),
-            link: self.config.link(),
             members: found.members.clone(),
             local_urls: found.local_urls.clone(),
         };
@@ -299,7 +307,8 @@ impl FanoutNode {
         let version = tailwater_gateway::version_without_store(&self.config.reported_version);
         let listeners = std::mem::take(&mut *self.peer_listeners.lock());
         let at = (listeners, self.peers.handle(), self.config.link());
-        let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at)?;
+        let workers = self.workers.as_ref().map(|workers| LinkWorkers::new(workers.handle().clone()));
+        let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at, workers)?;
         let state = logins::of_relay(fanout.clone());
         let write_plane = Arc::new(router.clone());
         let delegate = AuthDelegate::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
@@ -331,7 +340,7 @@ impl FanoutNode {
             silence_max: election_timeout,
             core_age_max: election_timeout * 2,
             link: self.config.link(),
-            ..RemoteSourceConfig::new(found.urls.clone(), self.id)
+            ..RemoteSourceConfig::new(self.config.upstream.clone(), self.id)
         }
     }
 
@@ -425,20 +434,28 @@ impl FanoutNode {
 
     /// Stops accepting connections and drains the existing ones.
     pub(crate) fn drain(self) {
-        let Self { host, started, peers, .. } = self;
+        let Self { host, started, workers, peers, .. } = self;
         let started = started.into_inner();
         if let Some(started) = &started {
+            started.is_ready.store(false, Ordering::Relaxed);
             started.gateway.drain();
         }
+        let mut handed_over = Instant::now();
         host.drain(|| {
             if let Some(started) = &started {
+                if started.relay.tail.topology().count() > 0 {
+                    handed_over = Instant::now() + HANDOVER;
+                }
+                started.relay.tail.stop();
                 started.fanout.stop();
                 started.cells.drain();
             }
         });
         if let Some(started) = &started {
+            std::thread::sleep(handed_over.saturating_duration_since(Instant::now()));
             peers.block_on(started.relay.stop());
         }
+        drop(workers);
         peers.shutdown_timeout(Duration::from_millis(100));
         tracing::info!("server stopped");
     }

@@ -150,7 +150,7 @@ impl GatewayNode {
             discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell).await;
         };
         tokio::select! {
-            () = self.inheritance.keep(&found, apply) => Ok(Ending::Own),
+            () = self.inheritance.keep(&found, || None, apply) => Ok(Ending::Own),
             () = discover => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway has no tail to tell it that the cluster is gone, so it polls the upstreams whenever no cell is

@@ -1,13 +1,10 @@
-//! Chooses the nodes from which a new fanout copies the state: relays if there are any, and otherwise members other
-//! than the leader.
+//! Finds the nodes from which a new fanout can copy the state, including relays that `--upstream` doesn't name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rand::seq::SliceRandom as _;
-use tailwater_model::Scope;
-use tailwater_transport::{ClusterReport, fetch_report};
+use tailwater_transport::{ClusterReport, Sources, UpstreamPolicy, fetch_report};
 
 use crate::config::Config;
 use crate::peers::upstream::Found;
@@ -16,43 +13,47 @@ use crate::peers::upstream::Found;
 const TIMEOUT: Duration = Duration::from_millis(500);
 const RELAYS_MAX: usize = 16;
 
-/// Returns peer URLs in random order, to spread the load of new fanouts. Returns an empty list if the preferred
-/// upstream is an equally good source.
-pub(crate) async fn choose(config: &Config, found: &Found) -> Vec<String> {
-    let upstreams = ask(config, found, &found.urls).await;
-    if !upstreams.first().is_some_and(|(_, first)| is_member(first)) {
-        return Vec::new();
+/// Returns the candidates as equals, which spreads the load of new fanouts. Returns none if the source of the tail is
+/// as good as any.
+pub(crate) async fn find(config: &Config, found: &Found) -> Sources {
+    let preferred = config.upstream.iter().filter_map(|url| found.reports.get(url)).find(|it| it.node.ready);
+    if config.upstream_policy == UpstreamPolicy::Strict || !preferred.is_some_and(is_member) {
+        return Sources::default();
     }
-    // Ask the other members too, because a relay is known only to the member that it follows.
-    let others = found.members.iter().filter(|member| upstreams.iter().all(|(_, it)| it.node.id != member.id));
-    let others = ask(
-        config,
-        found,
-        others.filter_map(|member| member.peer_urls.first()).filter(|url| !found.urls.contains(url)),
-    )
-    .await;
-    let readers = upstreams.iter().chain(&others).flat_map(|(_, it)| &it.readers);
-    let relays: BTreeSet<_> = readers.filter_map(|reader| reader.peer_urls.first()).collect();
-    let mut donors = ask(config, found, relays.into_iter().take(RELAYS_MAX)).await;
-    if donors.is_empty() {
-        donors.extend(upstreams.into_iter().filter(|(_, it)| it.leader != Some(it.node.id)));
+    let mut reports = other_relays(config, found).await;
+    if reports.is_empty() && (config.upstream_policy == UpstreamPolicy::Equal || config.upstream.len() == 1) {
+        return Sources::default();
     }
-    let mut urls: Vec<String> = donors.into_iter().map(|(url, _)| url).collect();
-    urls.shuffle(&mut rand::rng());
-    if urls.first() == found.urls.first() { Vec::new() } else { urls }
+    reports.extend(found.reports.clone());
+    // Most readers only follow the tail, so their number doesn't say how busy a node is with copies.
+    for report in reports.values_mut() {
+        report.readers.clear();
+    }
+    Sources::new(reports.keys().cloned().collect(), UpstreamPolicy::Equal, reports)
 }
 
-/// Returns the nodes that are ready and hold this fanout's keys.
+/// Returns the relays that follow a member or an upstream, but aren't upstreams themselves.
+async fn other_relays(config: &Config, found: &Found) -> BTreeMap<String, ClusterReport> {
+    let is_upstream = |id| found.reports.values().any(|report| report.node.id == id);
+    // Ask the other members too, because a relay is known only to the member that it follows.
+    let others = found.members.iter().filter(|member| !is_upstream(member.id));
+    let others = others.filter_map(|member| member.peer_urls.first()).filter(|url| !config.upstream.contains(url));
+    let others = ask(config, found, others).await;
+    let readers = found.reports.values().chain(others.values()).flat_map(|report| &report.readers);
+    let relays = readers.filter(|reader| !is_upstream(reader.id)).filter_map(|reader| reader.peer_urls.first());
+    ask(config, found, relays.collect::<BTreeSet<_>>().into_iter().take(RELAYS_MAX)).await
+}
+
+/// Returns the descriptions of the nodes that answer in time.
 async fn ask<'a>(
     config: &Config,
     found: &Found,
     urls: impl IntoIterator<Item = &'a String>,
-) -> Vec<(String, ClusterReport)> {
+) -> BTreeMap<String, ClusterReport> {
     let link = config.link();
     let one = async |url: &String| {
         let it = tokio::time::timeout(TIMEOUT, fetch_report(url, found.cluster_id, TIMEOUT, &link)).await.ok()?.ok()?;
-        let is_fit = it.node.ready && it.leader.is_some() && Scope::new(&it.node.ranges).covers_all(&config.ranges);
-        is_fit.then(|| (url.clone(), it))
+        Some((url.clone(), it))
     };
     join_all(urls.into_iter().map(one)).await.into_iter().flatten().collect()
 }

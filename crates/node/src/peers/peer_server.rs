@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use tailwater_transport::{LinkWorkers, PeerPort, PortServer, TailService, WriteService};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::node::host::{Bound, serve_nodes};
+use crate::startup::threads::link_workers;
 
 /// How long other nodes have to disconnect when this node stops.
 const GRACE: Duration = Duration::from_secs(1);
+
+/// Starts the threads for [`LinkWorkers`]. They must shut down before the runtime that serves the peer URLs.
+pub(crate) fn start_link_workers() -> std::io::Result<Runtime> {
+    Builder::new_multi_thread().worker_threads(link_workers()).thread_name("links").build()
+}
 
 /// Serves the tail and the write plane to other nodes.
 pub(crate) struct PeerServer {

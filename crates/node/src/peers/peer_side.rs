@@ -26,14 +26,13 @@ use crate::peers::closed_links::ClosedLinks;
 use crate::peers::healing;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::no_source::NoSource;
-use crate::peers::peer_server::PeerServer;
+use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::snapshots;
 use crate::problems::Problems;
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
 use crate::shared::Shared;
-use crate::startup::threads::link_workers;
 
 /// The delay between attempts to copy another member's state.
 const COPY_PAUSE: Duration = Duration::from_secs(1);
@@ -85,8 +84,7 @@ impl PeerSide {
         let peers = Peers::new(peers_config, directory, runtime.handle().clone());
         peers.set_reports_disconnects(config.elects_early);
         peers.announce_election_timeout(config.election_timeout());
-        let workers_runtime =
-            Builder::new_multi_thread().worker_threads(link_workers()).thread_name("links").build()?;
+        let workers_runtime = start_link_workers()?;
         let workers = LinkWorkers::new(workers_runtime.handle().clone());
         peers.send_appends_on(&workers);
         let version = config.reported_version.clone();

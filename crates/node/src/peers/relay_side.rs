@@ -7,8 +7,8 @@ use std::time::Instant;
 use tailwater_fanout::Fanout;
 use tailwater_model::MemberId;
 use tailwater_transport::{
-    ClusterReport, CoreWord, Directory, Greeter, LinkConfig, NodeReport, PeerPort, PortInfo, RemoteSource, Router,
-    TailService, TailServiceConfig, WriteService, WriteServiceConfig,
+    ClusterReport, CoreWord, Directory, Greeter, LinkConfig, LinkWorkers, NodeReport, PeerPort, PortInfo, RemoteSource,
+    Router, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::Handle;
 
@@ -84,6 +84,7 @@ pub(crate) fn serve(
     directory: Arc<Directory>,
     version: String,
     (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
+    workers: Option<LinkWorkers>,
 ) -> anyhow::Result<PeerServer> {
     let id = describer.announced.id;
     let config = TailServiceConfig {
@@ -111,5 +112,5 @@ pub(crate) fn serve(
     let greeter = Greeter::new(MemberId(id.0), directory.clone());
     let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
-    PeerServer::start(port, write, tail, &listeners, runtime, None)
+    PeerServer::start(port, write, tail, &listeners, runtime, workers)
 }

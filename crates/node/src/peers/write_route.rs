@@ -1,7 +1,7 @@
 //! The write plane of a node without a replica. It routes requests through the node's upstream to the leader.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::settling::{KnownLog, Settler};
@@ -9,7 +9,7 @@ use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
-use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, fetch_report};
+use tailwater_transport::{Directory, Followed, RemoteSource, Router};
 
 use crate::peers::upstream::LocalUrls;
 use crate::rounds::next_round;
@@ -17,12 +17,8 @@ use crate::rounds::next_round;
 /// Interval for checking whether the source has changed. It can be long because a new source nearly always reports the
 /// leader, which is noticed immediately.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The shorter interval that applies while the leader or the relay is unknown.
+/// The shorter interval that applies while the leader or the source is unknown.
 const SEARCH_PERIOD: Duration = Duration::from_millis(50);
-/// Delay between attempts to find the URL of the relay that this node follows.
-const SEARCH_PAUSE: Duration = Duration::from_millis(500);
-/// Timeout for fetching a node's description.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A write plane that sends requests through the router and takes its status from the local store.
 pub(crate) struct TierPlane {
@@ -79,46 +75,35 @@ pub(crate) struct RouteKeeper {
     pub(crate) directory: Arc<Directory>,
     pub(crate) fanout: Fanout,
     pub(crate) remote: Arc<RemoteSource>,
-    pub(crate) upstream: Vec<String>,
-    pub(crate) link: LinkConfig,
     /// The members at the time the cluster was discovered.
     pub(crate) members: Vec<Member>,
     pub(crate) local_urls: LocalUrls,
 }
 
+/// Where requests go.
+#[derive(PartialEq, Eq)]
+struct Route {
+    members: Vec<Member>,
+    /// The relay that this node follows, with its URL from `--upstream`.
+    relay: Option<Member>,
+    /// The relay or the leader; 0 if unknown.
+    target: MemberId,
+    term: Term,
+}
+
 impl RouteKeeper {
     pub(crate) async fn run(&self) {
-        let mut known: Option<(Vec<Member>, MemberId, Term)> = None;
-        let mut relay: Option<Member> = None;
-        let mut searched: Option<Instant> = None;
+        let mut known: Option<Route> = None;
         let mut changes = self.fanout.changes();
         loop {
-            let snapshot = self.fanout.snapshot();
-            let mut members = if snapshot.members.is_empty() { self.members.clone() } else { snapshot.members.clone() };
-            self.local_urls.replace_in(&mut members);
-            let source = self.source();
-            let is_member = source.is_none_or(|source| members.iter().any(|member| member.id == source));
-            let mut leader = snapshot.leader.unwrap_or(MemberId(0));
-            if let Some(source) = source.filter(|_| !is_member) {
-                let is_known = relay.as_ref().is_some_and(|relay| relay.id == source);
-                if !is_known && searched.is_none_or(|searched| searched.elapsed() >= SEARCH_PAUSE) {
-                    searched = Some(Instant::now());
-                    relay = self.find(source).await.or(relay);
-                }
-                if let Some(relay) = &relay {
-                    members.push(relay.clone());
-                    leader = relay.id;
-                }
-            }
-            let is_found = source.is_some() && leader != MemberId(0) && (is_member || source == Some(leader));
+            let source = self.remote.followed();
+            let route = self.route(source.as_ref());
+            let is_found = source.is_some() && route.target != MemberId(0);
             // Update only when something has changed, because the router may have newer information than the tail.
-            let now = (members, leader, snapshot.term);
-            if known.as_ref() != Some(&now) {
-                self.directory.set_members(&now.0);
-                self.remote.set_fallbacks(now.0.iter().flat_map(|member| member.peer_urls.clone()).collect());
-                self.router.set_leader(leader);
-                self.clients_router.set_leader(leader);
-                known = Some(now);
+            if known.as_ref() != Some(&route) {
+                let has_same_leader = is_found && known.is_some_and(|known| known.term == route.term);
+                self.apply(&route, has_same_leader && source.is_some_and(|source| source.is_move));
+                known = Some(route);
             }
             tokio::select! {
                 () = next_round(if is_found { PERIOD } else { SEARCH_PERIOD }) => {}
@@ -127,27 +112,26 @@ impl RouteKeeper {
         }
     }
 
-    /// Returns the node that this node currently follows.
-    fn source(&self) -> Option<MemberId> {
-        // The last entry of the path is this node itself.
-        self.remote.core_word()?.path.iter().rev().nth(1).copied().map(MemberId)
+    fn route(&self, source: Option<&Followed>) -> Route {
+        let snapshot = self.fanout.snapshot();
+        let mut members = if snapshot.members.is_empty() { self.members.clone() } else { snapshot.members.clone() };
+        self.local_urls.replace_in(&mut members);
+        let relay = source.filter(|source| members.iter().all(|member| member.id != source.id)).map(|relay| Member {
+            id: relay.id,
+            name: relay.name.clone(),
+            peer_urls: vec![relay.url.clone()],
+            ..Default::default()
+        });
+        let target = relay.as_ref().map(|relay| relay.id).or(snapshot.leader).unwrap_or(MemberId(0));
+        Route { members, relay, target, term: snapshot.term }
     }
 
-    /// Finds the upstream with this ID, and returns it with its URL from `--upstream`.
-    async fn find(&self, id: MemberId) -> Option<Member> {
-        for url in &self.upstream {
-            let described = fetch_report(url, self.directory.cluster_id(), DESCRIBE_TIMEOUT, &self.link).await;
-            if let Ok(described) = described
-                && described.node.id == id
-            {
-                return Some(Member {
-                    id,
-                    name: described.node.name,
-                    peer_urls: vec![url.clone()],
-                    ..Default::default()
-                });
-            }
+    /// `old_route_works` says that the calls under way can finish where they are.
+    fn apply(&self, route: &Route, old_route_works: bool) {
+        self.directory.set_members(&route.members.iter().chain(&route.relay).cloned().collect::<Vec<_>>());
+        self.remote.set_fallbacks(route.members.iter().flat_map(|member| member.peer_urls.clone()).collect());
+        for router in [&self.router, &self.clients_router] {
+            if old_route_works { router.redirect(route.target) } else { router.set_leader(route.target) }
         }
-        None
     }
 }

@@ -12,6 +12,8 @@ use crate::peers::upstream::LocalUrls;
 
 /// Interval between two rounds of questions.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
+/// Interval at which a fanout tries its source again, if another upstream has had a better report.
+pub(super) const RETURN_PERIOD: Duration = Duration::from_secs(30);
 /// A member's answer is recent for this long. Each node that passes it on adds up to one period to its age.
 const RECENT_MS: u64 = 10_000;
 

@@ -6,6 +6,7 @@ use std::thread::{Builder, available_parallelism, scope};
 use anyhow::ensure;
 use parking_lot::RwLock;
 
+use crate::config::Config;
 use crate::config::roles::Roles;
 
 /// Stack size of the trial threads, which do nothing but wait.
@@ -13,20 +14,21 @@ const STACK_BYTES: usize = 64 << 10;
 /// An estimate: a leader's links take about three times the CPU of its one apply thread.
 const LINK_WORKERS_MAX: usize = 4;
 
-/// The number of threads that carry a member's links under heavy traffic.
+/// The number of threads that carry a member's or relay's links under heavy traffic.
 pub(crate) fn link_workers() -> usize {
     available_parallelism().map_or(1, usize::from).min(LINK_WORKERS_MAX)
 }
 
-/// Tries to start as many threads as a server with these roles needs.
+/// Tries to start as many threads as this server needs.
 ///
 /// # Errors
 /// Fails if the thread limit is too low.
-pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
+pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     // The number of threads that each role needs, in addition to one client thread per CPU.
-    let own = match roles {
+    let own = match config.roles {
         Roles::All => 15 + link_workers(),
         Roles::Consensus => 9 + link_workers(),
+        Roles::Fanout if config.is_relay() => 8 + link_workers(),
         Roles::Fanout => 8,
         Roles::Gateway => 1,
     };

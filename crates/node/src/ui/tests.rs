@@ -37,7 +37,8 @@ fn ui(is_open: bool) -> (Ui, Arc<AtomicUsize>) {
         counted.fetch_add(1, Ordering::SeqCst);
         Box::pin(async { cluster_status() })
     };
-    (Ui::with_period("here".into(), querying, move || is_open, Handle::current(), FAST), queries)
+    let source = move || -> StatusSource { Box::new(querying.clone()) };
+    (Ui::with_period("here".into(), source, move || is_open, Handle::current(), FAST), queries)
 }
 
 fn ask(ui: &Ui, path: &str, may_see_keys: bool) -> Response<Body> {

@@ -20,6 +20,7 @@ mod maintenance;
 mod serving;
 mod settings;
 mod snapshots;
+mod sources;
 
 /// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -15,12 +15,8 @@ use super::codec::PROTOCOL_VERSION;
 use super::description::ClusterReport;
 use super::level::announcing_level;
 use super::uplink;
-use crate::endpoint::{Received, connect_counting};
+use crate::endpoint::{CONNECTION_AGE_MAX, Received, connect_counting};
 use crate::{ConnectError, LinkConfig};
-
-/// Maximum age of a reused connection. Over time, a host name may resolve to a different node, or a certificate may
-/// change.
-const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Why a node's description could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -171,9 +167,12 @@ impl DescribeClient {
         (channel, received): (Channel, Received),
         opened: Instant,
     ) -> Fetched {
-        let settings_only = self.settings_only;
-        let request =
-            announcing_level(wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id, settings_only });
+        let request = announcing_level(wire::DescribeRequest {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id,
+            settings_only: self.settings_only,
+            count_readers: false,
+        });
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),

@@ -230,6 +230,7 @@ impl ClusterReport {
             first_peer_urls: self.first_peer_urls.clone(),
             cells: self.cells.as_ref().map(|table| table.message().clone()),
             settings: None,
+            reader_count: 0,
         }
     }
 

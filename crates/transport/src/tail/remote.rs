@@ -1,5 +1,6 @@
 //! A tail source that runs in another process.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,9 +15,10 @@ use tailwater_model::{
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::metrics;
+use super::ranking::UpstreamPolicy;
 use super::released::NodeDescription;
 use super::server::CoreWord;
-use super::uplink::{Uplink, Wishes};
+use super::uplink::{Sources, Uplink, Wishes};
 use crate::LinkConfig;
 
 mod following;
@@ -31,7 +33,7 @@ use transferring::Transferring;
 #[derive(Clone, Debug)]
 pub struct RemoteSourceConfig {
     /// Source URLs in order of preference; must not be empty. If there is a choice, the reader skips the leader, stale
-    /// sources and sources without a known leader.
+    /// sources and sources without a known leader. It returns to a preferred source once that is fit again.
     pub urls: Vec<String>,
     /// This node's ID, used to reject a source whose path to the cell goes through this node.
     pub reader_id: MemberId,
@@ -64,6 +66,7 @@ impl RemoteSourceConfig {
             ranges: self.ranges.clone(),
             core_age_max: self.core_age_max,
             answer_max: self.silence_max,
+            link: self.link.clone(),
         }
     }
 
@@ -97,6 +100,20 @@ pub struct RemoteSource {
     shared: Shared,
 }
 
+/// The source that a reader follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Followed {
+    /// The source's node ID.
+    pub id: MemberId,
+    /// The source's name; empty if not reported.
+    pub name: String,
+    /// The URL at which the reader has reached it.
+    pub url: String,
+    /// Whether the source before this one was still working.
+    pub is_move: bool,
+}
+
 /// A runtime that shuts down in the background, because it may be dropped where blocking is not allowed.
 struct OwnRuntime(Option<Runtime>);
 
@@ -124,6 +141,7 @@ struct Shared {
     donors: Mutex<Option<Arc<Uplink>>>,
     runtime: OwnRuntime,
     contact: Mutex<Contact>,
+    followed: Mutex<Option<Followed>>,
     freshness: Mutex<Freshness>,
     transferred_rows: AtomicU64,
     transferred_bytes: AtomicU64,
@@ -155,10 +173,17 @@ impl RemoteSource {
     /// # Panics
     /// If no source URL is given.
     pub fn new(config: RemoteSourceConfig) -> std::io::Result<Self> {
-        assert!(!config.urls.is_empty(), "a remote source needs at least one URL");
+        let sources = Sources::new(config.urls.clone(), UpstreamPolicy::default(), BTreeMap::new());
+        Self::with_sources(config, sources)
+    }
+
+    /// Like [`RemoteSource::new`], but uses `sources` in place of [`RemoteSourceConfig::urls`].
+    #[doc(hidden)]
+    pub fn with_sources(config: RemoteSourceConfig, sources: Sources) -> std::io::Result<Self> {
+        assert!(!sources.urls.is_empty(), "a remote source needs at least one URL");
         metrics::register_reader();
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("tail-remote").enable_all().build()?;
-        let uplink = Uplink::start(runtime.handle(), config.urls.clone(), config.link.clone(), config.wishes());
+        let uplink = Uplink::start(runtime.handle(), sources, config.wishes());
         let shared = Shared {
             config,
             forwarding_secret: ForwardingSecret::default(),
@@ -167,6 +192,7 @@ impl RemoteSource {
             donors: Mutex::default(),
             runtime: OwnRuntime(Some(runtime)),
             contact: Mutex::default(),
+            followed: Mutex::default(),
             freshness: Mutex::new(Freshness::new(defaults::STUCK_TIMEOUT, Instant::now())),
             transferred_rows: AtomicU64::new(0),
             transferred_bytes: AtomicU64::new(0),
@@ -202,10 +228,24 @@ impl RemoteSource {
     /// Tries to get the first transfer from one of `urls`. The tail and later transfers come from the usual sources.
     #[must_use]
     pub fn copying_from(self, urls: Vec<String>) -> Self {
+        self.copying_from_best(Sources::new(urls, UpstreamPolicy::default(), BTreeMap::new()))
+    }
+
+    /// Like [`RemoteSource::copying_from`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copying_from_best(self, sources: Sources) -> Self {
         let Shared { runtime, config, donors, .. } = &self.shared;
-        *donors.lock() = (!urls.is_empty())
-            .then(|| Arc::new(Uplink::start(runtime.handle(), urls, config.link.clone(), config.wishes())));
+        *donors.lock() =
+            (!sources.urls.is_empty()).then(|| Arc::new(Uplink::start(runtime.handle(), sources, config.wishes())));
         self
+    }
+
+    /// Returns the source that has last served the tail. Returns `None` before the first heartbeat.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn followed(&self) -> Option<Followed> {
+        self.shared.followed.lock().clone()
     }
 
     /// Returns the reader's freshness. Everything up to the cursor last passed to [`Source::follow`] counts as applied.

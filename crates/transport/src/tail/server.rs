@@ -43,6 +43,9 @@ mod hold;
 mod secrets;
 mod transfer;
 
+/// The default of [`TailServiceConfig::followers_max`], which every node uses.
+pub(super) const FOLLOWERS_MAX: usize = 256;
+
 /// Settings for the tail service.
 #[derive(Clone, Debug)]
 pub struct TailServiceConfig {
@@ -73,7 +76,7 @@ impl Default for TailServiceConfig {
         Self {
             cluster_id: 0,
             heartbeat_interval: Duration::from_millis(100),
-            followers_max: 256,
+            followers_max: FOLLOWERS_MAX,
             transfers_max: 4,
             history_reads_max: 8,
             transfer_bytes_per_second: 128 << 20,
@@ -531,7 +534,10 @@ impl Tail for TailService {
         }
         let teller = self.inner.description.get();
         let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
-        let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
+        let topology = &self.inner.topology;
+        let (readers, count) =
+            if request.count_readers { (Vec::new(), topology.count()) } else { (topology.reports(), 0) };
+        let description = ClusterReport { readers, ..teller() };
         // Running nodes name the cluster, and commands such as `tailwater status` don't. A gateway makes no other calls
         // on this port, and it doesn't become ready without the answer.
         let table = description.cells.as_ref().filter(|table| !table.is_detached());
@@ -541,7 +547,8 @@ impl Tail for TailService {
             }
             level.check_table(table)?;
         }
-        Ok(Response::new(description.to_wire()))
+        let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
+        Ok(Response::new(wire::DescribeResponse { reader_count, ..description.to_wire() }))
     }
 
     async fn maintain(

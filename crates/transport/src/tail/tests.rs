@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::*;
 
+mod choosing;
 mod copying;
 mod describing;
 mod following;

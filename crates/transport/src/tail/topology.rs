@@ -1,6 +1,6 @@
 //! Tracks a node's current readers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -39,6 +39,13 @@ impl Topology {
         let inner = self.inner.lock();
         let newest: BTreeMap<_, _> = inner.readers.values().map(|reader| (reader.id, reader.clone())).collect();
         newest.into_values().collect()
+    }
+
+    /// Returns the length of [`Topology::reports`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.inner.lock().readers.values().map(|reader| reader.id).collect::<BTreeSet<_>>().len()
     }
 }
 

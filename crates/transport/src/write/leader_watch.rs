@@ -1,6 +1,7 @@
 //! Tracks this node's view of the current leader.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ const PERIOD: Duration = Duration::from_millis(10);
 pub(super) struct LeaderWatch {
     replica: Option<Arc<dyn Plane>>,
     leader: watch::Sender<MemberId>,
+    /// The node that got the requests before [`LeaderWatch::redirect`], and still answers them. 0 if there is none.
+    former: AtomicU64,
     task: Mutex<Option<AbortHandle>>,
 }
 
@@ -24,7 +27,7 @@ impl LeaderWatch {
     pub(super) fn start(replica: Option<Arc<dyn Plane>>, handle: &Handle) -> Self {
         let leader = watch::channel(MemberId(0)).0;
         let task = replica.clone().map(|replica| handle.spawn(look(replica, leader.clone())).abort_handle());
-        Self { replica, leader, task: Mutex::new(task) }
+        Self { replica, leader, former: AtomicU64::new(0), task: Mutex::new(task) }
     }
 
     /// Stops polling the replica, and instead checks it whenever `changes` signals a change.
@@ -54,18 +57,41 @@ impl LeaderWatch {
         leader
     }
 
-    /// Records the leader reported by another node. Ignored if there is a local replica, which is more reliable.
+    /// Records the leader that the tail names. Ignored if there is a local replica, which is more reliable.
     pub(super) fn hint(&self, leader: MemberId) {
-        if self.replica.is_none() {
-            set(&self.leader, leader);
+        self.change(|known| {
+            let had_former = self.former.swap(0, Ordering::Relaxed) != 0;
+            std::mem::replace(known, leader) != leader || had_former
+        });
+    }
+
+    /// Like [`LeaderWatch::hint`], but the requests that are under way keep waiting where they are.
+    pub(super) fn redirect(&self, to: MemberId) {
+        self.change(|known| {
+            let former = std::mem::replace(known, to);
+            if former != to {
+                self.former.store(former.0, Ordering::Relaxed);
+            }
+            former != to
+        });
+    }
+
+    /// Records the leader according to the node that was `asked`, or 0 if it failed to respond. Ignored if another
+    /// leader has become known since.
+    pub(super) fn heard(&self, asked: MemberId, leader: MemberId) {
+        if *self.leader.borrow() != leader {
+            self.change(|known| [asked, MemberId(0)].contains(known) && std::mem::replace(known, leader) != leader);
         }
     }
 
-    /// Forgets `leader` because it failed to respond. Ignored if there is a local replica.
-    pub(super) fn lost(&self, leader: MemberId) {
-        if self.replica.is_none() && *self.leader.borrow() == leader {
-            set(&self.leader, MemberId(0));
+    fn change(&self, change: impl FnOnce(&mut MemberId) -> bool) {
+        if self.replica.is_none() {
+            self.leader.send_if_modified(change);
         }
+    }
+
+    fn still_answers(&self, asked: MemberId) -> bool {
+        self.former.load(Ordering::Relaxed) == asked.0
     }
 
     /// Resolves when the known leader is no longer `leader`.
@@ -77,12 +103,19 @@ impl LeaderWatch {
     /// Resolves when the current leader is neither `asked` (the member that received the request) nor `known` (the
     /// known leader at the time of the request). If no leader was known at that time, keeps waiting until there is one.
     pub(super) async fn is_elsewhere(&self, asked: MemberId, known: MemberId) {
-        drop(self.leader.subscribe().wait_for(|now| *now != known && *now != asked).await);
+        drop(
+            self.leader.subscribe().wait_for(|now| *now != known && *now != asked && !self.still_answers(asked)).await,
+        );
     }
 
     /// Resolves when a successor to `leader` is known.
     pub(super) async fn succeeded(&self, leader: MemberId) {
-        drop(self.leader.subscribe().wait_for(|now| *now != leader && *now != MemberId(0)).await);
+        drop(
+            self.leader
+                .subscribe()
+                .wait_for(|now| *now != leader && *now != MemberId(0) && !self.still_answers(leader))
+                .await,
+        );
     }
 }
 
@@ -91,12 +124,6 @@ impl Drop for LeaderWatch {
         for handle in self.task.get_mut().iter() {
             handle.abort();
         }
-    }
-}
-
-fn set(sender: &watch::Sender<MemberId>, leader: MemberId) {
-    if *sender.borrow() != leader {
-        sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
     }
 }
 

@@ -144,6 +144,12 @@ impl Router {
         self.inner.leader.hint(leader);
     }
 
+    /// Sends new requests to another node, while the leader stays the same. Those under way finish on their old route.
+    #[doc(hidden)]
+    pub fn redirect(&self, to: MemberId) {
+        self.inner.leader.redirect(to);
+    }
+
     #[cfg(test)]
     pub(super) fn batches_sent(&self) -> usize {
         self.inner.streams.lock().values().map(|stream| stream.batches_sent()).sum()

@@ -284,6 +284,33 @@ async fn a_relay_forwards_each_command_exactly_once() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_under_way_finish_on_their_old_route_and_later_ones_take_the_new() {
+    let replica = Replica::with_leader(2);
+    let leader = Served::start(2, replica.clone());
+    let relays_routers = [router(None, &[&leader], |_| {}), router(None, &[&leader], |_| {})];
+    let [old, new] = [Served::relay(50, relays_routers[0].clone()), Served::relay(51, relays_routers[1].clone())];
+    let router = router(None, &[&old, &new], |_| {});
+    router.set_leader(MemberId(50));
+    replica.holds.send_replace(true);
+    let slow = tokio::spawn({
+        let router = router.clone();
+        async move { router.propose(put("slow")).await }
+    });
+    until("it was sent", async || replica.keys().len() == 1).await;
+    router.redirect(MemberId(51));
+    // A former leader would have had a second to answer.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    replica.holds.send_replace(false);
+    slow.await.expect("no panic").expect("answered");
+    router.propose(put("later")).await.expect("answered");
+    assert_eq!(replica.keys(), ["slow", "later"]);
+    assert_eq!(relays_routers.map(|router| router.batches_sent()), [1, 1]);
+    for served in [leader, old, new] {
+        served.stop().await;
+    }
+}
+
 /// Runs on one thread, so that batching does not depend on the relative speed of the sender and the proposers.
 #[tokio::test]
 async fn a_thousand_proposals_share_few_messages_and_each_is_applied_once() {

@@ -43,8 +43,10 @@ pub(crate) enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) cluster_id: u64,
-    /// All upstreams, with the preferred source first.
+    /// All upstreams, with those that are ready first.
     pub(crate) urls: Vec<String>,
+    /// The descriptions from the upstreams that belong to the cluster, by URL.
+    pub(crate) reports: BTreeMap<String, ClusterReport>,
     pub(crate) members: Vec<Member>,
     pub(crate) local_urls: LocalUrls,
     /// Peer URLs of the initial members, as recorded by the cluster's nodes.
@@ -91,9 +93,11 @@ pub(crate) fn judge(urls: &[String], answers: &[Answer], places: &Places) -> Res
     let first_peer_urls: BTreeSet<_> = own().flatten().flat_map(|own| own.first_peer_urls.clone()).collect();
     let members =
         own().flatten().map(|own| own.members.clone()).find(|members| !members.is_empty()).unwrap_or_default();
+    let own_reports = described().filter(|(_, report)| report.node.cluster_id == cluster_id);
     let found = Found {
         cluster_id,
-        urls: by_preference(urls, answers),
+        urls: ready_first(urls, answers),
+        reports: own_reports.map(|(url, report)| (url.clone(), report.clone())).collect(),
         members,
         local_urls: LocalUrls::default(),
         first_peer_urls: first_peer_urls.into_iter().collect(),
@@ -130,14 +134,10 @@ fn is_same(one: &str, other: &str, places: &Places) -> bool {
     one == other || known(&one).any(|address| known(&other).any(|other| other == address))
 }
 
-/// Sorts the upstreams: followers first, then the leader (which is the busiest), then unready nodes, then unresponsive
-/// ones. Ties keep their original order.
-fn by_preference(urls: &[String], answers: &[Answer]) -> Vec<String> {
-    let rank = |answer: &Answer| match answer {
-        Err(_) => 3,
-        Ok(answer) if !answer.node.ready => 2,
-        Ok(answer) => u8::from(answer.leader == Some(answer.node.id)),
-    };
+/// Sorts the upstreams for queries that any of them can answer: ready nodes first, and unresponsive ones last. Ties
+/// keep their original order.
+fn ready_first(urls: &[String], answers: &[Answer]) -> Vec<String> {
+    let rank = |answer: &Answer| answer.as_ref().map_or(2, |answer| u8::from(!answer.node.ready));
     let mut ranked: Vec<_> = urls.iter().zip(answers).map(|(url, answer)| (rank(answer), url)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, url)| url.clone()).collect()

@@ -60,7 +60,8 @@ impl Ports {
             (*name, own, url(self.0[2 * at]))
         });
         let fanouts = FANOUTS.iter().zip(&self.0[2 * MEMBERS.len()..]).map(|(name, port)| {
-            (*name, vec!["--roles=fanout".to_owned(), format!("--upstream={}", peers.join(","))], url(*port))
+            let upstream = format!("--upstream={}", peers.join(","));
+            (*name, vec!["--roles=fanout".to_owned(), upstream, "--upstream-policy=equal".to_owned()], url(*port))
         });
         let all = members.chain(fanouts).map(|(name, mut arguments, client)| {
             arguments.push(format!("--name={name}"));

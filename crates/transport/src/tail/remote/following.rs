@@ -8,20 +8,21 @@ use tailwater_api::grpc::counted;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_api::tail::tail_client::TailClient;
-use tailwater_model::{Cursor, Fact, Frame, Position, TailError, Term};
+use tailwater_model::{Cursor, Fact, Frame, MemberId, Position, TailError, Term};
 use tokio::task::JoinHandle;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
 
 use super::reports::Reports;
-use super::{Contact, Shared};
+use super::{Contact, Followed, Shared};
 use crate::tail::codec::{ANSWER_BYTES_MAX, HEARTBEAT_MS, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeReport;
 use crate::tail::level::announcing_level;
 use crate::tail::pieces::Assembly;
+use crate::tail::ranking::Departure;
 use crate::tail::server::CoreWord;
-use crate::tail::uplink::Connected;
+use crate::tail::uplink::{Connected, FRESH_AGE_MAX, Standing};
 
 /// If at least this many bytes arrive within the silence timeout, the source is sending a large message and doesn't
 /// count as silent. Pings are much smaller.
@@ -31,6 +32,7 @@ const PART_BYTES_MIN: u64 = 1 << 10;
 const SECOND_TRY_TIMEOUTS: u32 = 8;
 /// The number of heartbeats that a reader requests per silence timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 5;
+const SILENT: &str = "the source is not responding";
 
 /// State kept between calls.
 #[derive(Default)]
@@ -75,6 +77,8 @@ struct Open {
     silence_max: Duration,
     /// Whether a heartbeat has shown that the source isn't downstream of this node.
     is_accepted: bool,
+    /// Whether this source has been published as the one that the reader follows.
+    is_published: bool,
     heard: Instant,
     /// The connection's received byte count as of `heard`.
     received: u64,
@@ -92,9 +96,7 @@ enum Told {
     /// The source can't resume from the reader's cursor.
     Resync(Reason),
     /// The reader should disconnect from this source, for the given reason.
-    Leave(String),
-    /// Nothing has arrived for too long.
-    Silent,
+    Leave(Departure, String),
 }
 
 impl Following {
@@ -104,7 +106,8 @@ impl Following {
             && open.quiet >= 2
             && open.assembly.cursor().position < position
         {
-            shared.uplink.leave(&open.source, "it has not reached the position that reads are waiting for");
+            let reason = "it has not reached the position that reads are waiting for";
+            shared.uplink.leave(&open.source, Departure::Failed, reason);
             self.stage = Stage::Idle;
         }
     }
@@ -142,7 +145,14 @@ impl Following {
                             shared.contact.lock().heard = None;
                             return Ok(frames);
                         }
+                        // A move must not cost a transfer, so the reader returns to the source that it had.
+                        Told::Resync(_) if open.source.is_move && !open.source.is_served() => {
+                            let reason = "it can't continue at this node's position";
+                            shared.uplink.leave(&open.source, Departure::Failed, reason);
+                            self.stage = Stage::Idle;
+                        }
                         Told::Resync(reason) => {
+                            open.source.note_standing(Standing::Behind);
                             self.stage = Stage::Idle;
                             return Err(match reason {
                                 Reason::OtherHistory => {
@@ -153,12 +163,8 @@ impl Following {
                                 Reason::Compacted | Reason::Unknown => TailError::Behind(cursor),
                             });
                         }
-                        Told::Silent => {
-                            shared.uplink.leave_silent(&open.source);
-                            self.stage = Stage::Idle;
-                        }
-                        Told::Leave(reason) => {
-                            shared.uplink.leave(&open.source, &reason);
+                        Told::Leave(departure, reason) => {
+                            shared.uplink.leave(&open.source, departure, &reason);
                             self.stage = Stage::Idle;
                         }
                     }
@@ -180,13 +186,14 @@ impl Following {
                             leaderless: None,
                             quiet: 0,
                             is_accepted: false,
+                            is_published: false,
                         })),
                         Ok(None) => {
-                            shared.uplink.leave_silent(&source);
+                            shared.uplink.leave(&source, Departure::Silent, SILENT);
                             Stage::Idle
                         }
                         Ok(Some(Err(status))) => {
-                            shared.uplink.leave(&source, status.message());
+                            shared.uplink.leave(&source, Departure::Ended, status.message());
                             Stage::Idle
                         }
                         // We didn't abort the task, so the runtime is shutting down.
@@ -258,12 +265,12 @@ impl Open {
         let silent_at = tokio::time::Instant::from_std(self.heard + self.silence_max);
         let message = match tokio::time::timeout_at(silent_at, self.stream.message()).await {
             Ok(Ok(Some(message))) => message,
-            Ok(Ok(None)) => return Told::Leave("the stream has ended".into()),
-            Ok(Err(status)) => return Told::Leave(status.message().to_owned()),
+            Ok(Ok(None)) => return Told::Leave(Departure::Ended, "the stream has ended".into()),
+            Ok(Err(status)) => return Told::Leave(Departure::Ended, status.message().to_owned()),
             Err(_) if self.source.received.bytes() - self.received >= PART_BYTES_MIN => {
                 return Told::Frames(Vec::new());
             }
-            Err(_) => return Told::Silent,
+            Err(_) => return Told::Leave(Departure::Silent, SILENT.into()),
         };
         self.hear();
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
@@ -271,7 +278,7 @@ impl Open {
             return Told::Resync(resync.reason());
         }
         if let Some(reason) = message.heartbeat.and_then(|heartbeat| self.judge(shared, heartbeat)) {
-            return Told::Leave(reason);
+            return Told::Leave(Departure::Failed, reason);
         }
         let before = self.assembly.cursor();
         let is_continued = message.frames.last().is_some_and(|last| last.continued);
@@ -282,13 +289,14 @@ impl Open {
                 }
                 if self.quiet >= 2 || self.assembly.cursor().revision > before.revision {
                     self.silence_max = shared.config.silence_max;
+                    self.source.note_served();
                 }
                 self.note_leader(&frames);
                 Told::Frames(frames)
             }
             Err(error) => {
                 tracing::error!(source = self.source.url, %error, "a source sent invalid data");
-                Told::Leave(error.to_string())
+                Told::Leave(Departure::Failed, error.to_string())
             }
         }
     }
@@ -302,7 +310,10 @@ impl Open {
         for fact in frames.iter().flat_map(|frame| &frame.facts) {
             match fact {
                 Fact::Leader(None, _) => self.leaderless = self.leaderless.or(Some(Instant::now())),
-                Fact::Leader(Some(_), _) => self.leaderless = None,
+                Fact::Leader(Some(leader), _) => {
+                    self.leaderless = None;
+                    self.source.note_leader(*leader);
+                }
                 _ => {}
             }
         }
@@ -318,22 +329,40 @@ impl Open {
             return Some("it is downstream of this node".into());
         }
         self.is_accepted = true;
-        let age_max = shared.config.core_age_max;
-        let is_old = word.age > age_max;
+        self.publish(shared, &word);
+        let is_old = word.age > shared.config.core_age_max;
         *shared.contact.lock() = Contact { word: Some(word), quota_bytes, heard: Some(self.heard) };
         shared.freshness.lock().on_report(report, self.heard);
         if shared.uplink.has_others() {
-            let is_leaderless = self.leaderless.is_some_and(|since| since.elapsed() > age_max);
-            let reason = match (is_old, is_leaderless) {
-                (true, _) => Some("it has had no contact with the cell for too long"),
-                (false, true) => Some("it has had no leader for too long"),
-                (false, false) => {
-                    shared.freshness.lock().has_stale_source().then_some("it is not catching up with the leader")
-                }
-            };
-            // Stay connected until a better source is found. A stale source is better than none.
-            shared.uplink.seek(&self.source, reason);
+            self.source.note_standing(self.standing(shared, is_old));
         }
         None
+    }
+
+    /// Tells the node whom it follows, so that its calls take the same route. After a move, this waits until the reader
+    /// is sure to stay.
+    fn publish(&mut self, shared: &Shared, word: &CoreWord) {
+        if self.is_published || (self.source.is_move && !self.source.is_served()) {
+            return;
+        }
+        self.is_published = true;
+        let Connected { name, url, is_move, .. } = self.source.clone();
+        *shared.followed.lock() = word.path.last().map(|id| Followed { id: MemberId(*id), name, url, is_move });
+    }
+
+    fn standing(&self, shared: &Shared, is_old: bool) -> Standing {
+        let freshness = shared.freshness.lock();
+        let is_fresh = freshness.report(self.heard).age.is_some_and(|age| age <= FRESH_AGE_MAX);
+        if is_old {
+            Standing::Stale("it has had no contact with the cell for too long")
+        } else if self.leaderless.is_some_and(|since| since.elapsed() > shared.config.core_age_max) {
+            Standing::Stale("it has had no leader for too long")
+        } else if freshness.has_stale_source() {
+            Standing::Stale("it is not catching up with the leader")
+        } else if is_fresh && self.source.is_served() {
+            Standing::CaughtUp
+        } else {
+            Standing::Behind
+        }
     }
 }

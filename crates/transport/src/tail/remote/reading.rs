@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use super::Shared;
 use crate::Backoff;
 use crate::tail::codec::{CodecError, PROTOCOL_VERSION, event_in, range_out};
+use crate::tail::ranking::Departure;
 use crate::tail::uplink::Connected;
 
 /// The initial and maximum delay between attempts.
@@ -71,12 +72,13 @@ async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<
                 status.message().clone_into(&mut reason);
             }
             Err(failed) => {
-                reason = match failed {
-                    Failed::Status(status) => status.message().to_owned(),
-                    Failed::Codec(error) => error.to_string(),
-                    Failed::Silent | Failed::Compacted(_) => "the source is not responding".into(),
+                let departure;
+                (departure, reason) = match failed {
+                    Failed::Status(status) => (Departure::Ended, status.message().to_owned()),
+                    Failed::Codec(error) => (Departure::Failed, error.to_string()),
+                    Failed::Silent | Failed::Compacted(_) => (Departure::Failed, "the source is not responding".into()),
                 };
-                shared.uplink.leave(&source, &reason);
+                shared.uplink.leave(&source, departure, &reason);
             }
         }
         if Instant::now() >= until {

@@ -11,24 +11,27 @@ use tailwater_api::tail::resync::Reason;
 use tailwater_model::{
     Cursor, DeleteSummary, EventKind, Fact, KeyRange, LiveChunk, Revision, SourceError, TransferPoint,
 };
-use tonic::Streaming;
 use tonic::metadata::MetadataValue;
+use tonic::{Code, Streaming};
 
 use super::Shared;
-use crate::NodeReport;
 use crate::tail::codec::{
     COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, add_rows, cursor_in, cursor_out, event_in, fact_in, range_out,
     transfer_point_in, transfer_point_out,
 };
 use crate::tail::level::announcing_level;
 use crate::tail::metrics;
+use crate::tail::ranking::Departure;
 use crate::tail::serving::{bytes_of, is_next_row};
 use crate::tail::uplink::Connected;
+use crate::{Backoff, NodeReport};
 
 /// Timeout for one call. Returning periodically lets the caller decide whether to keep waiting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size limit for the reader's description. A larger one might exceed the header size limit.
 const READER_BYTES_MAX: usize = 4 << 10;
+/// The first and the longest pause after a source has refused a transfer.
+const REFUSED_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// State kept between calls.
 #[derive(Default)]
@@ -42,6 +45,28 @@ pub(super) struct Transferring {
     point: TransferPoint,
     /// The delete summary from the first message, until the reader takes it.
     pub(super) deletes: Option<DeleteSummary>,
+    /// Set while sources refuse the transfer.
+    refusals: Option<Refusals>,
+}
+
+struct Refusals {
+    backoff: Backoff,
+    retry_at: Instant,
+}
+
+impl Refusals {
+    fn add(refusals: &mut Option<Self>) {
+        let now = Instant::now();
+        let first = || Self { backoff: Backoff::new(REFUSED_PAUSES.0, REFUSED_PAUSES.1), retry_at: now };
+        let refusals = refusals.get_or_insert_with(first);
+        refusals.retry_at = now + refusals.backoff.jittered_pause();
+    }
+
+    /// Waits for the next attempt, but no longer than one call may take.
+    async fn wait(&self) -> Result<(), SourceError> {
+        let waited = tokio::time::timeout(CALL_TIMEOUT, tokio::time::sleep_until(self.retry_at.into())).await;
+        waited.map_err(|_| unavailable("waiting until a source has room for another transfer"))
+    }
 }
 
 struct Stream {
@@ -97,15 +122,16 @@ impl Transferring {
 
     /// Starts a new transfer and discards any previous one.
     pub(super) async fn begin(&mut self, shared: &Shared) -> Result<(Cursor, Vec<Fact>), SourceError> {
-        if std::mem::take(self).begin.is_some() {
+        if self.begin.is_some() {
             shared.donors.lock().take();
         }
+        *self = Self { refusals: self.refusals.take(), ..Self::default() };
         shared.transferred_rows.store(0, Ordering::Relaxed);
         shared.transferred_bytes.store(0, Ordering::Relaxed);
         note(shared);
         // The reader usually requests this range first.
         let range = shared.config.ranges.first().cloned().unwrap_or_else(KeyRange::all);
-        let (stream, first) = open(shared, None, &range, None, &self.point).await?;
+        let (stream, first) = open(shared, None, &range, None, &self.point, &mut self.refusals).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();
         let facts = facts.map_err(|error| broken(shared, &stream, error))?;
@@ -132,7 +158,7 @@ impl Transferring {
                 if after.is_none() {
                     self.point = TransferPoint::default();
                 }
-                open(shared, Some(begin), range, after, &self.point).await?.0
+                open(shared, Some(begin), range, after, &self.point, &mut self.refusals).await?.0
             }
         };
         loop {
@@ -199,11 +225,16 @@ async fn open(
     range: &KeyRange,
     after: Option<&Bytes>,
     point: &TransferPoint,
+    refusals: &mut Option<Refusals>,
 ) -> Result<(Stream, wire::TransferResponse), SourceError> {
+    if let Some(refusals) = refusals {
+        refusals.wait().await?;
+    }
     let point = Some(point).filter(|_| shared.takes_any_order);
     let follows = point.map_or(after, |point| point.key(resume_at.unwrap_or_default().revision)).cloned();
     let donors = shared.donors.lock().clone();
-    let Some(mut source) = donors.as_deref().unwrap_or(&shared.uplink).connected_within(CALL_TIMEOUT).await else {
+    let uplink = donors.as_deref().unwrap_or(&shared.uplink);
+    let Some(mut source) = uplink.connected_within(CALL_TIMEOUT).await else {
         shared.donors.lock().take();
         return Err(unavailable("no source can be reached"));
     };
@@ -232,7 +263,8 @@ async fn open(
     if let Some(reader) = Some(reader.to_wire().encode_to_vec()).filter(|it| it.len() <= READER_BYTES_MAX) {
         request.metadata_mut().insert_bin(READER, MetadataValue::from_bytes(&reader));
     }
-    if donors.is_some() {
+    // Only the source that this reader is going to follow should keep the log for it.
+    if donors.is_some() && shared.uplink.connected_within(CALL_TIMEOUT).await.is_none_or(|it| it.url != source.url) {
         request.metadata_mut().insert(COPY_ONLY, MetadataValue::from_static("true"));
     }
     let opening = async {
@@ -247,9 +279,15 @@ async fn open(
         Some(Ok((_, None))) => {
             return Err(left_source(shared, &source, "the source ended the transfer before sending any data"));
         }
+        Some(Err(status)) if status.code() == Code::ResourceExhausted => {
+            Refusals::add(refusals);
+            uplink.leave(&source, Departure::Refused, status.message());
+            return Err(unavailable(status.message()));
+        }
         Some(Err(status)) => return Err(left_source(shared, &source, status.message())),
         None => return Err(left_source(shared, &source, "the source is not responding")),
     };
+    *refusals = None;
     if let Some(resync) = first.resync {
         return Err(SourceError::Restart(match resync.reason() {
             Reason::OtherHistory => "the source's history differs from this node's".into(),
@@ -269,7 +307,7 @@ fn left(shared: &Shared, stream: &Stream, reason: &str) -> SourceError {
 }
 
 fn left_source(shared: &Shared, source: &Connected, reason: &str) -> SourceError {
-    shared.donors.lock().take().as_deref().unwrap_or(&shared.uplink).leave(source, reason);
+    shared.donors.lock().take().as_deref().unwrap_or(&shared.uplink).leave(source, Departure::Ended, reason);
     unavailable(reason)
 }
 

@@ -159,13 +159,13 @@ impl Inner {
     /// Learns from a member's response, or the lack of one, whether it leads.
     fn note_leader(&self, asked: MemberId, delivery: &Delivery) {
         match delivery {
-            Delivery::Unsent | Delivery::Broken => self.leader.lost(asked),
+            Delivery::Unsent | Delivery::Broken => self.leader.heard(asked, MemberId(0)),
             Delivery::Answered(write_response::Response::Failure(failure)) => {
                 if let Failed::NotLeader(other) = codec::decode_failure(failure.clone()) {
-                    self.leader.hint(other);
+                    self.leader.heard(asked, other);
                 }
             }
-            Delivery::Answered(_) => self.leader.hint(asked),
+            Delivery::Answered(_) => self.leader.heard(asked, asked),
         }
     }
 

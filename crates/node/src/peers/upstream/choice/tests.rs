@@ -137,7 +137,7 @@ fn stale_relay_does_not_count_as_a_second_cluster() {
 }
 
 #[test]
-fn followers_come_first_and_unresponsive_nodes_last() {
+fn ready_nodes_come_first_and_unresponsive_nodes_last() {
     let hosts = ["silent", "leader", "unready", "a", "b"];
     let answer = |id: u64, ready| {
         let mut answer = member(ONE, &hosts);
@@ -148,6 +148,7 @@ fn followers_come_first_and_unresponsive_nodes_last() {
     };
     let answers = [silent(), answer(1, true), answer(2, false), answer(3, true), answer(4, true)];
     let Ok(Verdict::Clear(found)) = judge(&hosts.map(url), &answers, &Places::new()) else { panic!("one cluster") };
-    assert_eq!(found.urls, ["a", "b", "leader", "unready", "silent"].map(url));
+    assert_eq!(found.urls, ["leader", "a", "b", "unready", "silent"].map(url));
+    assert_eq!(found.reports.len(), 4);
     assert_eq!((found.members.len(), found.is_complete), (5, false));
 }
