@@ -71,3 +71,30 @@ func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyFanoutsAndRelaysAreToldThatTheirUpstreamsAreEqual(t *testing.T) {
+	manifests, _, err := render(valuesOf(t, "default", "gateway: {enabled: true}", "relay: {enabled: true}"))
+	check(t, err)
+	if count := strings.Count(manifests, "{name: TAILWATER_UPSTREAM_POLICY, value: equal}"); count != 2 {
+		t.Errorf("%d workloads have the policy", count)
+	}
+}
+
+func TestTheNotesAdviseRelaysFromSixteenFanouts(t *testing.T) {
+	for change, wanted := range map[string]string{
+		"{fanout: {replicas: 15}}":                                   "",
+		"{fanout: {replicas: 16}}":                                   "relay.replicas=2",
+		"{fanout: {autoscaling: {enabled: true, maxReplicas: 101}}}": "relay.replicas=3",
+		"{fanout: {replicas: 100}, relay: {enabled: true}}":          "",
+		"{fanout: {replicas: 200}, relay: {enabled: true}}":          "relay.replicas=4",
+	} {
+		manifests, notes, err := render(valuesOf(t, "default", change))
+		check(t, err)
+		if strings.Contains(notes, "relay.replicas") != (wanted != "") || !strings.Contains(notes, wanted) {
+			t.Errorf("%s: the notes are %s", change, notes)
+		}
+		if strings.Contains(manifests, "component: relay") != strings.Contains(change, "relay") {
+			t.Errorf("%s: the advice must add no relays", change)
+		}
+	}
+}

@@ -152,6 +152,7 @@ fanout:
   extraEnv: []
 
 # Fanouts that feed the fanouts, so that members send few streams. What is not said here is as under fanout.
+# Enable them from 16 fanouts on, with one relay for each 50 fanouts and at least two.
 relay:
   enabled: false
   replicas: 2

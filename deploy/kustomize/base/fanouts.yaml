@@ -80,6 +80,7 @@ spec:
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --watch-progress-notify-interval=5s
         - --max-connection-age=30m
+        - --upstream-policy=equal
         - --rebalance-tier=tailwater-fanout
         - --progress-on-close=false
         - --drain-grace=5s

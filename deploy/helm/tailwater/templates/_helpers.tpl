@@ -94,7 +94,7 @@ ipFamilies: {{ toJson . }}
 {{- dict "tiers" $tiers | toJson }}
 {{- end }}
 
-{{/* What a tier follows, the preferred first. Takes root and tier. */}}
+{{/* What a tier follows: the relays, then the members. Takes root and tier. */}}
 {{- define "tailwater.upstream" -}}
 {{- $name := include "tailwater.fullname" .root }}
 {{- if and .root.Values.relay.enabled (ne .tier.component "relay") }}
@@ -102,6 +102,17 @@ ipFamilies: {{ toJson . }}
 {{- $relays }},
 {{- end -}}
 $(MEMBER_URLS)
+{{- end }}
+
+{{/* The most fanouts that the values ask for, without relays and gateways. */}}
+{{- define "tailwater.fanoutsMax" -}}
+{{- $count := 0 }}
+{{- range (include "tailwater.tiers" . | fromJson).tiers }}
+{{- if hasPrefix "fanout" .component }}
+{{- $count = add $count (int (ternary .autoscaling.maxReplicas .replicas .autoscaling.enabled)) }}
+{{- end }}
+{{- end }}
+{{- $count }}
 {{- end }}
 
 {{/* Takes root; the Secret of one side: server, peer or client. */}}

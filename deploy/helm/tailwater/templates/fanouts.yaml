@@ -193,6 +193,9 @@ spec:
         # Not written out, so that another number of members restarts nothing.
         - name: MEMBER_URLS
           valueFrom: {configMapKeyRef: {name: {{ $release }}-members, key: MEMBER_URLS}}
+        {{- if $holds }}
+        - {name: TAILWATER_UPSTREAM_POLICY, value: equal}
+        {{- end }}
         {{- $rebalances := dig "rebalance" true $tier }}
         {{- $tellsAll := dig "progressOnClose" false $tier }}
         {{- if or $rebalances $tellsAll }}
