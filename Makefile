@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-control-plane bench-history bench-reference reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -124,6 +124,11 @@ bench-tier: build bench-reference ## What watchers, stalled clients, lists and f
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
 	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' crowd isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
+
+bench-scale-out: build bench-reference ## What up to eight fanouts serve, beside etcd's proxies; plots in target/bench. Needs a writable cgroup, and about 15 minutes.
+	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
+	"$(TARGET)/release/tailwater-bench" scale-out --rows=capacity --fanouts=8 --pin --out "$(TARGET)/bench" \
+	  --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd"
 
 CONTROL_PLANE = TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/bench-reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/workload/run.sh
 

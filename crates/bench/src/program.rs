@@ -41,7 +41,7 @@ enum Command {
     Topology(tier::topology::Arguments),
     /// Compare one process, a fanout and a gateway with etcd, with and without TLS.
     Shapes(tier::shapes::Arguments),
-    /// Measure how soon new fanouts are ready, and what they cost the member and its writes.
+    /// Measure how soon new fanouts are ready, and how much capacity each of them adds.
     ScaleOut(tier::scale_out::Arguments),
     /// Measure how many connections and watches one fanout holds, and what their arrival costs.
     Crowd(tier::crowd::Arguments),

@@ -2,7 +2,7 @@
 
 mod cache;
 mod consistent;
-mod interrupt;
+pub(crate) mod interrupt;
 mod kube;
 mod migrate;
 mod reads;

@@ -97,6 +97,20 @@ impl Program {
         Ok(flags)
     }
 
+    /// Returns the flags for TLS on both sides of etcd's proxy.
+    pub(crate) fn proxy_flags(&self) -> Vec<String> {
+        let Some(Certificate { cert, key, .. }) = self.tls.as_deref() else { return Vec::new() };
+        let files = [
+            ("cert-file", cert),
+            ("key-file", key),
+            ("trusted-ca-file", cert),
+            ("cert", cert),
+            ("key", key),
+            ("cacert", cert),
+        ];
+        files.map(|(name, file)| format!("--{name}={}", file.display())).to_vec()
+    }
+
     /// Returns a client's flags for TLS.
     pub(crate) fn client_flags(&self) -> String {
         let Some(Certificate { cert, key, .. }) = self.tls.as_deref() else { return String::new() };

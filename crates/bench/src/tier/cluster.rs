@@ -94,6 +94,24 @@ impl Fanout {
         Ok(Self { endpoint, peer, child })
     }
 
+    /// Starts an `etcd grpc-proxy`, which is etcd's nearest equivalent. With `pin`, it runs on the members' CPU.
+    pub(crate) async fn start_proxy(pin: bool, etcd: &Program, members: &Running) -> anyhow::Result<Self> {
+        let endpoint = etcd.free_url()?;
+        let (_, address) = endpoint.split_once("://").context("a URL has no scheme")?;
+        let mut command = if pin { taskset("0", &etcd.path) } else { Command::new(&etcd.path) };
+        command
+            .args(["grpc-proxy", "start", "--listen-addr", address, "--advertise-client-url", address])
+            .arg(format!("--endpoints={}", members.endpoints.join(",")))
+            .args(etcd.proxy_flags())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
+        let child = command.spawn().with_context(|| format!("starting {command:?}"))?;
+        wait_until_it_answers(etcd, &endpoint).await?;
+        Ok(Self { endpoint, peer: String::new(), child })
+    }
+
     /// Returns the fanout's resource usage.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
         usage_of(&self.child)

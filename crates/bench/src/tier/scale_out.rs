@@ -1,9 +1,16 @@
-//! Measures fanout startup, both singly and several at once, while a member with a large store handles puts.
+//! Measures fanout startup, both singly and several at once, while a member with a large store handles puts. The
+//! `capacity` module measures what the fanouts serve afterwards.
+
+mod capacity;
+mod clients;
+mod quotas;
+mod results;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::Args;
 use futures_util::future::try_join_all;
 
@@ -14,7 +21,10 @@ use super::puts::Target;
 use crate::load::histogram;
 use crate::server::{BEFORE, Program, Running};
 use crate::stalled::millis;
+use crate::workload::interrupt::Interrupt;
 
+const START: &str = "start";
+const CAPACITY: &str = "capacity";
 const PUTS_PER_SECOND: u64 = 50;
 const COLUMNS: [&str; 4] = ["ready after s", "member's CPU, s", "p50 of puts, ms", "p99 of puts, ms"];
 
@@ -23,7 +33,17 @@ const COLUMNS: [&str; 4] = ["ready after s", "member's CPU, s", "p50 of puts, ms
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// An earlier tailwater binary, to compare with.
+    /// "start": how soon new fanouts are ready. "capacity": the deliveries and lists of up to --fanouts fanouts, beside
+    /// as many of etcd's proxies. It gives each node 8 % of a core, so it needs a writable cgroup.
+    #[arg(long, value_delimiter = ',', default_value = START, value_parser = [START, CAPACITY])]
+    rows: Vec<String>,
+    /// Duration of each measurement of "capacity".
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    /// Directory for the plots of "capacity".
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// An earlier tailwater binary, to compare the start with.
     #[arg(long)]
     before: Option<PathBuf>,
     /// Size of all values.
@@ -35,8 +55,26 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { common, before, mib, value_bytes } = arguments;
-    common.begin()?;
+    let has_row = |name| arguments.rows.iter().any(|row| row == name);
+    arguments.common.begin()?;
+    if has_row(START) {
+        measure_starts(arguments.clone()).await?;
+    }
+    if has_row(CAPACITY) {
+        if let Some(out) = &arguments.out {
+            std::fs::create_dir_all(out).with_context(|| format!("can't create {}", out.display()))?;
+        }
+        // After Ctrl-C, the cgroups must still be removed.
+        let measuring = Box::pin(capacity::run(&arguments.common, arguments.seconds));
+        let results = Interrupt::catch()?.or(measuring).await.context("interrupted")??;
+        results.print();
+        arguments.out.iter().try_for_each(|out| results.draw(out))?;
+    }
+    Ok(())
+}
+
+async fn measure_starts(arguments: Arguments) -> anyhow::Result<()> {
+    let Arguments { common, before, mib, value_bytes, .. } = arguments;
     let mut figures = Figures::default();
     for program in common.tailwater.clone().map(Program::tailwater).into_iter().chain(before.map(Program::before)) {
         let member = Cluster::start_together(&common, &program, 1, true, &[]).await?.members;

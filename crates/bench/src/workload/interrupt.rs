@@ -4,16 +4,16 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives SIGINT and SIGTERM. The default value receives nothing, and leaves signal handling unchanged.
 #[derive(Default)]
-pub(super) struct Interrupt(Option<[Signal; 2]>);
+pub(crate) struct Interrupt(Option<[Signal; 2]>);
 
 impl Interrupt {
     /// After this call, SIGINT and SIGTERM no longer terminate the process.
-    pub(super) fn catch() -> anyhow::Result<Self> {
+    pub(crate) fn catch() -> anyhow::Result<Self> {
         Ok(Self(Some([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?])))
     }
 
     /// Runs `work`, or returns `None` if a signal arrives first.
-    pub(super) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let Some([interrupt, terminate]) = &mut self.0 else { return Some(work.await) };
         tokio::select! {
             done = work => Some(done),
