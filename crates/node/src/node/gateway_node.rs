@@ -106,6 +106,7 @@ impl GatewayNode {
     }
 
     async fn serve(&self) -> anyhow::Result<Ending> {
+        self.forwarder.expect_replicas();
         // Answer probes even before any replica is known.
         self.host.listen(&self.front)?;
         let found = self.upstream.find().await?;
