@@ -53,9 +53,6 @@ pub struct Flags {
     /// Peer URLs of the nodes that a fanout follows or a gateway uses to discover replicas, in order of preference
     #[arg(long, default_value = "")]
     pub(crate) upstream: String,
-    /// Which upstream a fanout follows. "ordered": the first fresh one that isn't the leader; "strict": the first fresh one; "equal": relays before followers, and among those the one with fewer readers [default: ordered]
-    #[arg(long, value_name = "POLICY", value_parser = ["ordered", "strict", "equal"])]
-    pub(crate) upstream_policy: Option<String>,
     /// Size of the keys and their history above which writes are refused; negative: no limit [default: 2GiB]
     #[arg(long, default_value = "0", allow_negative_numbers = true, value_parser = size::parse::<i64>)]
     pub quota_backend_bytes: i64,
@@ -182,6 +179,9 @@ pub struct Flags {
     /// How long calls may continue after their connection reaches --max-connection-age
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
+    /// Which upstream a fanout follows. "ordered": the first fresh one that isn't the leader; "strict": the first fresh one; "equal": relays before followers, and among those the one with fewer readers [default: ordered]
+    #[arg(long, value_name = "POLICY", value_parser = ["ordered", "strict", "equal"])]
+    pub(crate) upstream_policy: Option<String>,
     /// A name for the fanouts behind one load balancer; one with far more watching connections than the others closes some, slowly
     #[arg(long, default_value = "")]
     pub(crate) rebalance_tier: String,
