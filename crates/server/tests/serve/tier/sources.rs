@@ -34,7 +34,7 @@ fn fanouts_leave_a_new_leader_unless_their_order_is_strict() {
         let _may_fail = leads || ordered.command(&format!("move-leader {}", followed.as_str().unwrap())).is_ok();
         leads && source(&ordered) != followed
     });
-    assert_eq!(source(&strict), followed);
+    wait_until("the strict fanout follows the leader", || source(&strict) == followed);
     wait_until("status names the leader's fanout", || {
         ordered.command("status -w json").is_ok_and(|json| json.contains("the leader feeds a fanout, although"))
     });
@@ -62,7 +62,8 @@ async fn a_fanout_returns_to_its_restarted_relay_and_loses_no_call_and_no_event(
     let mut relay = Server::start_bare(&relay_flags);
     assert!(relay.threads().iter().any(|(name, _)| name == "links"));
     let leaf = Server::start_bare(&["--roles=fanout", &format!("--upstream={relay_url},{member_url}")]);
-    assert_eq!(source(&leaf), status(&relay)["node"]["id"]);
+    // A relay that has just started doesn't know its age yet, so the fanout may begin at the member.
+    until("the fanout follows the relay", async || source(&leaf) == status(&relay)["node"]["id"]).await;
     let mut events = watch(&leaf, "key", 0).await;
 
     let is_done = std::sync::Arc::new(AtomicBool::new(false));
