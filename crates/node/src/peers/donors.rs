@@ -17,7 +17,7 @@ const RELAYS_MAX: usize = 16;
 /// as good as any.
 pub(crate) async fn find(config: &Config, found: &Found) -> Sources {
     let preferred = config.upstream.iter().filter_map(|url| found.reports.get(url)).find(|it| it.node.ready);
-    if config.upstream_policy == UpstreamPolicy::Strict || !preferred.is_some_and(is_member) {
+    if config.upstream_policy == UpstreamPolicy::Strict || !preferred.is_some_and(|it| it.node.is_member()) {
         return Sources::default();
     }
     let mut reports = other_relays(config, found).await;
@@ -56,8 +56,4 @@ async fn ask<'a>(
         Some((url.clone(), it))
     };
     join_all(urls.into_iter().map(one)).await.into_iter().flatten().collect()
-}
-
-fn is_member(described: &ClusterReport) -> bool {
-    described.node.roles.iter().any(|role| role == "consensus")
 }

@@ -135,6 +135,13 @@ impl NodeReport {
     /// The age reported for a node that hasn't caught up at any point since it started.
     pub const UNKNOWN_AGE: Duration = Duration::from_secs(u32::MAX as u64);
 
+    /// Whether the node is a member of a cell.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.roles.iter().any(|role| role == "consensus")
+    }
+
     pub(super) fn to_wire(&self) -> wire::Node {
         wire::Node {
             id: self.id.0,

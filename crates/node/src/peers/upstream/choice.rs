@@ -124,7 +124,7 @@ pub(crate) fn place(url: &str) -> String {
 /// Whether a node's cluster ID is reliable. After a restore with a new ID, relays keep reporting the old ID for a
 /// while, but they are not ready during that time.
 fn is_sure(node: &NodeReport) -> bool {
-    node.ready || node.roles.iter().any(|role| role == "consensus")
+    node.ready || node.is_member()
 }
 
 fn is_same(one: &str, other: &str, places: &Places) -> bool {

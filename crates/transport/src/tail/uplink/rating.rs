@@ -96,7 +96,7 @@ impl Wishes {
         } else {
             Condition::Stale
         };
-        let is_member = node.roles.iter().any(|role| role == "consensus");
+        let is_member = node.is_member();
         Rating { condition, facts: Some(Facts { id: node.id, is_member, leads: *leader == Some(node.id), readers }) }
     }
 }
