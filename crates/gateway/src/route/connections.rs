@@ -31,7 +31,7 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 pub(super) enum Purpose {
     /// Batches and health checks. No client can stall them.
     Batches,
-    /// Shared watches. No client can stall them either.
+    /// Shared watches that are read at the replica's pace. No client can stall them either.
     SharedWatches,
     /// Other calls that send a single request.
     Calls,

@@ -13,7 +13,7 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb};
 use tokio::sync::Notify;
 
-use super::ring::{Phase, Ring};
+use super::ring::{Cursor, Phase, Ring};
 use crate::wire::call::HAS_LEADER;
 use crate::wire::forwarded::CLIENT;
 use crate::wire::identity::{PROXIED, TOKEN};
@@ -47,7 +47,7 @@ struct Running {
     since: Instant,
 }
 
-/// A shared watch. It is read at the replica's pace, regardless of how fast its watchers read.
+/// A shared watch. It is read at the replica's pace, unless even its fastest watcher can't keep up.
 #[derive(Default)]
 pub(super) struct Feed {
     pub(super) ring: RwLock<Ring>,
@@ -59,7 +59,7 @@ pub(super) struct Feed {
     pub(super) wanted: AtomicI64,
     /// Set once the group has no watchers left.
     pub(super) is_unused: AtomicBool,
-    /// Notified when `wanted` or `is_unused` changes.
+    /// Notified when `wanted` or `is_unused` changes, or a waiting ring has been read.
     pub(super) changed: Notify,
 }
 
@@ -136,6 +136,15 @@ impl Feed {
     /// Asks for the ring to advance to a revision that the replica has already reported.
     pub(super) fn want(&self, revision: i64) {
         if self.wanted.fetch_max(revision, Ordering::Relaxed) < revision {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Records how far a watcher has come on its own watch, so that the ring stays within its reach. One that is ahead
+    /// of the ring doesn't hurry it.
+    pub(super) fn note_own_read(&self, cursor: &Cursor) {
+        let ring = self.ring.read();
+        if ring.has_reached(cursor.sent) && ring.note_read(cursor) {
             self.changed.notify_one();
         }
     }

@@ -4,6 +4,7 @@
 //! the watch ends.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -32,6 +33,26 @@ pub(super) struct Ring {
     through_before: i64,
     /// The revision for which the replica was last asked for progress.
     asked_for: i64,
+    /// The size of all batches so far, including the dropped ones.
+    added_bytes: usize,
+    /// The revision that the fastest watcher has reached, in the ring or on its own watch.
+    fastest: AtomicI64,
+    pace: Pace,
+}
+
+/// How fast the shared watch is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// As fast as the replica sends.
+    #[default]
+    Replica,
+    /// Not at all, until the fastest watcher has read more. At the replica's pace, all watchers would fall out of the
+    /// ring, and each would get the same events on its own watch.
+    Waiting,
+    /// The ring has had to wait in this period, so it may be far behind the replica.
+    Behind,
+    /// The ring hasn't had to wait in this period. The replica's next progress notification shows that it has caught up.
+    CatchingUp,
 }
 
 /// The state of the shared watch.
@@ -53,6 +74,8 @@ struct Batch {
     first: i64,
     last: i64,
     following: Upcoming,
+    /// The ring's `added_bytes` before this batch.
+    offset: usize,
 }
 
 /// A watcher's position in a ring.
@@ -79,6 +102,10 @@ impl Ring {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn pace(&self) -> Pace {
+        self.pace
     }
 
     pub(super) fn has_reached(&self, revision: i64) -> bool {
@@ -121,11 +148,15 @@ impl Ring {
         let message = Bytes::copy_from_slice(message);
         if let Some(first) = first {
             std::mem::take(&mut self.upcoming).get_or_init(|| first);
+            let offset = self.added_bytes;
             self.bytes += message.len() + OVERHEAD_BYTES;
-            self.batches.push_back(Batch { message, head, first, last, following: self.upcoming.clone() });
+            self.added_bytes = offset.wrapping_add(message.len() + OVERHEAD_BYTES);
+            self.batches.push_back(Batch { message, head, first, last, following: self.upcoming.clone(), offset });
         } else if !head.is_progress_of_all() {
             self.tick = (message, head);
             self.ticks += 1;
+        } else if self.pace == Pace::CatchingUp {
+            self.pace = Pace::Replica;
         }
     }
 
@@ -147,6 +178,9 @@ impl Ring {
 
     /// Drops the responses that are older than one period.
     pub(super) fn on_period(&mut self) {
+        if self.pace == Pace::Behind {
+            self.pace = Pace::CatchingUp;
+        }
         let old = std::mem::replace(&mut self.through_before, self.through);
         while self.batches.front().is_some_and(|oldest| oldest.last <= old) {
             self.drop_oldest();
@@ -158,6 +192,26 @@ impl Ring {
         while self.bytes > bytes_max && self.batches.len() > 1 {
             self.drop_oldest();
         }
+    }
+
+    /// Waits while the fastest watcher has more than a quarter of `capacity` to read, not counting the newest response.
+    /// The rest is for slower watchers. The ring never waits for those, nor once all watchers have fallen out.
+    pub(super) fn choose_pace(&mut self, capacity: usize) {
+        let fastest = *self.fastest.get_mut();
+        // A shared watch begins at the newest revision, so busy watchers must first get there on their own watches.
+        let is_within_reach = |next: &&Batch| self.has_all_after(fastest) || next.offset == 0;
+        let next = self.batches.get(self.index_after(fastest)).filter(is_within_reach);
+        let unread = next.zip(self.batches.back()).map_or(0, |(next, newest)| newest.offset.wrapping_sub(next.offset));
+        if unread > capacity / 4 {
+            self.pace = Pace::Waiting;
+        } else if self.pace == Pace::Waiting {
+            self.pace = Pace::Behind;
+        }
+    }
+
+    /// Records how far a watcher has read. Returns whether the ring was waiting for that.
+    pub(super) fn note_read(&self, cursor: &Cursor) -> bool {
+        self.fastest.fetch_max(cursor.sent, Ordering::Relaxed) < cursor.sent && self.pace == Pace::Waiting
     }
 
     fn drop_oldest(&mut self) {
@@ -180,10 +234,12 @@ impl Ring {
         self.phase == Phase::Running && sent >= self.base
     }
 
-    /// Whether a watcher is in the newer half of the ring. A watcher that is further behind would soon have to leave
-    /// the shared watch again.
+    /// Whether a watcher is the fastest, or in the newer half of the ring. A watcher that is further behind would soon
+    /// have to leave the shared watch again. One that is ahead of a ring that lags would have to wait for it.
     pub(super) fn admits(&self, sent: i64) -> bool {
-        self.has_all_after(sent) && self.index_after(sent) >= self.batches.len() / 2
+        let would_wait = self.pace != Pace::Replica && sent > self.through;
+        let is_fastest = sent >= self.fastest.load(Ordering::Relaxed);
+        !would_wait && self.has_all_after(sent) && (is_fastest || self.index_after(sent) >= self.batches.len() / 2)
     }
 
     /// Returns a cursor for a watcher, if the ring has all events that the watcher still needs.
@@ -250,5 +306,101 @@ impl Cursor {
     /// Whether the watcher's next event is known to be at this revision.
     pub(super) fn is_next(&self, revision: i64) -> bool {
         self.following.get() == Some(&revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use tailwater_api::{etcdserverpb as pb, mvccpb};
+
+    use super::*;
+
+    /// A little more than ten events.
+    const CAPACITY: usize = 11_000 + 10 * OVERHEAD_BYTES;
+
+    fn push(ring: &mut Ring, revision: i64, response: pb::WatchResponse) {
+        let header = Some(pb::ResponseHeader { revision, ..Default::default() });
+        ring.push(&pb::WatchResponse { header, ..response }.encode_to_vec());
+        ring.trim(CAPACITY);
+        ring.choose_pace(CAPACITY);
+    }
+
+    /// Adds events until the ring waits, or has reached `last`.
+    fn fill(ring: &mut Ring, last: i64) {
+        while ring.through < last && ring.pace != Pace::Waiting {
+            let kv =
+                mvccpb::KeyValue { mod_revision: ring.through + 1, value: vec![0; 1000].into(), ..Default::default() };
+            let events = vec![mvccpb::Event { kv: Some(kv), ..Default::default() }];
+            push(ring, ring.through + 1, pb::WatchResponse { events, ..Default::default() });
+        }
+    }
+
+    /// Returns a ring at revision 2, and two watchers that have read all of it.
+    fn started() -> (Ring, [Cursor; 2]) {
+        let mut ring = Ring::default();
+        push(&mut ring, 1, pb::WatchResponse { created: true, ..Default::default() });
+        let mut cursors = [(); 2].map(|()| ring.cursor(1).expect("it runs"));
+        fill(&mut ring, 2);
+        assert!(cursors.iter_mut().all(|cursor| read(&mut ring, cursor)));
+        (ring, cursors)
+    }
+
+    fn read(ring: &mut Ring, cursor: &mut Cursor) -> bool {
+        let has_read = matches!(ring.read(cursor, i64::MAX), Read::Response(_));
+        if ring.note_read(cursor) {
+            ring.choose_pace(CAPACITY);
+        }
+        has_read
+    }
+
+    #[test]
+    fn the_ring_waits_for_its_fastest_watcher_and_for_no_other() {
+        let (mut ring, [mut fastest, mut stalled]) = started();
+        while fastest.sent < 100 {
+            fill(&mut ring, 100);
+            assert!(read(&mut ring, &mut fastest));
+        }
+        assert!(matches!(ring.read(&mut stalled, i64::MAX), Read::Missed));
+    }
+
+    #[test]
+    fn a_watcher_that_overtakes_the_fastest_sets_the_pace() {
+        let (mut ring, [mut stalled, mut other]) = started();
+        fill(&mut ring, 100);
+        assert!(read(&mut ring, &mut stalled));
+        while other.sent < 100 {
+            fill(&mut ring, 100);
+            assert!(read(&mut ring, &mut other));
+        }
+    }
+
+    #[test]
+    fn a_new_ring_waits_for_watchers_that_are_still_before_its_beginning() {
+        let mut ring = Ring::default();
+        push(&mut ring, 50, pb::WatchResponse { created: true, ..Default::default() });
+        fill(&mut ring, 100);
+        assert!(!ring.admits(49) && ring.admits(50));
+    }
+
+    #[test]
+    fn a_lagging_ring_admits_no_watcher_that_is_ahead_until_it_has_caught_up() {
+        let (mut ring, _stalled) = started();
+        let progress = || pb::WatchResponse { watch_id: -1, ..Default::default() };
+        assert!(ring.admits(100));
+        fill(&mut ring, 100);
+        assert!(!ring.admits(100) && ring.admits(ring.through));
+        // Stalled watchers lose their events after two periods, and the ring moves on.
+        for _ in 0..2 {
+            assert_eq!(ring.pace, Pace::Waiting);
+            ring.on_period();
+            ring.choose_pace(CAPACITY);
+        }
+        fill(&mut ring, 99);
+        push(&mut ring, 99, progress());
+        assert!(!ring.admits(100));
+        ring.on_period();
+        push(&mut ring, 99, progress());
+        assert!(ring.admits(100));
     }
 }

@@ -258,12 +258,14 @@ impl Sharing {
     /// Records how far a watcher has advanced on its own watch, and lets it join a shared watch if it is close enough.
     fn advance(&mut self, id: i64, now: Instant, is_new: bool, sent: impl FnOnce() -> i64) {
         let Some(Watcher { group, cursor, state, .. }) = self.watchers.get_mut(&id).map(Box::as_mut) else { return };
-        if matches!(state, State::Joining(_)) {
+        if let State::Joining(feed) = state {
             cursor.sent = sent();
+            feed.note_own_read(cursor);
         } else if matches!(state, State::Own)
             && let Some((feed, must_start)) = group.feed(now, is_new)
         {
             cursor.sent = sent();
+            feed.note_own_read(cursor);
             if must_start {
                 self.actions.push_back(Action::Start(feed, group.clone()));
             } else if feed.ring.read().admits(cursor.sent) {
@@ -282,7 +284,12 @@ impl Sharing {
         let watcher = self.watchers.get_mut(&id)?;
         let State::Shared(feed) = &watcher.state else { return None };
         let ring = feed.ring.read();
-        match ring.read(&mut watcher.cursor, limit) {
+        let read = ring.read(&mut watcher.cursor, limit);
+        // A watcher that has just joined may be the fastest, although it has nothing to read.
+        if ring.note_read(&watcher.cursor) {
+            feed.changed.notify_one();
+        }
+        match read {
             Read::Response(response) => {
                 if limit < i64::MAX || watcher.owed.is_some() || !ring.is_read(&watcher.cursor) {
                     self.actions.push_back(Action::Read(id));

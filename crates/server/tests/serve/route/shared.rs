@@ -97,6 +97,33 @@ async fn a_thousand_watchers_cost_the_fanout_one_and_stalled_ones_hold_up_nobody
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_that_are_all_slower_than_the_writes_keep_sharing_and_hold_up_no_new_one() {
+    let tier = Tier::start(&[""]);
+    let narrow = tonic::transport::Endpoint::from_shared(format!("http://127.0.0.1:{}", tier.gateway.port)).unwrap();
+    let narrow = narrow.initial_stream_window_size(64 << 10).connect().await.unwrap();
+    let mut slow = watchers(&narrow, 8, "").await;
+    until_shared(&tier, "", &mut slow, 1.0).await;
+    let (sent, mut written) = (sent_by(&tier), Vec::new());
+    // They read every second event, and end up twice as far behind as the ring reaches.
+    for at in 0..64 {
+        written.push(write(&tier, "", 500_000).await);
+        if at % 2 == 0 {
+            expect(&mut slow, &written[at / 2..=at / 2]).await;
+        }
+    }
+    let mut new = watchers(&tier.gateway.channel().await, 1, "").await;
+    for _ in 0..2 {
+        written.push(write(&tier, "", 1).await);
+        expect(&mut new, &written[written.len() - 1..]).await;
+    }
+    expect(&mut slow, &written[32..]).await;
+    let sent = sent_by(&tier) - sent;
+    assert!(sent < 2.0 * 64.0, "the fanout has sent {sent} events");
+    slow.append(&mut new);
+    until_shared(&tier, "", &mut slow, 1.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_watchers_end_as_at_a_member_when_auth_is_enabled_or_rights_are_revoked() {
     let tier = Tier::start(&[""]);
     let channels = [tier.member.channel().await, tier.gateway.channel().await];
