@@ -5,7 +5,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A rate limit shared by all streams of one kind. Each stream may burst by about one message.
+/// Streams may make up for this much time. Otherwise each read from the disk, and each timer that fires late, would
+/// lower the rate.
+const CREDIT: Duration = Duration::from_millis(10);
+
+/// A rate limit shared by all streams of one kind. Each stream may burst by about one message, plus [`CREDIT`].
 #[derive(Debug)]
 pub(super) struct ByteRate {
     /// 0 means unlimited.
@@ -27,9 +31,9 @@ impl ByteRate {
         }
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / bytes_per_second;
         let mut free_at = self.free_at.lock();
-        let begin = free_at.filter(|free_at| *free_at > now).unwrap_or(now);
+        let begin = free_at.max(now.checked_sub(CREDIT)).unwrap_or(now);
         *free_at = Some(begin + Duration::from_nanos(nanos));
-        begin - now
+        begin.saturating_duration_since(now)
     }
 }
 
@@ -38,15 +42,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_share_the_rate_and_idle_time_earns_no_credit() {
+    fn streams_share_the_rate_and_idle_time_earns_little_credit() {
         let rate = ByteRate::new(1000);
         let now = Instant::now();
         assert_eq!(rate.take(500, now), Duration::ZERO);
-        assert_eq!(rate.take(500, now), Duration::from_millis(500));
-        assert_eq!(rate.take(500, now + Duration::from_millis(200)), Duration::from_millis(800));
+        assert_eq!(rate.take(500, now), Duration::from_millis(500) - CREDIT);
+        assert_eq!(rate.take(500, now + Duration::from_millis(200)), Duration::from_millis(800) - CREDIT);
         let later = now + Duration::from_secs(60);
         assert_eq!(rate.take(100, later), Duration::ZERO);
-        assert_eq!(rate.take(100, later), Duration::from_millis(100));
+        assert_eq!(rate.take(100, later), Duration::from_millis(100) - CREDIT);
         assert_eq!(ByteRate::new(0).take(1 << 40, now), Duration::ZERO);
+    }
+
+    #[test]
+    fn late_timers_do_not_lower_the_rate() {
+        let (rate, began) = (ByteRate::new(1_000_000), Instant::now());
+        let mut now = began;
+        for _ in 0..4000 {
+            let wait = rate.take(250, now);
+            now += if wait.is_zero() { wait } else { wait + Duration::from_millis(2) };
+        }
+        assert!((980..1010).contains(&(now - began).as_millis()), "{:?}", now - began);
     }
 }

@@ -15,6 +15,8 @@ use super::rate::ByteRate;
 
 /// Capacity of the channel between a stream's thread and its connection.
 const MESSAGES_MAX: usize = 1;
+/// The same for a transfer or a copy. Its connection keeps sending these while the thread reads from the disk.
+const BULK_MESSAGES_MAX: usize = 8;
 
 /// The stream has ended: the reader has either disconnected or already been told why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +77,8 @@ pub(super) fn spawn<T: Send + 'static>(
 impl<T: Send> Sink<T> {
     /// Returns both sides of a new stream.
     pub(super) fn new(serving: Serving) -> (Self, Messages<T>) {
-        let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
+        let is_bulk = matches!(serving.background, Some(Background::Transfer));
+        let (messages, receiver) = mpsc::channel(if is_bulk { BULK_MESSAGES_MAX } else { MESSAGES_MAX });
         let Serving { kind, permit, thread, stopping, rate, stall_max, .. } = serving;
         ::metrics::gauge!(metrics::STREAMS, "kind" => kind).increment(1.0);
         let runtime = Handle::current();
