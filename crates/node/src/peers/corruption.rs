@@ -35,6 +35,14 @@ pub(crate) struct Findings {
     pub(crate) disagree: Vec<MemberId>,
 }
 
+/// What another member says when it is asked for its hash.
+enum Answer {
+    Hash(StoreHash),
+    /// It hasn't reached the revision yet.
+    Behind,
+    None,
+}
+
 impl CorruptionCheck {
     /// Runs the check at startup, before clients are served. A member that disagrees with most of its peers must not
     /// serve.
@@ -93,18 +101,27 @@ impl CorruptionCheck {
             return Ok(None);
         }
         let log = self.consensus.event_log();
-        let own = match tokio::task::spawn_blocking(move || log.hash(None)).await? {
+        let revision = log.state().revision;
+        // All members hash at the same time, so that neither their times nor their timeouts add up.
+        let (own, answers) = tokio::join!(
+            tokio::task::spawn_blocking(move || log.hash(Some(revision))),
+            join_all(others.iter().map(|member| self.hash_of(member, revision))),
+        );
+        let own = match own? {
             Ok(own) => own,
             Err(HashError::Compacted(_) | HashError::Future(_)) => return Ok(None),
             Err(HashError::Storage(error)) => return Err(error.into()),
         };
         let mut findings = Findings::default();
-        // Query all members concurrently, so that the timeouts of unresponsive members don't add up.
-        let asked = others.iter().map(|member| self.hash_of(member, own.revision));
-        for (member, answer) in others.iter().zip(join_all(asked).await) {
+        let answers = others.iter().zip(answers).map(async |(member, answer)| match answer {
+            // It has had time to catch up since.
+            Answer::Behind => self.hash_of(member, revision).await,
+            answer => answer,
+        });
+        for (member, answer) in others.iter().zip(join_all(answers).await) {
             match answer {
-                Some(other) => findings.add(member.id, &own, &other),
-                None => tracing::debug!(member = format!("{:x}", member.id.0), "not compared"),
+                Answer::Hash(other) => findings.add(member.id, &own, &other),
+                Answer::Behind | Answer::None => tracing::debug!(member = format!("{:x}", member.id.0), "not compared"),
             }
         }
         tracing::info!(
@@ -122,7 +139,7 @@ impl CorruptionCheck {
         self.directory.members().into_iter().filter(|member| member.id != own).collect()
     }
 
-    async fn hash_of(&self, member: &Member, revision: Revision) -> Option<StoreHash> {
+    async fn hash_of(&self, member: &Member, revision: Revision) -> Answer {
         let cluster_id = self.directory.cluster_id();
         let mut answers = FuturesUnordered::new();
         for url in &member.peer_urls {
@@ -130,12 +147,13 @@ impl CorruptionCheck {
         }
         while let Some((url, fetched)) = answers.next().await {
             match fetched {
-                Ok(hash) => return Some(hash),
-                Err(HashFailed::Compacted(_) | HashFailed::NotReached(_)) => return None,
+                Ok(hash) => return Answer::Hash(hash),
+                Err(HashFailed::NotReached(_)) => return Answer::Behind,
+                Err(HashFailed::Compacted(_)) => return Answer::None,
                 Err(error) => tracing::warn!(url, %error, "could not fetch a member's hash"),
             }
         }
-        None
+        Answer::None
     }
 
     /// Raises a CORRUPT alarm for the members in the minority, as etcd does. If most members disagree with the leader,
