@@ -16,7 +16,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("dns", &[]),
     ("snapshot", &["api"]),
     ("model", &["api"]),
-    ("eventlog", &["api", "model"]),
+    ("eventlog", &["api", "text", "model"]),
     ("text", &[]),
     // Neither knows the other, or the replica.
     ("state", &["api", "model", "eventlog"]),
@@ -24,10 +24,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("plane", &["api", "model", "state"]),
     ("consensus", &["api", "text", "model", "eventlog", "state", "plane", "raft-log"]),
     ("fanout", &["api", "model"]),
-    ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
+    ("transport", &["api", "text", "tls", "model", "eventlog", "consensus"]),
     // These two know only the interface to the leader, so a change to raft doesn't compile them again.
-    ("gateway", &["api", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout"]),
-    ("archive", &["api", "tls", "model", "eventlog", "state", "plane"]),
+    ("gateway", &["api", "text", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout"]),
+    ("archive", &["api", "text", "tls", "model", "eventlog", "state", "plane"]),
     ("mirror", &["api", "tls", "snapshot", "model", "eventlog", "consensus"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.

@@ -18,6 +18,7 @@ use tailwater_model::{CellTable, Event, EventKind, KeyRange, Revision, StorageEr
 use tailwater_plane::CLOCK_STEP_MS;
 use tailwater_state::machine::{quotas_in, table_in};
 use tailwater_state::{StoredLease, StoredState};
+use tailwater_text::progress::{LOG_TARGET, Progress};
 
 pub use self::cells::CellArchives;
 pub use self::directory::Directory;
@@ -249,10 +250,19 @@ impl Archive {
             first_key.is_empty() || last_key >= range.start() && !range.ends_before(first_key)
         };
         let wanted = (0..base.parts.len()).filter(|index| is_wanted(&base.parts[*index]));
+        let parts_in_all = wanted.clone().count() as u64;
+        let mut parts_read = 0;
+        let mut progress = Progress::new(0, 0);
         let mut parts =
             stream::iter(wanted).map(async |index| (index, self.part(base, index).await)).buffered(READS_MAX);
         while let Some((index, part)) = parts.next().await {
             let part = part?;
+            parts_read += 1;
+            if progress.add(part.events.iter().map(|row| row.len() as u64).sum()) {
+                // All parts have about the same size.
+                progress.total = progress.done() / parts_read * parts_in_all;
+                tracing::info!(target: LOG_TARGET, %progress, "reading a base from the archive");
+            }
             for row in part.rows {
                 state.set_row(row);
             }

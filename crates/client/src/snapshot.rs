@@ -6,12 +6,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use futures_util::{Stream, TryStreamExt as _};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use tailwater_api::etcdserverpb::SnapshotResponse;
 use tonic::Status;
 
 /// Size of the checksum that follows the database.
 const TRAILER_BYTES: usize = 32;
+/// The file is synced after this many bytes. One large sync would delay the writes of a member on the same disk.
+const SYNC_BYTES: usize = 4 << 20;
 
 /// Why a snapshot could not be saved.
 #[derive(Debug, thiserror::Error)]
@@ -85,19 +87,25 @@ async fn write(
     unwritten: impl Fn(io::Error) -> SnapshotError,
 ) -> Result<String, SnapshotError> {
     let mut out = BufWriter::new(file);
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     let mut version = String::new();
     // Exclude the trailing bytes from the digest, because they are the checksum itself.
     let mut held = Vec::new();
+    let mut unsynced = 0;
     while let Some(piece) = pieces.try_next().await.map_err(|status| SnapshotError::Stream(Box::new(status)))? {
         version = piece.version;
         out.write_all(&piece.blob).map_err(&unwritten)?;
+        unsynced += piece.blob.len();
+        if unsynced >= SYNC_BYTES {
+            unsynced = 0;
+            out.get_ref().sync_data().map_err(&unwritten)?;
+        }
         held.extend_from_slice(&piece.blob);
         let database = held.len().saturating_sub(TRAILER_BYTES);
         digest.update(&held[..database]);
         held.drain(..database);
     }
-    if held != digest.finalize()[..] {
+    if held != digest.finish().as_ref() {
         return Err(SnapshotError::Checksum);
     }
     let file = out.into_inner().map_err(|error| unwritten(error.into_error()))?;

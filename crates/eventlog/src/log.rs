@@ -36,6 +36,7 @@ use crate::{Event, HistoryId, KeyIndex, KeyRange, LiveChunk, Position, Revision,
 
 mod backup;
 mod base;
+mod bulk;
 mod copy;
 mod deleted_files;
 mod deletes;

@@ -218,6 +218,19 @@ impl DataDir {
         Ok(filled)
     }
 
+    /// Removes the store that the `fill` of [`DataDir::found`] has begun. Only that function may call this.
+    ///
+    /// # Errors
+    /// Fails if a file can't be removed.
+    #[doc(hidden)]
+    pub fn discard_restore(path: &Path) -> std::io::Result<()> {
+        let state = path.join("state");
+        if state.exists() {
+            fs::remove_dir_all(state)?;
+        }
+        fs::remove_file(path.join(IDENTITY_STAGED))
+    }
+
     /// Creates the directory if necessary, and checks that a restore may use it.
     ///
     /// # Errors

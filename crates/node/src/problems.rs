@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tailwater_api::tail::Problem;
+use tailwater_text::progress::Progress;
 
 /// The current problems, at most one of each kind. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,12 @@ impl Problems {
     pub(crate) fn get(&self) -> Vec<Problem> {
         self.0.lock().values().cloned().collect()
     }
+}
+
+/// Describes a member that is copying the state of another.
+pub(crate) fn copying(progress: Progress) -> Problem {
+    let detail = "wait until it has caught up".into();
+    Problem { kind: "transfer".into(), summary: format!("copying the state: {progress}"), detail }
 }
 
 /// The kind of problem for an advertised URL that doesn't lead to its node. Everyone can see such URLs in `/status`, so

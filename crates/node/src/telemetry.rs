@@ -142,7 +142,10 @@ fn output(text: &str, rotation: Option<&Settings>) -> Result<Output, String> {
 /// Starts logging. Our crates log at the configured level, and libraries log only warnings and errors. Later calls have
 /// no effect.
 pub fn start_log(config: &LogConfig) {
-    let filter = Targets::new().with_default(Level::WARN).with_target("tailwater", config.level);
+    let mut filter = Targets::new().with_default(Level::WARN).with_target("tailwater", config.level);
+    if config.is_for_a_person() && config.level == Level::WARN {
+        filter = filter.with_target(tailwater_text::progress::LOG_TARGET, Level::INFO);
+    }
     let sinks = config.outputs.iter().cloned().map(|output| Sink::new(output, config.format)).collect();
     Registry::default().with(Lines(sinks).with_filter(filter)).try_init().ok();
 }

@@ -45,6 +45,7 @@
 //! This crate doesn't depend on where rows come from or where they go, and it opens no files or sockets.
 
 pub mod bolt;
+mod digest;
 mod reader;
 pub mod schema;
 mod shape;
@@ -55,6 +56,8 @@ mod tests;
 mod writer;
 
 pub use bolt::{Limits, ReadAt, ReadError, WriteError};
+#[doc(hidden)]
+pub use digest::Sha256;
 pub use reader::{Change, History, Leases, SnapshotError, SnapshotReader};
 pub use schema::{Auth, ConfState, Downgrade, Facts, Member, RowError, RowKey, RowRevision};
 pub use shape::Shape;

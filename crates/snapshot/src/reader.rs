@@ -1,13 +1,13 @@
 //! Reads key history, leases and other state from a snapshot or from the database in a data directory.
 
 use prost::Message;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use tailwater_api::cells::Table;
 use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_api::tenants::Quota;
 
-use crate::bolt::{BoltFile, Limits, ReadAt, ReadError, Rows};
+use crate::bolt::{BoltFile, Bucket, Limits, ReadAt, ReadError, Rows};
 use crate::schema::{Facts, FactsReader, RowError, RowKey, RowRevision, bucket};
 use crate::writer::TRAILER_BYTES;
 
@@ -84,20 +84,19 @@ impl<R: ReadAt> SnapshotReader<R> {
             return Err(SnapshotError::NoTrailer);
         }
         let database_bytes = self.bytes - TRAILER_BYTES;
-        let mut digest = Sha256::new();
+        let mut digest = Context::new(&SHA256);
         let mut piece = vec![0; 1 << 16];
         let mut at = 0;
         while at < database_bytes {
             let left = usize::try_from(database_bytes - at).unwrap_or(usize::MAX);
             let piece = &mut piece[..left.min(1 << 16)];
             self.bolt.source.read_exact_at(piece, at).map_err(ReadError::Source)?;
-            digest.update(&*piece);
+            digest.update(piece);
             at += piece.len() as u64;
         }
         let mut trailer = [0; 32];
         self.bolt.source.read_exact_at(&mut trailer, database_bytes).map_err(ReadError::Source)?;
-        let found: [u8; 32] = digest.finalize().into();
-        if found == trailer { Ok(()) } else { Err(SnapshotError::Checksum) }
+        if digest.finish().as_ref() == trailer { Ok(()) } else { Err(SnapshotError::Checksum) }
     }
 
     /// Reads everything except keys and leases.
@@ -132,8 +131,11 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// # Errors
     /// Fails with [`SnapshotError::Read`] if the database can't be read.
     pub fn history(&self) -> Result<History<'_, R>, SnapshotError> {
-        let bucket = self.bolt.bucket(bucket::KEY.as_bytes())?.ok_or(SnapshotError::NoBucket(bucket::KEY))?;
-        Ok(History { rows: self.bolt.rows(&bucket) })
+        Ok(History { rows: self.bolt.rows(&self.history_bucket()?) })
+    }
+
+    pub(crate) fn history_bucket(&self) -> Result<Bucket, SnapshotError> {
+        self.bolt.bucket(bucket::KEY.as_bytes())?.ok_or(SnapshotError::NoBucket(bucket::KEY))
     }
 
     /// Returns the source cluster's table of cells, if the snapshot includes one.

@@ -1,7 +1,8 @@
 //! Finds the last gap in a snapshot's history. etcd leaves gaps at and below the compacted revision, and where a restore
 //! has bumped the revision.
 
-use crate::{Change, Facts, ReadAt, RowRevision, SnapshotError, SnapshotReader};
+use crate::bolt::Rows;
+use crate::{Facts, ReadAt, RowKey, RowRevision, SnapshotError, SnapshotReader};
 
 /// The revisions that a history spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,23 +17,38 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Reads the whole history to find its last gap.
+    /// Reads the revisions of the whole history, but not its values, to find its last gap.
     ///
     /// # Errors
-    /// See [`History::next`](crate::History::next).
+    /// Fails if the database can't be read ([`SnapshotError::Read`]) or a revision is malformed ([`SnapshotError::Row`]).
     pub fn of<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<Self, SnapshotError> {
+        Self::measure(reader, facts).map(|(shape, _)| shape)
+    }
+
+    /// Like [`Shape::of`], but also returns the size of all puts, in bytes.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub fn measure<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<(Self, u64), SnapshotError> {
         let compacted = facts.compacted().unwrap_or(0).max(0);
         // Revision 1 never has a record, so its absence is not a gap.
         let mut last = RowRevision { main: 1, sub: 0 };
         let mut whole_above = 0;
-        let mut history = reader.history()?;
-        while let Some((at, change)) = history.next()? {
+        let mut put_bytes = 0;
+        let mut rows = Rows::without_values(reader.bolt(), reader.history_bucket()?);
+        while let Some(row) = rows.next()? {
+            let RowKey { revision: at, is_tombstone } = RowKey::decode(row.key)?;
             let is_next = at == RowRevision { main: last.main, sub: last.sub + 1 }
                 || at == RowRevision { main: last.main + 1, sub: 0 };
-            if change == Change::Bump {
+            if !is_tombstone && rows.value_bytes() == 0 {
+                // This row only raises the revision.
                 whole_above = at.main;
             } else if !is_next {
                 whole_above = if at.sub == 0 { at.main - 1 } else { at.main };
+            }
+            if !is_tombstone {
+                put_bytes += rows.value_bytes() as u64;
             }
             last = at;
         }
@@ -43,6 +59,6 @@ impl Shape {
         }
         // A watch may start at the compacted revision, so keep its record in the log if it exists.
         let fold_point = whole_above.max(compacted - 1).max(0);
-        Ok(Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point })
+        Ok((Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point }, put_bytes))
     }
 }

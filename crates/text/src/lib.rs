@@ -9,6 +9,8 @@ pub mod duration;
 pub mod list;
 #[doc(hidden)]
 pub mod prefix;
+#[doc(hidden)]
+pub mod progress;
 pub mod size;
 #[doc(hidden)]
 pub mod spelling;

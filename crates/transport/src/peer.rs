@@ -27,6 +27,7 @@ use tailwater_api::peer::Hello;
 use tailwater_consensus::{Consensus, LogHistory, PeerTransport};
 use tailwater_eventlog::{Staged, Staging};
 use tailwater_model::{Member, MemberId, Position};
+use tailwater_text::progress::Progress;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -233,6 +234,8 @@ pub(crate) struct Inner {
     twin: watch::Sender<Option<String>>,
     /// See [`Peers::append_bytes_received`].
     appended: Received,
+    /// See [`Peers::copy_progress`].
+    copied: Mutex<Option<Progress>>,
 }
 
 impl Peers {
@@ -253,6 +256,7 @@ impl Peers {
             election_timeout: OnceLock::new(),
             twin: watch::channel(None).0,
             appended: Received::default(),
+            copied: Mutex::default(),
         };
         Self { inner: Arc::new(inner), links: Arc::default() }
     }
@@ -351,7 +355,17 @@ impl Peers {
         position: Position,
         config: &CopyConfig,
     ) -> Result<Staged, CopyFailed> {
-        copy_counting(urls, staging, position, config, self.inner.appended.clone()).await
+        let Inner { appended, copied, .. } = &*self.inner;
+        let staged = copy_counting(urls, staging, position, config, appended.clone(), copied).await;
+        copied.lock().take();
+        staged
+    }
+
+    /// Returns how far [`Peers::copy_member_state`] has come, while it runs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copy_progress(&self) -> Option<Progress> {
+        self.inner.copied.lock().clone()
     }
 
     /// Records the URLs that a sender announced. They are needed if the sender is missing from the member list, or its

@@ -6,11 +6,14 @@
 //! finished. If the pause expires and merging resumes, the reader gets an error, never an incomplete backup.
 
 use std::ops::ControlFlow;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tailwater_text::progress::Progress;
 
 use super::copy::{CopyError, stored_point};
+use super::engine::Family;
 use super::{EventLog, LogState, MergeHold, StorageError, format, generations, merge};
 use crate::Event;
 
@@ -22,6 +25,8 @@ use sorted::{Merge, Sorted};
 const HOLD: Duration = Duration::from_secs(120);
 /// Number of bytes of row data to read at a time.
 const PIECE_BYTES: usize = 1 << 20;
+/// The number of pieces that are read ahead while a run is written.
+const PIECES_AHEAD_MAX: usize = 32;
 
 /// Resource limits for a backup.
 #[derive(Clone, Copy, Debug)]
@@ -73,19 +78,37 @@ impl EventLog {
             return Err(CopyError::Moved(point));
         }
         let mut sorted = Sorted::new(config, generations::parent_of(&self.home.config.path));
-        let mut after = None;
-        loop {
-            renew(&hold)?;
-            let rows = self.copy_base(point, after.as_ref(), PIECE_BYTES)?;
-            let Some(last) = rows.last() else { break };
-            let last = Event::from_row(last.clone()).map_err(unreadable)?;
-            after = Some(Bytes::copy_from_slice(last.key()));
-            for row in rows {
-                sorted.add(row)?;
-            }
-        }
-        sorted.finish();
+        self.sort_base(&hold, &mut sorted)?;
         Ok(Backup { log: self.clone(), hold, numbers, state, base: sorted })
+    }
+
+    /// Reads `base` on this thread. Another one sorts the rows, and waits for the disk.
+    fn sort_base(&self, hold: &MergeHold, sorted: &mut Sorted) -> Result<(), CopyError> {
+        let mut progress = Progress::new(0, self.current().engine.uncompressed_bytes(Family::Base).unwrap_or(0));
+        std::thread::scope(|scope| {
+            let (pieces, received) = sync_channel::<Vec<Bytes>>(PIECES_AHEAD_MAX);
+            let sorting = std::thread::Builder::new().spawn_scoped(scope, move || {
+                received.into_iter().flatten().try_for_each(|row| sorted.add(row)).map(|()| sorted.finish())
+            });
+            let sorting =
+                sorting.map_err(|error| StorageError::Engine(format!("failed to start a thread: {error}")))?;
+            let mut after = None;
+            loop {
+                renew(hold)?;
+                let rows = self.copy_base(hold.point(), after.as_ref(), PIECE_BYTES)?;
+                let Some(last) = rows.last() else { break };
+                let last = Event::from_row(last.clone()).map_err(unreadable)?;
+                after = Some(Bytes::copy_from_slice(last.key()));
+                if progress.add(rows.iter().map(|row| row.len() as u64).sum()) {
+                    tracing::info!(%progress, "sorting the keys for a backup");
+                }
+                if pieces.send(rows).is_err() {
+                    break;
+                }
+            }
+            drop(pieces);
+            Ok(sorting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+        })
     }
 
     /// Makes all running backups fail, so that merging into the base can continue. Returns their number.
@@ -141,8 +164,8 @@ impl BackupEvents<'_> {
         // The log is read last, so keep extending the pause for as long as it takes to read `base`.
         renew(&self.backup.hold)?;
         if let Some(base) = &mut self.base {
-            if let Some(row) = base.next()? {
-                return Ok(Some(Event::from_row(row).map_err(unreadable)?));
+            if let Some(event) = base.next()? {
+                return Ok(Some(event));
             }
             self.base = None;
         }

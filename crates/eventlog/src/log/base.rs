@@ -2,16 +2,20 @@
 //! value. Startup reads `heads` instead of `base`, so startup time depends on the number of keys, not on the size of
 //! their values.
 //!
-//! Invariant: `base` and `heads` have the same keys, and change in the same batch.
+//! Invariant: `base` and `heads` have the same keys, and change in the same batch. Only a resumed copy may leave a
+//! superseded version in `base` alone; see `staging.rs`.
 
 use rocksdb::WriteBatch;
 
 use super::engine::{Engine, Family};
-use super::{LogState, StorageError, format};
-use crate::{Event, KeyIndex};
+use super::{Generation, LogState, StorageError, format};
+use crate::{Event, KeyIndex, KeyRange};
 
 /// Approximate batch size for rebuilding the `heads` column family, in bytes.
 const BATCH_BYTES: usize = 4 << 20;
+/// A check uses at most this many threads, each for at least `KEYS_PER_THREAD_MIN` keys.
+const CHECK_THREADS_MAX: usize = 8;
+const KEYS_PER_THREAD_MIN: usize = 1000;
 
 /// Adds a put to the `base` and `heads` column families. `row` is the event's stored form.
 pub(super) fn put(engine: &Engine, batch: &mut WriteBatch, event: &Event, row: &[u8]) {
@@ -32,7 +36,7 @@ pub(super) fn clear(engine: &Engine, batch: &mut WriteBatch) -> Result<(), Stora
     Ok(())
 }
 
-fn clear_family(engine: &Engine, batch: &mut WriteBatch, family: Family) -> Result<(), StorageError> {
+pub(super) fn clear_family(engine: &Engine, batch: &mut WriteBatch, family: Family) -> Result<(), StorageError> {
     if let Some(last) = engine.last_key(family)? {
         batch.delete_range_cf(engine.family(family), &[][..], &last);
         batch.delete_cf(engine.family(family), &last);
@@ -60,9 +64,30 @@ pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> R
     Ok(())
 }
 
-/// Verifies every row in the `base` column family. A normal startup skips this.
-pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
-    let mut rows = engine.rows(Family::Base, &[], None);
+/// Verifies every row in the `base` column family, on several cores. A normal startup skips this.
+pub(super) fn check(log: &Generation) -> Result<(), StorageError> {
+    let tree = log.tree.lock().clone();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let keys_per_thread = tree.len().div_ceil(cores.min(CHECK_THREADS_MAX)).max(KEYS_PER_THREAD_MIN);
+    let starts: Vec<Vec<u8>> =
+        tree.range(&KeyRange::all()).step_by(keys_per_thread).skip(1).map(|(key, ..)| key.to_vec()).collect();
+    let check_part = |part: usize| {
+        let start = part.checked_sub(1).map_or(&[][..], |before| &starts[before]);
+        check_range(&log.engine, start, starts.get(part).map(Vec::as_slice))
+    };
+    std::thread::scope(|scope| {
+        let spawn = |part| (part, std::thread::Builder::new().spawn_scoped(scope, move || check_part(part)));
+        let others: Vec<_> = (1..=starts.len()).map(spawn).collect();
+        check_part(0)?;
+        others.into_iter().try_for_each(|(part, thread)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => check_part(part),
+        })
+    })
+}
+
+fn check_range(engine: &Engine, start: &[u8], end: Option<&[u8]>) -> Result<(), StorageError> {
+    let mut rows = engine.rows(Family::Base, start, end);
     while let Some((key, row)) = rows.row()? {
         format::copy_base_row(key, row)?;
         rows.step();

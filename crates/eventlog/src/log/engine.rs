@@ -16,8 +16,10 @@ use super::{EventLogConfig, StorageError, format};
 use crate::Revision;
 
 mod file_merges;
+mod ingestion;
 mod options;
 
+pub(super) use ingestion::write_table;
 pub(super) use options::prioritize_background;
 use options::{LEVEL_BYTES_MAX, database_options, family_options, unused_options};
 
@@ -40,7 +42,7 @@ pub(super) enum Family {
 impl Family {
     const ALL: [Self; 4] = [Self::Log, Self::Base, Self::Heads, Self::State];
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
             Self::Base => "base",

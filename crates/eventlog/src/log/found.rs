@@ -14,16 +14,16 @@ use rocksdb::WriteBatch;
 use tailwater_api::mvccpb;
 use tailwater_model::DeleteSummary;
 
+use super::bulk::Loader;
 use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
 use super::{EventLogConfig, Generation, Installed, LogState, StorageError, base, deletes, files, format};
 use crate::{Envelope, Event, EventKind, KeyIndex, LeaseId, Position, Revision, Term};
 
-/// Approximate size of a write batch.
-const BATCH_BYTES: usize = 4 << 20;
-/// Memtable size that triggers a flush during a restore.
-const MEMTABLE_BYTES: usize = 64 << 20;
+/// Bounds the memory of a restore; see `bulk.rs`. A snapshot's keys come in any order, so larger runs leave fewer files
+/// to merge.
+const MEMTABLE_BYTES: usize = 256 << 20;
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// The applied position of a restored store. Also used as its term.
 const POSITION: u64 = 1;
@@ -58,7 +58,7 @@ pub struct Founder {
     fold_point: Revision,
     last: (Revision, u32),
     index: KeyIndex,
-    batch: WriteBatch,
+    loader: Loader<()>,
     /// The events of the newest revision among those passed to `overlay`, by sub-revision.
     newest: BTreeMap<u32, Event>,
     /// The initial delete summary. Without one, a restored store assumes at its first startup that revisions are
@@ -90,9 +90,9 @@ impl Founder {
         let engine = Engine::open(&config)?;
         let last = (Revision(0), 0);
         let index = KeyIndex::default();
-        let batch = WriteBatch::default();
+        let loader = Loader::new(&config)?;
         let newest = BTreeMap::new();
-        Ok(Self { engine, config, fold_point, last, index, batch, newest, deletes: None })
+        Ok(Self { engine, config, fold_point, last, index, loader, newest, deletes: None })
     }
 
     /// Records that the store starts above every revision that clients have seen, so none is reused.
@@ -116,7 +116,7 @@ impl Founder {
             lease: put.lease,
             prev: self.prev(put.key, revision),
         };
-        self.add(&Event::put(envelope, put.key, put.value))
+        self.add(Event::put(envelope, put.key, put.value))
     }
 
     /// Adds a delete.
@@ -124,7 +124,7 @@ impl Founder {
     /// # Errors
     /// Same as for [`Founder::put`].
     pub fn delete(&mut self, revision: Revision, sub: u32, key: &[u8]) -> Result<(), StorageError> {
-        self.add(&Event::delete(revision, sub, key, self.prev(key, revision)))
+        self.add(Event::delete(revision, sub, key, self.prev(key, revision)))
     }
 
     /// Adds an event in the form delivered by an etcd watch.
@@ -153,7 +153,8 @@ impl Founder {
         if event.revision() >= newest {
             self.newest.insert(event.sub(), event.clone());
         }
-        self.merge(event);
+        // The event may share a buffer with many others that aren't restored.
+        self.loader.add_base(event.clone().detached());
         self.write_if_full()
     }
 
@@ -171,8 +172,8 @@ impl Founder {
             std::mem::take(&mut self.newest).into_values().filter(|it| it.revision() == revision).collect();
         self.fold_point = Revision(revision.0 - i64::from(!last.is_empty()));
         for (sub, event) in (0..).zip(last) {
-            base::delete(&self.engine, &mut self.batch, event.key());
-            self.add(&match event.kind() {
+            self.loader.add_base(Event::delete(revision, sub, event.key(), None));
+            self.add(match event.kind() {
                 EventKind::Put => {
                     Event::put(Envelope { sub, prev: None, ..event.envelope() }, event.key(), event.value())
                 }
@@ -214,30 +215,32 @@ impl Founder {
         numbers: LogState,
         state: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<(Generation, KeyIndex), StorageError> {
+        self.loader.flush(&self.engine, ())?;
+        let mut batch = WriteBatch::default();
         for (key, value) in state {
             let key = format::state_key(key);
             let value = format::sealed(&key, value.clone());
-            self.batch.put_cf(self.engine.family(Family::State), &key, value);
+            batch.put_cf(self.engine.family(Family::State), &key, value);
         }
         for (key, value) in [
             (format::NUMBERS_KEY, format::encode_numbers(&numbers)),
             (format::MERGE_POINT_KEY, format::encode_revision(self.fold_point)),
         ] {
-            self.batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
+            batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
         }
         if let Some(mut summary) = self.deletes.take() {
             summary.raise_floor(numbers.compacted);
             let row = deletes::row(&deletes::stored(&summary, &numbers));
-            self.batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, row);
+            batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, row);
         }
-        self.write()?;
-        let Self { engine, config, index, .. } = self;
-        drop(index);
+        let Self { engine, config, index, loader, .. } = self;
+        drop((index, loader));
+        engine.write(batch)?;
         engine.flush()?;
         files::write_flushed(&config.path, &numbers)?;
         drop(engine);
         let (generation, index) = open_generation(&config)?;
-        base::check(&generation.engine)?;
+        base::check(&generation)?;
         assert_eq!(generation.state(), numbers, "what was written is found");
         Ok((generation, index))
     }
@@ -250,7 +253,7 @@ impl Founder {
         prev.map(|prev| (prev.mod_revision, prev.sub))
     }
 
-    fn add(&mut self, event: &Event) -> Result<(), StorageError> {
+    fn add(&mut self, event: Event) -> Result<(), StorageError> {
         let place = (event.revision(), event.sub());
         let wrong = |what: &str| {
             let place = format::place_of_log(place.0, place.1);
@@ -266,32 +269,16 @@ impl Founder {
             if !format::follows(before, place, &row) {
                 return wrong("follows a gap in the log");
             }
-            self.batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), row);
+            self.loader.add_log(place, row.into());
         } else {
-            self.merge(event);
+            self.loader.add_base(event.clone());
         }
-        self.index.insert(event);
+        self.index.insert(&event);
         self.last = place;
         self.write_if_full()
     }
 
-    fn merge(&mut self, event: &Event) {
-        match event.kind() {
-            EventKind::Put => base::put(&self.engine, &mut self.batch, event, &event.to_row()),
-            EventKind::Delete => base::delete(&self.engine, &mut self.batch, event.key()),
-        }
-    }
-
     fn write_if_full(&mut self) -> Result<(), StorageError> {
-        if self.batch.size_in_bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
-    }
-
-    fn write(&mut self) -> Result<(), StorageError> {
-        self.engine.write(std::mem::take(&mut self.batch))?;
-        let unflushed = self.engine.memtable_bytes();
-        if usize::try_from(unflushed).unwrap_or(usize::MAX) >= MEMTABLE_BYTES {
-            self.engine.flush()?;
-        }
-        Ok(())
+        if self.loader.is_full() { self.loader.end_run(&self.engine, ()).map(drop) } else { Ok(()) }
     }
 }

@@ -1,7 +1,10 @@
 //! Assembles a copy of another member's state in the next generation, and switches to it.
 //!
-//! The copy's progress is stored in the copy itself, in the same batch as the rows that it covers. After a crash, the
-//! copy resumes from the data that reached the disk, and the stored progress never claims more than that.
+//! The copy's progress is stored in the copy itself, once the table files with those rows are durable. After a crash, the
+//! copy resumes from there, and the stored progress never claims more than what is on disk.
+//!
+//! It may claim less. The further rows are then copied again, unless the next source has removed them as superseded.
+//! They are harmless in that case too, because the stored progress already names their source's compacted revision.
 //!
 //! Invariants: base rows are at or below the merge point; log rows have no gaps from the merge point on; all records up
 //! to `complete` are fully copied.
@@ -12,12 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use rocksdb::WriteBatch;
 
+use super::bulk::Loader;
 use super::copy::{CopyPoint, StateRow};
 use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
 use super::{EventLog, EventLogConfig, Generation, Installed, LogState, StorageError, base, files, format};
-use crate::{Event, KeyIndex, Revision, RowError};
+use crate::{Event, EventKind, KeyIndex, Revision, RowError};
 
 /// The next step of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,14 +63,18 @@ pub(super) struct Progress {
     pub(super) complete: Revision,
 }
 
-/// A copy in progress. Each [`EventLog`] has at most one. Added rows are flushed to disk after every
-/// [`EventLogConfig::memtable_bytes`] bytes, and the next [`EventLog::staging`] resumes from the last flush.
+/// A copy in progress. Each [`EventLog`] has at most one. Up to twice [`EventLogConfig::memtable_bytes`] of the added
+/// rows are only in memory, and the next [`EventLog::staging`] resumes after the others.
 pub struct Staging {
+    loader: Loader<Progress>,
     engine: Engine,
     /// The configuration for the staging directory.
     config: EventLogConfig,
     number: u64,
+    /// Includes the rows that aren't durable yet.
     progress: Progress,
+    /// About the size of all rows so far.
+    bytes: u64,
     /// The counters that go with the most recently added rows of the state machine's state.
     state: Option<LogState>,
     claim: Claim,
@@ -106,7 +114,9 @@ impl EventLog {
                 open_staging(&config)?
             }
         };
-        Ok(Staging { engine, config, number, progress, state: None, claim })
+        let loader = Loader::new(&config)?;
+        let bytes = [Family::Base, Family::Log].into_iter().filter_map(|it| engine.uncompressed_bytes(it)).sum();
+        Ok(Staging { loader, engine, config, number, progress, bytes, state: None, claim })
     }
 
     /// Removes an interrupted copy that the member no longer needs.
@@ -196,14 +206,16 @@ impl Staging {
     /// # Errors
     /// Fails if a storage error occurs.
     pub fn begin(&mut self, point: CopyPoint) -> Result<CopyStep, StorageError> {
+        self.loader.flush(&self.engine, self.progress.clone())?;
         if !self.next_step().goes_on_at(self.point(), point) {
             self.start_over(point)?;
         }
         if !self.progress.base_done {
             // This source may have removed more superseded versions from its base than the previous one, so use its
-            // compacted revision. That revision is persisted with the first rows from this source.
+            // compacted revision. That revision must be durable before any row from this source.
             self.progress.point.compacted = point.compacted;
         }
+        self.store_progress(&self.progress)?;
         Ok(self.next_step())
     }
 
@@ -232,20 +244,31 @@ impl Staging {
         self.progress.complete
     }
 
+    /// Returns about how many bytes of rows the copy has, including those of earlier attempts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Adds base rows, in key order. Set `is_end` on the last call.
     ///
     /// # Errors
     /// Fails if a storage error occurs, or if a row is corrupt or out of place. The error identifies the row, and
     /// nothing is added.
     pub fn add_base(&mut self, rows: &[Bytes], is_end: bool) -> Result<(), StorageError> {
-        let mut progress = self.progress.clone();
-        let mut batch = WriteBatch::default();
+        let progress = &self.progress;
+        let mut events: Vec<Event> = Vec::with_capacity(rows.len());
         for row in rows {
-            let event = Event::from_row(row.clone())
-                .map_err(|source| row_error(format!("base row copied after key {}", shown(&progress)), source))?;
+            let last = events.last().map(Event::key).or(progress.base_last.as_deref());
+            let event = Event::from_row(row.clone()).map_err(|source| {
+                row_error(format!("base row copied after key {}", last.unwrap_or_default().escape_ascii()), source)
+            })?;
             let place = || format!("base row copied for key {}", event.key().escape_ascii());
-            format::read_base_row(event.key(), row.clone())?;
-            if progress.base_done || progress.base_last.as_ref().is_some_and(|last| last.as_ref() >= event.key()) {
+            if event.kind() != EventKind::Put {
+                return Err(row_error(place(), RowError::Malformed("expected a put, but found a delete")));
+            }
+            if progress.base_done || last.is_some_and(|last| last >= event.key()) {
                 return Err(row_error(place(), RowError::Malformed("out of order")));
             }
             if event.revision() > progress.point.fold_point {
@@ -254,11 +277,16 @@ impl Staging {
                     RowError::Malformed("its revision is newer than the compacted data being copied"),
                 ));
             }
-            base::put(&self.engine, &mut batch, &event, row);
-            progress.base_last = Some(Bytes::copy_from_slice(event.key()));
+            events.push(event);
         }
-        progress.base_done |= is_end;
-        self.write(batch, progress)
+        if let Some(last) = events.last() {
+            self.progress.base_last = Some(Bytes::copy_from_slice(last.key()));
+        }
+        self.progress.base_done |= is_end;
+        for event in events {
+            self.loader.add_base(event);
+        }
+        self.note_added(rows)
     }
 
     /// Adds log rows, in order. `rows` and `complete` come from [`EventLog::copy_log`].
@@ -272,7 +300,7 @@ impl Staging {
                 "received the event history before all keys had been copied".into(),
             ));
         };
-        let mut batch = WriteBatch::default();
+        let mut places = Vec::with_capacity(rows.len());
         let mut last = after;
         for row in rows {
             let event = Event::from_row(row.clone()).map_err(|source| {
@@ -283,14 +311,17 @@ impl Staging {
                 let place = format!("copied {}", format::place_of_log(place.0, place.1));
                 return Err(row_error(place, RowError::Malformed("out of order")));
             }
-            batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), row);
+            places.push(place);
             last = place;
         }
-        let mut progress = Progress { complete: self.progress.complete.max(complete), ..self.progress.clone() };
+        self.progress.complete = self.progress.complete.max(complete);
         if last != after {
-            progress.log_last = Some(last);
+            self.progress.log_last = Some(last);
         }
-        self.write(batch, progress)
+        for (place, row) in places.into_iter().zip(rows) {
+            self.loader.add_log(place, row.clone());
+        }
+        self.note_added(rows)
     }
 
     /// Prepares to receive the state machine's own state as of `state`. Discards any state rows added earlier.
@@ -310,7 +341,7 @@ impl Staging {
         let end = [format::STATE_PREFIX[0] + 1];
         batch.delete_range_cf(self.engine.family(Family::State), format::STATE_PREFIX, &end);
         self.state = Some(state);
-        self.write(batch, self.progress.clone())
+        self.write_state(batch)
     }
 
     /// Adds rows of the state machine's own state.
@@ -328,7 +359,7 @@ impl Staging {
             format::unsealed(key, value.clone())?;
             batch.put_cf(self.engine.family(Family::State), key, value);
         }
-        self.write(batch, self.progress.clone())
+        self.write_state(batch)
     }
 
     /// Adds the source's delete summary ([`EventLog::copy_deletes`]).
@@ -339,7 +370,7 @@ impl Staging {
     pub fn add_deletes(&mut self, stored: &tailwater_api::tail::StoredDeletes) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, super::deletes::row(stored));
-        self.write(batch, self.progress.clone())
+        self.write_state(batch)
     }
 
     /// Finishes the copy at the revision of the most recently added state. Drops all later events, makes everything
@@ -356,7 +387,10 @@ impl Staging {
                 "the copy is incomplete: it has records up to revision {complete}, but its state is {state:?}"
             )));
         };
-        let Self { engine, config, number, progress, claim, .. } = self;
+        // Keep this order: the engine must be closed before the claim is released.
+        let Self { claim, engine, mut loader, config, number, progress, .. } = self;
+        loader.flush(&engine, progress.clone())?;
+        drop(loader);
         // The source's `complete` revision may be one that has no record, so it doesn't prove that the newest record
         // has arrived. Check that separately.
         let copied = progress.log_last.map_or(progress.point.fold_point.max(Revision(1)), |last| last.0);
@@ -380,7 +414,7 @@ impl Staging {
         engine.flush()?;
         files::write_flushed(&config.path, &state)?;
         drop(engine);
-        let opened = open_generation(&config).and_then(|opened| base::check(&opened.0.engine).map(|()| opened));
+        let opened = open_generation(&config).and_then(|opened| base::check(&opened.0).map(|()| opened));
         let (generation, index) = opened.inspect_err(|_| {
             // Resuming a copy that can't be opened would only fail again.
             if let Err(error) = remove(&config) {
@@ -394,20 +428,38 @@ impl Staging {
     /// Discards everything copied so far.
     fn start_over(&mut self, point: CopyPoint) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
-        let start = format::log_key(Revision(0), 0);
-        let end = format::log_key(Revision(i64::MAX), u32::MAX);
-        batch.delete_range_cf(self.engine.family(Family::Log), start, end);
+        base::clear_family(&self.engine, &mut batch, Family::Log)?;
         let state = self.engine.family(Family::State);
         batch.delete_range_cf(state, &[][..], &[format::STATE_PREFIX[0] + 1][..]);
         base::clear(&self.engine, &mut batch)?;
         self.state = None;
-        self.write(batch, Progress { point, ..Progress::default() })
+        self.bytes = 0;
+        self.progress = Progress { point, ..Progress::default() };
+        put_number(&self.engine, &mut batch, format::STAGING_KEY, format::encode_progress(&self.progress));
+        self.engine.write(batch)
     }
 
-    fn write(&mut self, mut batch: WriteBatch, progress: Progress) -> Result<(), StorageError> {
-        put_number(&self.engine, &mut batch, format::STAGING_KEY, format::encode_progress(&progress));
+    /// Counts rows that the loader has got, and ends its run if that is full.
+    fn note_added(&mut self, rows: &[Bytes]) -> Result<(), StorageError> {
+        self.bytes += rows.iter().map(|row| row.len() as u64).sum::<u64>();
+        if self.loader.is_full()
+            && let Some(durable) = self.loader.end_run(&self.engine, self.progress.clone())?
+        {
+            self.store_progress(&durable)?;
+        }
+        Ok(())
+    }
+
+    /// Durably stores `progress`. Its rows must be durable already.
+    fn store_progress(&self, progress: &Progress) -> Result<(), StorageError> {
+        let mut batch = WriteBatch::default();
+        put_number(&self.engine, &mut batch, format::STAGING_KEY, format::encode_progress(progress));
         self.engine.write(batch)?;
-        self.progress = progress;
+        self.engine.flush()
+    }
+
+    fn write_state(&self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.engine.write(batch)?;
         let unflushed = self.engine.memtable_bytes();
         if usize::try_from(unflushed).unwrap_or(usize::MAX) >= self.config.memtable_bytes {
             self.engine.flush()?;
@@ -449,8 +501,4 @@ fn put_number(engine: &Engine, batch: &mut WriteBatch, key: &[u8], value: Vec<u8
 
 fn row_error(place: String, source: RowError) -> StorageError {
     StorageError::Row { place, source }
-}
-
-fn shown(progress: &Progress) -> String {
-    progress.base_last.as_deref().unwrap_or_default().escape_ascii().to_string()
 }

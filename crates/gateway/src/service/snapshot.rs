@@ -16,6 +16,7 @@ use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
 use tailwater_model::{Background, CellTable, EventKind};
 use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
+use tailwater_text::progress::Progress;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -44,7 +45,7 @@ pub const WITHOUT_CELL: &str = "tailwater-without-cell";
 /// Snapshot bytes per message, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
 /// Maximum number of messages queued between the thread and the client's connection.
-const PIECES_MAX: usize = 4;
+const PIECES_MAX: usize = 32;
 /// Maximum number of concurrent snapshots.
 const SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is aborted if its client reads nothing for this long.
@@ -152,7 +153,8 @@ impl SnapshotThread {
     }
 
     fn send(&self, planned: &Planned<impl Rows>) -> Result<u64, Ended> {
-        let sink = Pieces { thread: self, buffer: BytesMut::new(), left: planned.plan.database_bytes() };
+        let left = planned.plan.database_bytes();
+        let sink = Pieces { thread: self, buffer: BytesMut::new(), left, progress: Progress::new(0, left) };
         let mut sink = planned.write(sink)?;
         sink.send().map_err(|_| Ended::Gone)?;
         Ok(planned.plan.snapshot_bytes())
@@ -284,6 +286,7 @@ struct Pieces<'a> {
     buffer: BytesMut,
     /// Number of database bytes not yet sent.
     left: u64,
+    progress: Progress,
 }
 
 impl Pieces<'_> {
@@ -293,6 +296,9 @@ impl Pieces<'_> {
         }
         let blob = self.buffer.split().freeze();
         self.left = self.left.saturating_sub(blob.len() as u64);
+        if self.progress.add(blob.len() as u64) {
+            tracing::info!(progress = %self.progress, "still sending database snapshot to client");
+        }
         let piece = pb::SnapshotResponse {
             header: None,
             remaining_bytes: self.left,
@@ -309,6 +315,7 @@ impl Write for Pieces<'_> {
         let end = PIECE_BYTES.min(usize::try_from(self.left).unwrap_or(PIECE_BYTES));
         let room = end.saturating_sub(self.buffer.len());
         let taken = if self.left == 0 { bytes.len() } else { bytes.len().min(room) };
+        self.buffer.reserve(room);
         self.buffer.extend_from_slice(&bytes[..taken]);
         if self.left > 0 && self.buffer.len() == end {
             self.send()?;

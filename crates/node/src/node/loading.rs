@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tailwater_fanout::Fanout;
+use tailwater_text::progress::Progress;
 use tailwater_text::size::binary;
 use tailwater_transport::{RemoteSource, fetch_report};
 
@@ -33,6 +34,7 @@ pub(super) async fn report(
     let mut told = Instant::now();
     let mut warned = None::<Instant>;
     let mut keys = None;
+    let mut progress = Progress::new(0, 0);
     let mut changes = fanout.changes();
     loop {
         tokio::select! {
@@ -47,12 +49,16 @@ pub(super) async fn report(
         let total = keys.flatten();
         let (rows, bytes) = remote.transferred();
         let percent = total.map(|total| (rows * 100 / total).min(100));
-        let share = percent.map(|percent| format!(", {percent}% of the keys")).unwrap_or_default();
-        let progress = format!("copying the state: {} so far{share}", binary(bytes));
-        problems.set("transfer", &progress, is_loading.then(String::new));
+        if !is_loading || bytes < progress.done() {
+            progress = Progress::new(bytes, 0);
+        }
+        progress.add(bytes - progress.done());
+        progress.total = total.map_or(0, |total| total.saturating_mul(bytes / rows.max(1)));
+        let share = percent.map(|percent| format!("{percent}% of the keys, ")).unwrap_or_default();
+        problems.set("transfer", &format!("copying the state: {share}{progress}"), is_loading.then(String::new));
         if is_loading && told.elapsed() >= TELL_INTERVAL {
             told = Instant::now();
-            tracing::info!(rows, bytes, percent, "transferring the state from an upstream");
+            tracing::info!(rows, bytes, percent, %progress, "transferring the state from an upstream");
         }
         let needed = resident_bytes().saturating_add(total.map_or(0, |total| still_needed(rows, bytes, total, limit)));
         let about = if is_loading && total.is_none() { "more than" } else { "about" };

@@ -28,7 +28,7 @@ use crate::peers::member_plane::MemberPlane;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::snapshots;
-use crate::problems::Problems;
+use crate::problems::{Problems, copying};
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
@@ -239,7 +239,7 @@ impl PeerSide {
             first_peer_urls: self.first_peer_urls.clone(),
             consensus: consensus.clone(),
             mirror: mirror.clone(),
-            directory: self.peers.directory().clone(),
+            peers: self.peers.clone(),
             source: self.source.clone(),
             fanout: self.fanout.clone(),
             rejected: self.rejected.clone(),
@@ -320,7 +320,7 @@ struct Describer {
     first_peer_urls: Vec<String>,
     consensus: Consensus,
     mirror: Mirror,
-    directory: Arc<Directory>,
+    peers: Peers,
     source: Arc<OnceLock<LocalSource>>,
     fanout: Arc<OnceLock<Fanout>>,
     rejected: Known,
@@ -341,7 +341,7 @@ impl Describer {
             core_age: freshness.age.unwrap_or(NodeReport::UNKNOWN_AGE),
             ready: source.is_some() && !is_stuck,
             closed_links: self.closed_links.get(),
-            problems: self.problems.get(),
+            problems: self.problems.get().into_iter().chain(self.peers.copy_progress().map(copying)).collect(),
             format_level: status.format_level,
             mirror: self.mirror.describe(),
             load: node_load(self.fanout.get()),
@@ -351,7 +351,7 @@ impl Describer {
         ClusterReport {
             node,
             readers: Vec::new(),
-            members: self.directory.members(),
+            members: self.peers.directory().members(),
             leader,
             term: status.term,
             turned_away: self.rejected.nodes(),

@@ -104,7 +104,9 @@ fn of_snapshot(
     scope: &Scope,
     only_creates: bool,
 ) -> anyhow::Result<(Earlier, Origin)> {
-    let (reader, name) = super::snapshot::open(path, false)?;
+    let file = super::snapshot::SnapshotFile::open(path, false)?;
+    file.check()?;
+    let (name, reader) = (file.name(), file.reader);
     let mut incomplete = None;
     if let Some(mut table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
         if let Some(held) = held_copy(&table).cloned() {

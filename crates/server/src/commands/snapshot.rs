@@ -8,12 +8,13 @@ use tailwater_node::telemetry::{self, LogConfig};
 use crate::commands::snapshot::flags::SnapshotCommand;
 
 mod export;
+mod file;
 pub(crate) mod flags;
 mod restore;
 mod save;
 mod status;
 
-pub(super) use self::restore::open;
+pub(super) use self::file::SnapshotFile;
 
 /// The TTL that our snapshots record for a lease whose real TTL is unknown.
 pub(super) const UNKNOWN_TTL: i64 = 1;

@@ -8,6 +8,7 @@ mod alone;
 mod archive;
 mod cells;
 mod checks;
+mod chores;
 mod cluster;
 mod data_dir;
 mod dev;

@@ -40,7 +40,7 @@ impl PageSet {
 }
 
 impl<R: ReadAt> BoltFile<R> {
-    /// Reads the whole file and detects the same problems as bbolt's own check: keys out of order, pages that are
+    /// Reads all keys and detects the same problems as bbolt's own check: keys out of order, pages that are
     /// referenced twice and, if there is a freelist, pages that are neither used nor free. Uses one bit of memory per
     /// page.
     ///

@@ -43,9 +43,18 @@ pub struct Rows<'f, R> {
     path: Vec<Node>,
     /// The last key returned. Keys must increase across the whole bucket.
     key: Vec<u8>,
-    value: Vec<u8>,
+    value: Value,
     /// The visited pages and their overflow counts, if tracking is enabled.
     entered: Option<Vec<(PageId, u32)>>,
+}
+
+/// The value of the last row.
+#[derive(Debug, Default)]
+struct Value {
+    /// If set, only the values of nested buckets are read, and all others seem empty.
+    is_skipped: bool,
+    length: usize,
+    bytes: Vec<u8>,
 }
 
 /// A page on the cursor's path.
@@ -73,13 +82,23 @@ impl<'f, R: ReadAt> Rows<'f, R> {
     pub(crate) fn new(file: &'f BoltFile<R>, bucket: Bucket) -> Self {
         let path = Vec::new();
         let key = Vec::new();
-        let value = Vec::new();
+        let value = Value::default();
         Self { file, unopened: Some(bucket), path, key, value, entered: None }
     }
 
-    /// Like [`BoltFile::rows`], but also records the visited pages.
+    /// Like [`BoltFile::rows`], but reads only the values of nested buckets.
+    pub(crate) fn without_values(file: &'f BoltFile<R>, bucket: Bucket) -> Self {
+        Self { value: Value { is_skipped: true, ..Value::default() }, ..Self::new(file, bucket) }
+    }
+
+    /// Like [`Rows::without_values`], but also records the visited pages.
     pub(super) fn tracked(file: &'f BoltFile<R>, bucket: Bucket) -> Self {
-        Self { entered: Some(Vec::new()), ..Self::new(file, bucket) }
+        Self { entered: Some(Vec::new()), ..Self::without_values(file, bucket) }
+    }
+
+    /// Returns the length of the last row's value, even if that wasn't read.
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.value.length
     }
 
     /// Returns the next row, or `None` at the end or after an error.
@@ -90,7 +109,7 @@ impl<'f, R: ReadAt> Rows<'f, R> {
     #[expect(clippy::should_implement_trait, reason = "a row borrows from the walk, which an iterator's item can't")]
     pub fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
         match self.advance() {
-            Ok(Some(is_bucket)) => Ok(Some(Row { key: &self.key, value: &self.value, is_bucket })),
+            Ok(Some(is_bucket)) => Ok(Some(Row { key: &self.key, value: &self.value.bytes, is_bucket })),
             Ok(None) => Ok(None),
             Err(error) => {
                 self.path.clear();
@@ -154,7 +173,8 @@ impl<'f, R: ReadAt> Rows<'f, R> {
                 }
                 let page_bytes = u64::from(self.file.meta.page_bytes);
                 let bytes = (u64::from(header.overflow) + 1) * page_bytes;
-                let held = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.file.limits.page_buffer_bytes_max);
+                let wanted = if self.value.is_skipped { page_bytes } else { bytes };
+                let held = usize::try_from(wanted).unwrap_or(usize::MAX).min(self.file.limits.page_buffer_bytes_max);
                 let mut buffer = vec![0; held];
                 self.file.source.read_exact_at(&mut buffer, id.0 * page_bytes)?;
                 (header, Some(id.0 * page_bytes), bytes, buffer)
@@ -207,7 +227,7 @@ impl Node {
         &mut self,
         file: &BoltFile<impl ReadAt>,
         key: &mut Vec<u8>,
-        value: &mut Vec<u8>,
+        value: &mut Value,
     ) -> Result<bool, ReadError> {
         let element = LeafElement::decode(&self.element(file, self.index)?);
         let key_at = self.data_at(self.index, element.offset, element.key_bytes)?;
@@ -220,7 +240,7 @@ impl Node {
             let limit = file.limits.value_bytes_max;
             return Err(ReadError::ValueTooLong { page: self.id, bytes: value_bytes, limit });
         }
-        let mut found = std::mem::take(value);
+        let mut found = std::mem::take(&mut value.bytes);
         self.read_into(file, key_at, element.key_bytes as usize, &mut found)?;
         // Before the first row, `key` is empty, so it sorts before every valid key.
         if found.as_slice() <= key.as_slice() {
@@ -228,11 +248,14 @@ impl Node {
         }
         self.check_span(&found)?;
         std::mem::swap(key, &mut found);
-        *value = found;
-        self.read_into(file, value_at, value_bytes, value)?;
+        value.bytes = found;
+        value.length = value_bytes;
+        let is_bucket = element.flags & BUCKET_FLAG != 0;
+        let wanted = if value.is_skipped && !is_bucket { 0 } else { value_bytes };
+        self.read_into(file, value_at, wanted, &mut value.bytes)?;
         self.data_end = value_at + u64::from(element.value_bytes);
         self.index += 1;
-        Ok(element.flags & BUCKET_FLAG != 0)
+        Ok(is_bucket)
     }
 
     /// Reads the child and key of the branch element at `index`, and advances.

@@ -15,13 +15,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use sha2::{Digest, Sha256};
-
 use super::page::{
     BUCKET_BYTES, BUCKET_FLAG, BranchElement, ELEMENT_BYTES, HEADER_BYTES, Header, Kind, LeafElement, Meta, PAGE_BYTES,
     PageId,
 };
 use super::tree::{Entry, Finished, Leaf, Pages, Tree, Value, WriteError};
+use crate::Sha256;
 
 /// Number of pages at the start of the file: two meta pages and the freelist.
 const FRONT_PAGES: u64 = 3;
@@ -98,7 +97,7 @@ impl<W: Write> BoltWriter<W> {
     /// # Errors
     /// Fails with [`WriteError::Sink`] if writing to the sink fails.
     pub fn new(sink: W, plan: BoltPlan) -> Result<Self, WriteError> {
-        let mut pages = WrittenPages { sink, plan, next: FRONT_PAGES, digest: Sha256::new(), page: Vec::new() };
+        let mut pages = WrittenPages { sink, plan, next: FRONT_PAGES, digest: Sha256::default(), page: Vec::new() };
         pages.front()?;
         Ok(Self { file: FileBuilder::default(), pages })
     }
@@ -137,7 +136,7 @@ impl<W: Write> BoltWriter<W> {
         if (BoltPlan { root, pages: next }) != plan {
             return Err(WriteError::NotAsPlanned { planned: plan.pages, written: next });
         }
-        Ok((sink, digest.finalize().into()))
+        Ok((sink, digest.finish()))
     }
 }
 

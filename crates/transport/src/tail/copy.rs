@@ -3,10 +3,12 @@
 use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_client::TailClient;
 use tailwater_eventlog::{CopyStep, Staged, Staging, StateRow};
 use tailwater_model::{MemberId, Position, Revision, StorageError};
+use tailwater_text::progress::Progress;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
@@ -92,18 +94,21 @@ pub async fn copy_member_state(
     position: Position,
     config: &CopyConfig,
 ) -> Result<Staged, CopyFailed> {
-    copy_counting(urls, staging, position, config, Received::default()).await
+    copy_counting(urls, staging, position, config, Received::default(), &Mutex::default()).await
 }
 
-/// Like [`copy_member_state`], but also counts the data in `arrived` as it comes in.
+/// Like [`copy_member_state`], but also counts the data in `arrived` as it comes in. `progress` is set once
+/// a source has answered.
 pub(crate) async fn copy_counting(
     urls: &[String],
     staging: Staging,
     position: Position,
     config: &CopyConfig,
     arrived: Received,
+    progress: &Mutex<Option<Progress>>,
 ) -> Result<Staged, CopyFailed> {
-    let mut copy = Copy { staging: Some(staging), position, config, arrived, received: 0, reported: Instant::now() };
+    let staging = Some(staging);
+    let mut copy = Copy { staging, position, config, arrived, progress, received: 0, reported: Instant::now() };
     let mut backoff = Backoff::new(config.link.backoff.0, config.link.backoff.1);
     let mut reason = "none is known".to_owned();
     let mut failures = 0;
@@ -137,6 +142,7 @@ struct Copy<'a> {
     position: Position,
     config: &'a CopyConfig,
     arrived: Received,
+    progress: &'a Mutex<Option<Progress>>,
     /// Row bytes received.
     received: u64,
     reported: Instant,
@@ -156,6 +162,7 @@ impl Copy<'_> {
         let first = self.next(&mut messages).await?;
         let begin = first.begin.as_ref().map(point_in).ok_or_else(|| Broken::Source("no beginning".into()))?;
         self.staged(move |staging| staging.begin(begin).map(drop)).await?;
+        *self.progress.lock() = Some(Progress::new(self.staging().bytes(), first.bytes_in_all));
         loop {
             let message = self.next(&mut messages).await?;
             if message.done {
@@ -164,7 +171,7 @@ impl Copy<'_> {
             let state_bytes: usize = message.state.iter().map(|row| row.key.len() + row.value.len()).sum();
             let bytes = bytes_of(&message.base) + bytes_of(&message.log) + state_bytes;
             self.staged(move |staging| add(staging, message)).await?;
-            self.progress(url, bytes);
+            self.count(url, bytes);
         }
     }
 
@@ -218,14 +225,19 @@ impl Copy<'_> {
         })
     }
 
-    fn progress(&mut self, url: &str, bytes: usize) {
+    fn count(&mut self, url: &str, bytes: usize) {
         self.received += bytes as u64;
         ::metrics::counter!(metrics::COPIED_BYTES).increment(bytes as u64);
+        let mut shared = self.progress.lock();
+        let progress = shared.as_mut().expect("it was set with the first message");
+        progress.add(bytes as u64);
+        let progress = progress.clone();
+        drop(shared);
         if self.reported.elapsed() >= self.config.report_interval {
             self.reported = Instant::now();
             let bytes = self.received;
             let revision = self.staging().complete().0;
-            tracing::info!(source = url, bytes, revision, "copying the state of another member");
+            tracing::info!(source = url, bytes, revision, %progress, "copying the state of another member");
         }
     }
 

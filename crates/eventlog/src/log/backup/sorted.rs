@@ -2,11 +2,14 @@
 //!
 //! In the file, each row is prefixed with its length as a little-endian 32-bit integer. Each row ends with its own
 //! checksum.
+//!
+//! The raft log's syncs wait behind whatever the disk has to do, so the file is both written and freed in small steps.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +22,10 @@ use crate::{Event, Revision};
 /// The number of bytes to read from a run at a time.
 const READ_BYTES: usize = 64 << 10;
 const LENGTH_BYTES: usize = 4;
+/// The file is written in steps of this size, and later freed in such steps.
+const STEP_BYTES: u64 = 1 << 20;
+/// At most this many steps wait for the disk.
+const UNSYNCED_STEPS_MAX: u64 = 8;
 
 /// A row's sort key: (revision, sub).
 type Place = (Revision, u32);
@@ -91,7 +98,11 @@ impl Sorted {
         for (_, row) in self.rows.drain(..) {
             let length = u32::try_from(row.len()).expect("a row is far below 4 GiB");
             out.write_all(&length.to_le_bytes()).and_then(|()| out.write_all(&row)).map_err(failed)?;
+            let before = end;
             end += (LENGTH_BYTES + row.len()) as u64;
+            if end / STEP_BYTES > before / STEP_BYTES {
+                out.flush().and_then(|()| write_back(file, before / STEP_BYTES..end / STEP_BYTES)).map_err(failed)?;
+            }
         }
         out.flush().map_err(failed)?;
         drop(out);
@@ -104,10 +115,31 @@ impl Sorted {
     pub(super) fn merge(&self) -> Result<Merge<'_>, StorageError> {
         let mut merge = Merge { sorted: self, readers: Vec::new(), heads: BinaryHeap::new(), in_memory: 0 };
         for run in &self.runs {
-            merge.readers.push(Reader { next: run.start, end: run.end, buffer: Bytes::new() });
+            merge.readers.push(Reader { next: run.start, end: run.end, buffer: Bytes::new(), head: None });
             merge.refill(merge.readers.len() - 1)?;
         }
         Ok(merge)
+    }
+}
+
+/// Starts writing these steps to the disk, and waits for the disk if that is due.
+fn write_back(file: &File, steps: Range<u64>) -> io::Result<()> {
+    // Linux starts writing dirty pages on this advice, and keeps them in its cache. Without it, only the sync does so.
+    #[cfg(target_os = "linux")]
+    {
+        let bytes = std::num::NonZeroU64::new((steps.end - steps.start) * STEP_BYTES);
+        rustix::fs::fadvise(file, steps.start * STEP_BYTES, bytes, rustix::fs::Advice::DontNeed).ok();
+    }
+    if steps.end / UNSYNCED_STEPS_MAX > steps.start / UNSYNCED_STEPS_MAX { file.sync_data() } else { Ok(()) }
+}
+
+impl Drop for Sorted {
+    fn drop(&mut self) {
+        let bytes = self.runs.last().map_or(0, |run| run.end);
+        let Some(file) = self.file.take().filter(|_| bytes > STEP_BYTES) else { return };
+        let free = move || (0..bytes / STEP_BYTES).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
+        // The client needn't wait for this. After any failure, closing the file frees the rest at once.
+        drop(std::thread::Builder::new().spawn(free));
     }
 }
 
@@ -115,8 +147,8 @@ impl Sorted {
 pub(super) struct Merge<'a> {
     sorted: &'a Sorted,
     readers: Vec<Reader>,
-    /// The next row of each unfinished run.
-    heads: BinaryHeap<Reverse<(Place, usize, Bytes)>>,
+    /// The place of each unfinished run's next row, and the run's number.
+    heads: BinaryHeap<Reverse<(Place, usize)>>,
     /// Number of rows consumed from the in-memory run.
     in_memory: usize,
 }
@@ -126,23 +158,26 @@ struct Reader {
     next: u64,
     end: u64,
     buffer: Bytes,
+    /// The run's next row.
+    head: Option<Event>,
 }
 
 impl Merge<'_> {
     /// Returns the next row, or `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
+    pub(super) fn next(&mut self) -> Result<Option<Event>, StorageError> {
         let in_memory = self.sorted.rows.get(self.in_memory);
-        let from_file = self.heads.peek().map(|Reverse((place, ..))| *place);
+        let from_file = self.heads.peek().map(|Reverse((place, _))| *place);
         match (in_memory, from_file) {
             (Some((place, row)), head) if head.is_none_or(|head| *place < head) => {
                 self.in_memory += 1;
-                Ok(Some(row.clone()))
+                Event::from_row(row.clone()).map(Some).map_err(unreadable)
             }
             (_, None) => Ok(None),
             (_, Some(_)) => {
-                let Some(Reverse((_, run, row))) = self.heads.pop() else { return Ok(None) };
+                let Some(Reverse((_, run))) = self.heads.pop() else { return Ok(None) };
+                let event = self.readers[run].head.take();
                 self.refill(run)?;
-                Ok(Some(row))
+                Ok(event)
             }
         }
     }
@@ -152,8 +187,9 @@ impl Merge<'_> {
         let file = self.sorted.file.as_ref().expect("a run is in the file");
         let row = self.readers[run].row(file).map_err(|error| files::failed(&self.sorted.scratch, &error))?;
         if let Some(row) = row {
-            let event = Event::from_row(row.clone()).map_err(unreadable)?;
-            self.heads.push(Reverse(((event.revision(), event.sub()), run, row)));
+            let event = Event::from_row(row).map_err(unreadable)?;
+            self.heads.push(Reverse(((event.revision(), event.sub()), run)));
+            self.readers[run].head = Some(event);
         }
         Ok(())
     }

@@ -177,3 +177,16 @@ fn restore_rejects_gaps_and_out_of_order_events() {
     }
     assert!(Founder::new(&directory.path().join("whole"), Revision(0)).is_err());
 }
+
+#[test]
+fn a_sort_of_many_megabytes_keeps_every_row() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writer = Writer::open(&directory.path().join("state"));
+    for at in 0..40 {
+        writer.record(&[(&format!("key {}", at * 7 % 40), Some(&"v".repeat(300_000)))], None);
+    }
+    writer.record(&[("last", Some("x"))], Some(41));
+    while writer.log.merge_step(16).unwrap() != MergeProgress::Done {}
+    let backup = writer.log.backup(&BackupConfig { memory_bytes_max: 3 << 20, spare_bytes_min: 0 }).unwrap();
+    assert!(all(&backup).iter().eq(writer.events.iter().map(|event| &**event)));
+}

@@ -19,7 +19,7 @@ const HOLD: Duration = Duration::from_secs(60);
 
 /// Opens a log with small memtables, so that much of a copy reaches the disk before it is complete.
 fn receiver(dir: &Path) -> (EventLog, KeyIndex) {
-    let small = crate::EventLogConfig { memtable_bytes: 16 << 10, ..config(&dir.join("state")) };
+    let small = crate::EventLogConfig { memtable_bytes: 4 << 10, ..config(&dir.join("state")) };
     EventLog::open(&small).unwrap()
 }
 
@@ -87,6 +87,11 @@ fn rows_from(log: &EventLog, from: Revision) -> Vec<Bytes> {
     log.copy_log(log.state().history, (Revision(from.0 - 1), u32::MAX), usize::MAX).unwrap().rows
 }
 
+/// Whether the source still has the rows that the copy needs next.
+fn can_go_on(staging: &Staging, source: &EventLog) -> bool {
+    staging.next_step().goes_on_at(staging.point(), point_of(&source.state()))
+}
+
 /// Puts the receiver's directory into the state that a crash would leave.
 fn crash(dir: &Path, staging: Staging) {
     let left = crash_copy(&dir.join("state.1"));
@@ -137,7 +142,7 @@ fn copy_matches_its_source_despite_writes_merges_and_crashes() {
                     staging.begin(hold.point()).unwrap();
                     resumed += usize::from(staging.next_step() != CopyStep::Base { after: None });
                 }
-                12 if staging.complete() >= wanted => {
+                12 if staging.complete() >= wanted && can_go_on(&staging, &writer.log) => {
                     let state = copy_own_state(&writer.log, &mut staging, rng.random_range(1..200));
                     while staging.complete() < state.revision {
                         step(&writer.log, &mut staging, 500).unwrap();

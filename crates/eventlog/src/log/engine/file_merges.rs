@@ -53,9 +53,13 @@ impl Engine {
 
     /// Whether `base` should get no more rows until RocksDB has merged its files.
     pub(crate) fn is_base_behind(&self) -> bool {
-        let new_files = self.db.property_int_value_cf(self.family(Family::Base), "rocksdb.num-files-at-level0");
-        new_files.ok().flatten().unwrap_or(0) > u64::from(BASE_NEW_FILES) + 1
+        self.new_files(Family::Base) > u64::from(BASE_NEW_FILES) + 1
             || self.property(Family::Base, "rocksdb.estimate-pending-compaction-bytes") >= UNMERGED_BYTES_MAX
+    }
+
+    /// Returns the number of files in level 0.
+    pub(super) fn new_files(&self, family: Family) -> u64 {
+        self.property(family, "rocksdb.num-files-at-level0")
     }
 
     /// Sizes the upper levels of `base` so that their merges fit in `free_bytes`. Larger levels cause fewer writes.

@@ -35,7 +35,7 @@ const INDEX_RESTART_INTERVAL: i32 = 16;
 /// wait. Releases up to 0.3.0 stop writes at 36 files, which matters after a rollback.
 pub(super) const BASE_NEW_FILES: u8 = 32;
 /// RocksDB slows writes down at this many files in level 0, and stops them at twice as many.
-const STALL_FILES: i32 = 64;
+pub(super) const STALL_FILES: i32 = 64;
 /// The bounds for the size of each of the two upper levels of `base`.
 pub(super) const LEVEL_BYTES_MIN: u64 = 256 << 20;
 pub(super) const LEVEL_BYTES_MAX: u64 = 2 << 30;

@@ -6,15 +6,15 @@
 use std::path::Path;
 
 use prost::Message as _;
-use sha2::{Digest, Sha256};
 use tailwater_api::cells::Table;
 use tailwater_api::mvccpb;
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
 use tailwater_model::{Alarm, AlarmKind, AuthFacts, CellTable, LeaseId, MemberId, Revision, Slot, StorageError};
-use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Shape, SnapshotError, SnapshotReader};
+use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Sha256, Shape, SnapshotError, SnapshotReader};
 use tailwater_state::machine::{part_rows, quota_rows};
 use tailwater_state::{RestoredState, StoredLease, StoredRow};
+use tailwater_text::progress::Progress;
 
 /// Options for a restore.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +108,7 @@ impl Restoration {
         part: Option<Part<'_>>,
     ) -> Result<Self, RestoreError> {
         let facts = reader.facts()?;
-        let shape = Shape::of(reader, &facts)?;
+        let (shape, put_bytes) = Shape::measure(reader, &facts)?;
         let revision = match i64::try_from(restoring.bump_revision).ok().and_then(|by| shape.revision.checked_add(by)) {
             // Leave room for the revisions of future writes.
             Some(revision) if revision < i64::MAX >> 1 => revision,
@@ -118,9 +118,9 @@ impl Restoration {
         let (compacted, fold_point) =
             if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
         let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
-        let mut digest = Sha256::new();
+        let mut digest = Sha256::default();
         digest.update(restoring.bump_revision.to_be_bytes());
-        let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest)?;
+        let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest, put_bytes)?;
         let mut quotas = reader.quotas()?;
         quotas.retain(|quota| quota.prefix.is_empty() || part.is_none_or(|part| part(&quota.prefix)));
         for quota in &quotas {
@@ -160,7 +160,7 @@ impl Restoration {
         let mut begun = Self::begin_part(reader, restoring, Some(&|key| table.owner(key) == slot))?;
         let part = Table { part: table[slot].name.clone(), ..table.without_secret() };
         begun.quotas.retain(|quota| !quota.prefix.is_empty() || slot == Slot::HOME);
-        begun.state.digest = Sha256::digest([begun.state.digest, part.encode_to_vec()].concat()).to_vec();
+        begun.state.digest = extended(&begun.state.digest, &part.encode_to_vec());
         begun.part = part_rows(part, Revision(begun.revision.0.saturating_sub_unsigned(restoring.bump_revision)));
         Ok(begun)
     }
@@ -189,8 +189,7 @@ impl Restoration {
                 self.revision = revision;
                 // Include the revision in the digest, so that members restored to different revisions can't found a
                 // cell together.
-                self.state.digest =
-                    Sha256::digest([&self.state.digest[..], &revision.0.to_be_bytes()].concat()).to_vec();
+                self.state.digest = extended(&self.state.digest, &revision.0.to_be_bytes());
             }
         }
         Ok(())
@@ -208,12 +207,22 @@ impl Restoration {
     }
 }
 
+/// Returns the digest of an earlier digest and further bytes.
+fn extended(earlier: &[u8], bytes: &[u8]) -> Vec<u8> {
+    let mut digest = Sha256::default();
+    digest.update(earlier);
+    digest.update(bytes);
+    digest.finish().to_vec()
+}
+
 fn copy_history<R: ReadAt>(
     reader: &SnapshotReader<R>,
     part: Part<'_>,
     founder: &mut Founder,
     digest: &mut Sha256,
+    put_bytes: u64,
 ) -> Result<u64, RestoreError> {
+    let mut progress = Progress::new(0, put_bytes);
     let mut rows = 0;
     let mut history = reader.history()?;
     while let Some((at, change)) = history.next()? {
@@ -221,6 +230,9 @@ fn copy_history<R: ReadAt>(
         let revision = Revision(at.main);
         digest.update(at.main.to_be_bytes());
         digest.update(at.sub.to_be_bytes());
+        if matches!(change, Change::Put { encoded, .. } if progress.add(encoded.len() as u64)) {
+            tracing::info!(%progress, "still restoring snapshot");
+        }
         match &change {
             Change::Bump => continue,
             Change::Delete { key } if !part(key) => continue,
@@ -267,7 +279,7 @@ fn state<R: ReadAt>(
         state.alarms.push(Alarm { member: MemberId(alarm.member_id), kind });
     }
     state.auth = auth(&facts.auth, &mut digest);
-    state.digest = digest.finalize().to_vec();
+    state.digest = digest.finish().to_vec();
     Ok(state)
 }
 

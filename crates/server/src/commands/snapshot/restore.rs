@@ -2,21 +2,23 @@
 
 mod online;
 
-use std::fs::{File, TryLockError};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, bail, ensure};
+use tailwater_consensus::first_start::Founding;
 use tailwater_gateway::{Restoration, Restored, Restoring};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot};
-use tailwater_node::data_dir::{self, DataDir, ETCD_DATABASE};
-use tailwater_snapshot::{Limits, Shape, SnapshotReader};
+use tailwater_node::data_dir::{self, DataDir};
+use tailwater_snapshot::{Shape, SnapshotReader};
 
 use self::online::Download;
 use crate::commands::archive;
 use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
-use crate::commands::print::{remark, say};
+use crate::commands::print::say;
+use crate::commands::snapshot::file::SnapshotFile;
 use crate::commands::snapshot::flags::{Bump, RestoreFlags};
 
 /// Creates the data directory. Each founding member is restored from the same file, unless the revision is raised
@@ -34,33 +36,10 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     flags.spans.warn();
     let config = flags.member.config()?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
-    let mut restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0 };
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
-        (Some(file), _) => {
-            let (reader, name) = open(file, flags.skip_hash_check)?;
-            let raise = bump(flags, &reader, file)?;
-            restoring.bump_revision = raise.amount;
-            warn_of_unknown_ttls(&reader)?;
-            tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
-            let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
-            ensure!(!ranges.iter().any(KeyRange::is_empty), "the start key of --range must sort before its end key");
-            let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
-            let cell = chosen_cell(flags, &reader)?;
-            let restore = || {
-                let mut restoration = match &cell {
-                    Some((table, slot)) => Restoration::begin_cell(&reader, &restoring, table, *slot)?,
-                    None => Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?,
-                };
-                if raise.is_from_clock {
-                    restoration.note_unused_revisions();
-                }
-                restoration.finish()
-            };
-            DataDir::found(&config.data_dir, founding, || {
-                let restored = restore().context(name)?;
-                prepare_for_others(flags.bump_revision, &config.data_dir, founding)?;
-                Ok(restored)
-            })?
+        (Some(path), _) => {
+            let file = SnapshotFile::open(path, flags.skip_hash_check)?;
+            file.while_checking(|| restore_file(flags, &file, &config.data_dir, founding))?
         }
         (None, _) if founding.members.len() > 1 => bail!(
             "--from can only create a single-member cluster, because each member's copy would end at a different \
@@ -70,6 +49,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         (None, endpoints) => {
             let download = Download::begin(endpoints.as_deref().unwrap_or_default(), &flags.connect, &config.data_dir)?;
             tracing::info!(data_dir = %config.data_dir.display(), "restoring snapshot");
+            let restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0 };
             DataDir::found(&config.data_dir, founding, || download.restore(&restoring, flags.until_quiet))?
         }
     };
@@ -100,6 +80,46 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Restores `file` while it is still being checked. A damaged file leaves nothing behind.
+fn restore_file(
+    flags: &RestoreFlags,
+    file: &SnapshotFile,
+    data_dir: &Path,
+    founding: &Founding,
+) -> anyhow::Result<Restored> {
+    let reader = &file.reader;
+    let raise = bump(flags, reader, &file.path)?;
+    let restoring = Restoring { state_dir: &data_dir.join("state"), bump_revision: raise.amount };
+    warn_of_unknown_ttls(reader)?;
+    tracing::info!(path = file.name(), data_dir = %data_dir.display(), "restoring snapshot");
+    let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
+    ensure!(!ranges.iter().any(KeyRange::is_empty), "the start key of --range must sort before its end key");
+    let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
+    let cell = chosen_cell(flags, reader)?;
+    let is_new = !data_dir.exists();
+    DataDir::found(data_dir, founding, || {
+        let begun = match &cell {
+            Some((table, slot)) => Restoration::begin_cell(reader, &restoring, table, *slot),
+            None => Restoration::begin_part(reader, &restoring, (!ranges.is_empty()).then_some(&part)),
+        };
+        if let Err(damage) = file.check() {
+            drop(begun);
+            // Whatever remains is recognized as an interrupted restore.
+            if DataDir::discard_restore(data_dir).is_ok() && is_new {
+                std::fs::remove_dir(data_dir).ok();
+            }
+            return Err(damage);
+        }
+        let mut restoration = begun.with_context(|| file.name())?;
+        if raise.is_from_clock {
+            restoration.note_unused_revisions();
+        }
+        let restored = restoration.finish().with_context(|| file.name())?;
+        prepare_for_others(flags.bump_revision, data_dir, founding)?;
+        Ok(restored)
+    })
+}
+
 fn warn_of_unknown_ttls(reader: &SnapshotReader<File>) -> anyhow::Result<()> {
     let mut all = reader.leases()?;
     let mut leases = 0_u64;
@@ -127,7 +147,7 @@ fn bump(flags: &RestoreFlags, reader: &SnapshotReader<File>, path: &Path) -> any
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         archived = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
     }
-    let written = database(path).0.metadata()?.modified()?.duration_since(UNIX_EPOCH);
+    let written = path.metadata()?.modified()?.duration_since(UNIX_EPOCH);
     automatic(&Backup {
         revision: Revision(Shape::of(reader, &reader.facts()?)?.revision),
         archived,
@@ -193,42 +213,6 @@ fn lacking_ranges(saved: &CellTable, layout: &CellTable, slot: Slot) -> Vec<Stri
     lacking
         .map(|(owner, range)| format!("{}, which were in the cell {}", range.describe(), saved[owner].name))
         .collect()
-}
-
-/// Opens and checks the file to restore. Also returns its name, for messages.
-pub(in crate::commands) fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<File>, String)> {
-    if path.join(data_dir::IDENTITY_FILE).exists() && path.join(ETCD_DATABASE).exists() {
-        remark(
-            "Warning: this reads etcd's folder `member`. For Tailwater's data beside it, use `tailwater snapshot export`.",
-        );
-    }
-    let (path, is_snapshot) = database(path);
-    let named = || path.display().to_string();
-    let file = File::open(&path).with_context(named)?;
-    // A running etcd locks its database and keeps writing to it. Other lock errors are ignored, because etcd can't be
-    // running on a file system that has no locks.
-    if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-        bail!(
-            "{} is in use by another process; stop etcd first, or take a snapshot of the running etcd",
-            path.display()
-        );
-    }
-    let reader = SnapshotReader::open(file, Limits::default()).with_context(named)?;
-    if is_snapshot && !skips_hash_check {
-        let hint = if reader.has_trailer() {
-            ""
-        } else {
-            "; use --skip-hash-check for a database that was copied from a data directory"
-        };
-        reader.verify_trailer().with_context(|| format!("{}{hint}", path.display()))?;
-    }
-    reader.bolt().check().with_context(named)?;
-    Ok((reader, named()))
-}
-
-/// Returns the file to read, and whether it is a snapshot (true) or the database in an etcd data directory (false).
-fn database(path: &Path) -> (PathBuf, bool) {
-    if path.is_dir() { (path.join(ETCD_DATABASE), false) } else { (path.to_owned(), true) }
 }
 
 #[cfg(test)]

@@ -6,12 +6,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::SNAPSHOT;
 use tailwater_client::{Client, SnapshotError};
 use tailwater_ctl::{complain, without_controls};
 use tailwater_snapshot::{Limits, Shape, SnapshotReader};
+use tailwater_text::progress::Progress;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
@@ -93,7 +94,15 @@ async fn store(mut download: Download, connection: &Connection, file: &Path) -> 
             () = sleep(connection.command_timeout().unwrap_or(Duration::MAX)) => "--command-timeout has expired",
         }
     });
-    let mut pieces = download.pieces.by_ref().take_until(stop);
+    let mut progress = None;
+    let count = |piece: &pb::SnapshotResponse| {
+        let bytes = piece.blob.len() as u64;
+        let progress = progress.get_or_insert_with(|| Progress::new(0, piece.remaining_bytes.saturating_add(bytes)));
+        if progress.add(bytes) {
+            tracing::info!(%progress, "saving snapshot");
+        }
+    };
+    let mut pieces = download.pieces.by_ref().inspect_ok(count).take_until(stop);
     let stored = tailwater_client::store_snapshot(&mut pieces, file).await;
     match (stored, pieces.take_result()) {
         (Err(_), Some(reason)) => bail!("{reason}; nothing was saved"),

@@ -33,7 +33,8 @@ pub(super) fn serve(
     if here.history == HistoryId(0) {
         return Err(sink.fail(Status::unavailable("this member has no data to copy yet")));
     }
-    sink.send(wire::CopyResponse { begin: Some(point_out(here)), ..Default::default() })?;
+    let bytes_in_all = log.space().counted;
+    sink.send(wire::CopyResponse { begin: Some(point_out(here)), bytes_in_all, ..Default::default() })?;
     let (own, step) = wanted(request);
     let goes_on = step.goes_on_at(own, here);
     let step = if goes_on { step } else { CopyStep::Base { after: None } };

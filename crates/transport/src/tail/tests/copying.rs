@@ -43,7 +43,8 @@ async fn a_copy_shows_progress_within_a_large_message() {
     let ((target, _dir), link) = (receiver(), SlowLink::to(&node.url()).await);
     let (urls, arrived) = ([link.url.clone()], Received::default());
     let config = CopyConfig { silence_max: Duration::from_secs(2), attempts_max: 1, ..copy_config() };
-    let copying = copy_counting(&urls, target.staging().unwrap(), Position(1), &config, arrived.clone());
+    let progress = parking_lot::Mutex::default();
+    let copying = copy_counting(&urls, target.staging().unwrap(), Position(1), &config, arrived.clone(), &progress);
     let (staged, ()) = tokio::join!(copying, async {
         link.pass(100_000).await;
         tailwater_testkit::until("a part came", async || arrived.bytes() > 0).await;

@@ -188,4 +188,8 @@ fn different_files_have_different_digests() {
     assert_eq!(digest(one, 0), digest(one, 0));
     assert_ne!(digest(one, 0), digest(other, 0));
     assert_ne!(digest(one, 0), digest(one, 10));
+    // Members that different releases have restored must agree, so this value never changes. The row begins with
+    // a format byte.
+    let hex: String = digest(one, 10)[1..].iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, "bbcea39f22a2c1a4932e0c40ac5a9b2395137dcc6f0de8a9eb992270cf774c91");
 }

@@ -1,0 +1,46 @@
+//! Writes table files outside the database, and adds them to it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rocksdb::{Cache, IngestExternalFileOptions, SstFileWriter};
+
+use super::options::{STALL_FILES, family_options};
+use super::{Engine, Family};
+use crate::StorageError;
+
+/// An ingestion waits while level 0 has this many files. RocksDB would accept any number, and then stall the writes of
+/// the member that opens the store.
+const NEW_FILES_MAX: u64 = STALL_FILES.unsigned_abs() as u64 - 8;
+const MERGE_WAIT: Duration = Duration::from_millis(10);
+
+/// Writes and syncs a file in the same format as the other files of `family`. The keys must increase, and there must be
+/// at least one. A key without a value is deleted.
+pub(in crate::log) fn write_table(
+    family: Family,
+    path: &Path,
+    rows: impl Iterator<Item = (impl AsRef<[u8]>, Option<impl AsRef<[u8]>>)>,
+) -> Result<(), StorageError> {
+    let options = family_options(family, 0, &Cache::new_lru_cache(0));
+    let mut table = SstFileWriter::create(&options);
+    table.open(path)?;
+    for (key, value) in rows {
+        match value {
+            Some(value) => table.put(key, value)?,
+            None => table.delete(key)?,
+        }
+    }
+    Ok(table.finish()?)
+}
+
+impl Engine {
+    /// Moves a file of [`write_table`] into `family`, where its rows replace all earlier ones. Durable on return.
+    pub(in crate::log) fn ingest(&self, family: Family, path: &Path) -> Result<(), StorageError> {
+        while self.new_files(family) >= NEW_FILES_MAX && self.background_errors() == 0 {
+            std::thread::sleep(MERGE_WAIT);
+        }
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        Ok(self.db.ingest_external_file_cf_opts(self.family(family), &options, vec![path])?)
+    }
+}
