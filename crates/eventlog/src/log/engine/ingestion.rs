@@ -8,6 +8,7 @@ use rocksdb::{Cache, IngestExternalFileOptions, SstFileWriter};
 use super::options::{STALL_FILES, family_options};
 use super::{Engine, Family};
 use crate::StorageError;
+use crate::log::files;
 
 /// An ingestion waits while level 0 has this many files. RocksDB would accept any number, and then stall the writes of
 /// the member that opens the store.
@@ -39,8 +40,16 @@ impl Engine {
         while self.new_files(family) >= NEW_FILES_MAX && self.background_errors() == 0 {
             std::thread::sleep(MERGE_WAIT);
         }
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        Ok(self.db.ingest_external_file_cf_opts(self.family(family), &options, vec![path])?)
+        let ingest = |moves: bool| {
+            let mut options = IngestExternalFileOptions::default();
+            options.set_move_files(moves);
+            self.db.ingest_external_file_cf_opts(self.family(family), &options, vec![path])
+        };
+        // RocksDB moves a file with a hard link, which not every file system has.
+        if ingest(true).is_err() {
+            ingest(false)?;
+            std::fs::remove_file(path).map_err(|error| files::failed(path, &error))?;
+        }
+        Ok(())
     }
 }

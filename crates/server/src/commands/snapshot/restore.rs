@@ -98,6 +98,7 @@ fn restore_file(
     let cell = chosen_cell(flags, reader)?;
     let is_new = !data_dir.exists();
     DataDir::found(data_dir, founding, || {
+        let is_own = !restoring.state_dir.exists();
         let begun = match &cell {
             Some((table, slot)) => Restoration::begin_cell(reader, &restoring, table, *slot),
             None => Restoration::begin_part(reader, &restoring, (!ranges.is_empty()).then_some(&part)),
@@ -105,7 +106,7 @@ fn restore_file(
         if let Err(damage) = file.check() {
             drop(begun);
             // Whatever remains is recognized as an interrupted restore.
-            if DataDir::discard_restore(data_dir).is_ok() && is_new {
+            if is_own && DataDir::discard_restore(data_dir).is_ok() && is_new {
                 std::fs::remove_dir(data_dir).ok();
             }
             return Err(damage);
