@@ -37,6 +37,8 @@ pub(super) struct Ring {
     added_bytes: usize,
     /// The revision that the fastest watcher has reached, in the ring or on its own watch.
     fastest: AtomicI64,
+    /// Its value at the start of the current period.
+    fastest_before: i64,
     pace: Pace,
 }
 
@@ -176,12 +178,18 @@ impl Ring {
         self.bytes = 0;
     }
 
-    /// Drops the responses that are older than one period.
+    /// Drops the responses that are older than one period. A ring that lags keeps those that its fastest watcher hadn't
+    /// read by then, as long as that watcher moves.
     pub(super) fn on_period(&mut self) {
+        let mut old = std::mem::replace(&mut self.through_before, self.through);
+        let fastest = *self.fastest.get_mut();
+        let fastest_before = std::mem::replace(&mut self.fastest_before, fastest);
+        if self.pace != Pace::Replica && fastest > fastest_before {
+            old = old.min(fastest_before);
+        }
         if self.pace == Pace::Behind {
             self.pace = Pace::CatchingUp;
         }
-        let old = std::mem::replace(&mut self.through_before, self.through);
         while self.batches.front().is_some_and(|oldest| oldest.last <= old) {
             self.drop_oldest();
         }
@@ -362,6 +370,16 @@ mod tests {
             assert!(read(&mut ring, &mut fastest));
         }
         assert!(matches!(ring.read(&mut stalled, i64::MAX), Read::Missed));
+    }
+
+    #[test]
+    fn a_watcher_that_reads_once_in_each_period_stays_in_the_ring() {
+        let (mut ring, [mut slow, _]) = started();
+        while slow.sent < 30 {
+            fill(&mut ring, 100);
+            ring.on_period();
+            assert!(read(&mut ring, &mut slow));
+        }
     }
 
     #[test]
