@@ -69,12 +69,13 @@ async fn a_fanout_returns_to_its_restarted_relay_and_loses_no_call_and_no_event(
     let is_done = std::sync::Arc::new(AtomicBool::new(false));
     let (mut kv, stops) = (leaf.kv().await, is_done.clone());
     let writing = tokio::spawn(async move {
-        let mut revisions = Vec::new();
         while !stops.load(Ordering::Relaxed) {
-            revisions.push(kv.put(put("key", "")).await.unwrap().into_inner().header.unwrap().revision);
+            let written = kv.put(put("key", "")).await.unwrap().into_inner().header.unwrap().revision;
             kv.range(range("key")).await.unwrap();
+            // The client's h2 closes a connection that has thousands of small frames unread.
+            let seen = events.message().await.unwrap().unwrap().events;
+            assert_eq!(seen.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>(), [written]);
         }
-        revisions
     });
     relay.signal("TERM");
     relay.wait();
@@ -82,14 +83,7 @@ async fn a_fanout_returns_to_its_restarted_relay_and_loses_no_call_and_no_event(
     until("the fanout is back", async || source(&leaf) == status(&relay)["node"]["id"]).await;
     until("the relay carries its writes", async || relay.metric("tailwater_write_routed_requests_total") > 100.0).await;
     is_done.store(true, Ordering::Relaxed);
-
-    let written = writing.await.unwrap();
-    let mut seen = Vec::new();
-    while seen.len() < written.len() {
-        let response = events.message().await.unwrap().unwrap();
-        seen.extend(response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision));
-    }
-    assert_eq!(seen, written);
+    writing.await.unwrap();
     assert_eq!(leaf.log().matches("copying the state\"").count(), 1, "{}", leaf.log());
 }
 
