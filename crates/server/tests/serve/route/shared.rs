@@ -104,9 +104,9 @@ async fn watchers_that_are_all_slower_than_the_writes_keep_sharing_and_hold_up_n
     let mut slow = watchers(&narrow, 8, "").await;
     until_shared(&tier, "", &mut slow, 1.0).await;
     let (sent, mut written) = (sent_by(&tier), Vec::new());
-    // They read every second event, and end up twice as far behind as the ring reaches.
-    for at in 0..64 {
-        written.push(write(&tier, "", 500_000).await);
+    // They read every second event, and end up twice as far behind as the ring reaches. Each event fills a response.
+    for at in 0..32 {
+        written.push(write(&tier, "", 1_100_000).await);
         if at % 2 == 0 {
             expect(&mut slow, &written[at / 2..=at / 2]).await;
         }
@@ -116,9 +116,13 @@ async fn watchers_that_are_all_slower_than_the_writes_keep_sharing_and_hold_up_n
         written.push(write(&tier, "", 1).await);
         expect(&mut new, &written[written.len() - 1..]).await;
     }
+    // They stay together, because the ring doesn't wait for one that the others leave behind.
+    for revision in &written[16..32] {
+        expect(&mut slow, &[*revision]).await;
+    }
     expect(&mut slow, &written[32..]).await;
     let sent = sent_by(&tier) - sent;
-    assert!(sent < 2.0 * 64.0, "the fanout has sent {sent} events");
+    assert!(sent < 2.0 * 32.0, "the fanout has sent {sent} events");
     slow.append(&mut new);
     until_shared(&tier, "", &mut slow, 1.0).await;
 }
