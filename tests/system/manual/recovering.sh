@@ -55,6 +55,8 @@ lose_a_majority() {
   ip link set m2 nomaster
   ip link set m3 nomaster
   run 'stop_unit KILL' m2 m3
+  # If m1 still led, it would append the write once the network delivers that again.
+  run 'until curl -s http://10.0.0.1:2381/metrics | grep -x "etcd_server_has_leader 0"; do sleep 0.2; done' m1
   ip link set m1 master network
 }
 
