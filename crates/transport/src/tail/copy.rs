@@ -83,8 +83,8 @@ enum Broken {
 
 /// Copies the state from one of the sources, up to at least `position`, and opens it for
 /// [`EventLog::replace`](tailwater_eventlog::EventLog::replace). After a connection failure, the copy resumes where it
-/// left off, trying the same source first and then the next one. Dropping the future cancels the copy but keeps the
-/// received data.
+/// left off, trying the same source first and then the next one. Dropping the future cancels the copy. The next one
+/// resumes after the rows that [`Staging`] has stored.
 ///
 /// # Errors
 /// See [`CopyFailed`].

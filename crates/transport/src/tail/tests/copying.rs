@@ -87,20 +87,24 @@ async fn a_copy_during_writes_reaches_the_requested_position() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_copy_resumes_at_another_source_after_the_first_dies() {
     let mut writer = Writer::new();
-    writer.fill(1500, 5000);
+    writer.fill(3000, 5000);
     writer.compact(700);
-    // Slow enough that the source dies before the copy completes.
-    let slow = TailServiceConfig { transfer_bytes_per_second: 4 << 20, ..TailServiceConfig::default() };
-    let first = Node::start(&writer, slow);
+    let first = Node::start(&writer, TailServiceConfig::default());
     let (target, _dir) = receiver();
     let staging = target.staging().unwrap();
     let state = writer.log.state();
     let point = CopyPoint { history: HISTORY, fold_point: state.fold_point, compacted: state.compacted };
     {
-        let urls = [first.url()];
-        let config = copy_config();
-        let copying = copy_member_state(&urls, staging, Position(1), &config);
-        assert!(tokio::time::timeout(Duration::from_millis(800), copying).await.is_err(), "given up on the way");
+        let (urls, config, progress) = ([first.url()], copy_config(), parking_lot::Mutex::default());
+        // The source never reaches this position, so the copy can't complete.
+        let beyond = Position(state.applied.0 + 1);
+        let copying = copy_counting(&urls, staging, beyond, &config, Received::default(), &progress);
+        // This is about twice what the receiver holds only in memory.
+        let has_enough = async || progress.lock().as_ref().is_some_and(|progress| progress.done() > 8 << 20);
+        tokio::select! {
+            _ = copying => panic!("the copy ended"),
+            () = tailwater_testkit::until("most rows came", has_enough) => {}
+        }
     }
     // A blocking task may still be writing, and releases the copy a moment later.
     let mut reopened = None;
