@@ -42,8 +42,9 @@ use tailwater_state::machine::quotas_in;
 
 /// Request header for `Maintenance.Snapshot`: the name of a cell to exclude. The header may be repeated.
 pub const WITHOUT_CELL: &str = "tailwater-without-cell";
-/// Snapshot bytes per message, as in etcd.
-const PIECE_BYTES: usize = 32 << 10;
+/// Snapshot bytes per message. etcd sends 32 KiB, but grpc-go clears a buffer of 1 MiB for each message above that
+/// size, so this leaves room for the message's other fields.
+const PIECE_BYTES: usize = (32 << 10) - 512;
 /// Maximum number of messages queued between the thread and the client's connection.
 const PIECES_MAX: usize = 32;
 /// Maximum number of concurrent snapshots.

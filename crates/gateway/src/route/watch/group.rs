@@ -20,7 +20,8 @@ use crate::wire::identity::{PROXIED, TOKEN};
 
 /// All headers that determine which events a watch may receive.
 pub(super) const IDENTITY: [HeaderName; 5] = [TOKEN, header::AUTHORIZATION, CLIENT, PROXIED, HAS_LEADER];
-/// A ring usually keeps events for between one and two periods. A watch that has ended is restarted at most once per period.
+/// A ring usually keeps events for between one and two periods. A watch that has ended is restarted at most once
+/// per period.
 pub(super) const PERIOD: Duration = Duration::from_secs(3);
 /// Initially, two identical watchers are enough to share a watch. The threshold rises by one each time this many shared
 /// watches are added, which bounds their number.
