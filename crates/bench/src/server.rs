@@ -2,6 +2,7 @@
 
 mod program;
 mod proxy;
+pub(crate) mod second;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,8 @@ use tokio::process::{Child, Command};
 pub(crate) use program::BEFORE;
 pub(crate) use program::{ECHO, Program};
 pub(crate) use proxy::Proxy;
+#[cfg(feature = "suite")]
+pub(crate) use usage::exited_children_cpu_seconds;
 pub(crate) use usage::{Usage, field, settle, usage_of, usage_of_all};
 
 /// Members with this flag serve no clients, so nothing waits for them, and the leader may not come first.
@@ -53,8 +56,13 @@ struct Start {
 
 /// Pins this process to CPU 1.
 pub(crate) fn pin_self() -> anyhow::Result<()> {
+    pin_self_to("1")
+}
+
+/// Pins this process to a list of CPUs. Processes that it starts later inherit them.
+pub(crate) fn pin_self_to(cpus: &str) -> anyhow::Result<()> {
     let done = std::process::Command::new("taskset")
-        .args(["-a", "-p", "-c", "1", &std::process::id().to_string()])
+        .args(["-a", "-p", "-c", cpus, &std::process::id().to_string()])
         .stdout(Stdio::null())
         .status()?;
     anyhow::ensure!(done.success(), "taskset failed");

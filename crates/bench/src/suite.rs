@@ -7,6 +7,7 @@ mod experiment;
 mod large;
 mod long;
 mod output;
+mod recovery;
 mod results;
 mod rows;
 
@@ -31,6 +32,7 @@ pub(crate) const REPLAY: &str = "replay --copies=2 --conns=3";
 /// The message that explains why the `replay` benchmark is skipped.
 pub(crate) const NO_HISTORY: &str = "the row `replay` needs --history FILE; record your cluster with `tailwater bench \
                                      record FILE`, or a test cluster with `make bench-history`";
+const NO_TOOLS: &str = "the rows `recovery-…` need etcdctl and etcdutl in the same directory as --etcd";
 
 /// Arguments of `tailwater-bench suite`.
 #[derive(Args, Clone, Debug)]
@@ -38,7 +40,7 @@ pub(crate) struct Arguments {
     /// The tailwater binary.
     #[arg(long)]
     tailwater: Option<PathBuf>,
-    /// The etcd binary.
+    /// The etcd binary. The experiments `recovery-…` need etcdctl and etcdutl in the same directory.
     #[arg(long)]
     etcd: Option<PathBuf>,
     /// An earlier tailwater binary. It runs in turns with the others, and gets its own column and ratio.
@@ -53,7 +55,8 @@ pub(crate) struct Arguments {
     /// Run the experiments with exactly these comma-separated names, from any set.
     #[arg(long, value_delimiter = ',', conflicts_with = "only")]
     rows: Vec<String>,
-    /// A file from `tailwater bench record`, for the experiment `replay`, which is left out without it.
+    /// A file from `tailwater bench record`, for the experiment `replay`, which is left out without it. The experiments
+    /// `recovery-…` take their values from it.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     /// Size of the store in the experiment `large`, in GiB.
@@ -89,6 +92,7 @@ struct Setup {
     large_gib: u64,
     shrink: u64,
     history: Option<PathBuf>,
+    etcd: Option<PathBuf>,
 }
 
 impl Setup {
@@ -157,11 +161,19 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     {
         chosen.remove(at);
     }
+    let is_recovery = |experiment: &&Experiment| matches!(experiment.measured, Run::Recovery(_));
+    if let Some(etcd) = arguments.etcd.as_deref().filter(|_| chosen.iter().any(is_recovery))
+        && !recovery::has_tools(etcd).await
+    {
+        chosen.retain(|experiment| !is_recovery(experiment));
+        anyhow::ensure!(!chosen.is_empty(), NO_TOOLS);
+        println!("Left out: {NO_TOOLS}.");
+    }
     let rounds = arguments.rounds.unwrap_or(if arguments.size == Size::Full { 5 } else { 1 });
     let data = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let syncs = output::syncs_per_second(&data)?;
-    let Arguments { pin, large_gib, shrink, commit, history, .. } = arguments;
-    let setup = Setup { data, pin, large_gib, shrink, history };
+    let Arguments { pin, large_gib, shrink, commit, history, etcd, .. } = arguments;
+    let setup = Setup { data, pin, large_gib, shrink, history, etcd };
     let about = output::About { rounds, syncs, commit, pinned: pin, shrink, has_before: arguments.before.is_some() };
     let (mut rows, mut told): (Vec<Row>, _) = (Vec::new(), String::new());
     for experiment in chosen {
@@ -221,6 +233,7 @@ async fn measure(experiment: &Experiment, program: &Program, setup: &Setup) -> a
         Run::Restart => return long::restart(program, setup).await,
         Run::Large => return large::run(program, setup).await,
         Run::FanoutMemory => return long::fanout_memory(program, setup).await,
+        Run::Recovery(store) => return recovery::run(program, setup, store).await,
         Run::MostNodes => return long::most_nodes(program, &setup.data, setup.pin).await,
     };
     let mut running = Running::start_cluster(program, experiment.members, &setup.data, setup.pin, &[]).await?;
@@ -278,7 +291,7 @@ mod tests {
 
     #[test]
     fn shrinking_changes_only_sizes_and_never_reaches_zero() {
-        let setup = Setup { data: PathBuf::new(), pin: false, large_gib: 1, shrink: 100, history: None };
+        let setup = Setup { data: PathBuf::new(), pin: false, large_gib: 1, shrink: 100, history: None, etcd: None };
         assert_eq!(setup.shrunk_line("put --total=500 --seconds=5 --rate=200"), "put --total=5 --seconds=1 --rate=200");
     }
 
@@ -291,7 +304,7 @@ mod tests {
                     assert!(parse_with(line, "http://127.0.0.1:1", Some(Path::new("-my history"))).is_ok());
                     None
                 }
-                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => None,
+                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory | Run::Recovery(_) => None,
             };
             for line in experiment.before.iter().chain(measured) {
                 assert!(Line::try_parse_from(line.split_whitespace()).is_ok(), "{}: {line}", experiment.id);

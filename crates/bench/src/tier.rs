@@ -9,7 +9,7 @@ pub(crate) mod archive;
 pub(crate) mod bound;
 pub(crate) mod cells;
 pub(crate) mod clients;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod figures;
 pub(crate) mod growth;

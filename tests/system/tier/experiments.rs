@@ -56,3 +56,18 @@ async fn a_crowd_resumes_on_a_new_fanout() -> anyhow::Result<()> {
     anyhow::ensure!(said.contains("kept: watches, memory"), "{said}");
     Ok(())
 }
+
+/// Each step fails unless the new node serves the key that was written last.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_servers_are_saved_restored_and_copied() -> anyhow::Result<()> {
+    let out = tempfile::tempdir()?;
+    let etcd = format!("--etcd={}", program(Kind::Etcd)?.display());
+    let small = ["--rows=recovery-small", "--shrink=100", &etcd, &format!("--out={}", out.path().display())];
+    let Some(said) = run("suite", &small).await? else { return Ok(()) };
+    for step in ["save a snapshot, s", "until the member serves, s", "add a learner, until it serves, s"] {
+        let row = said.lines().find(|line| line.contains(step)).with_context(|| format!("{step}: {said}"))?;
+        let seconds = row.split('|').filter_map(|cell| cell.trim().parse::<f64>().ok()).take(2);
+        anyhow::ensure!(seconds.filter(|seconds| *seconds > 0.0).count() == 2, "{row}");
+    }
+    Ok(())
+}

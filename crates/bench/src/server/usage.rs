@@ -64,14 +64,24 @@ pub(crate) fn usage_of(child: &Child) -> anyhow::Result<Usage> {
     usage_of_process(child.id().context("the server has exited")?)
 }
 
-fn usage_of_process(id: u32) -> anyhow::Result<Usage> {
+/// Returns the CPU time of the processes that this one has started and waited for.
+pub(crate) fn exited_children_cpu_seconds() -> anyhow::Result<f64> {
+    cpu_seconds(std::process::id(), 16)
+}
+
+/// Adds up a user time and a system time. `field` is the number that proc(5) gives the first of them.
+fn cpu_seconds(id: u32, field: usize) -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    // Read fields 14 and 15 of proc(5). Count from the end of the command name, which may contain spaces.
+    // Count from the end of the command name, which is field 2 and may contain spaces.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
+    let ticks = fields[field - 3].parse::<f64>()? + fields[field - 2].parse::<f64>()?;
+    // USER_HZ is 100 on all of Rust's standard Linux targets.
+    Ok(ticks / 100.0)
+}
+
+fn usage_of_process(id: u32) -> anyhow::Result<Usage> {
     Ok(Usage {
-        // USER_HZ is 100 on all of Rust's standard Linux targets.
-        cpu_seconds: ticks / 100.0,
+        cpu_seconds: cpu_seconds(id, 14)?,
         memory_bytes_max: field(&format!("/proc/{id}/status"), "VmHWM:")? * 1024,
         memory_bytes_added: 0,
         written_bytes: field(&format!("/proc/{id}/io"), "write_bytes:")?,

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 
+use super::recovery::Store;
 use crate::meter::Stage;
 use crate::server::{BEFORE, ECHO};
 
@@ -164,11 +165,13 @@ pub(crate) enum Run {
     Line(&'static str),
     /// A command line to which the file from `--history` is appended as the last argument.
     Replay(&'static str),
-    /// This variant and the following ones are the multi-step experiments in [`super::long`] and [`super::large`].
+    /// This variant and the following ones are the multi-step experiments in [`super::long`], [`super::large`] and
+    /// [`super::recovery`].
     Restart,
     Large,
     MostNodes,
     FanoutMemory,
+    Recovery(&'static Store),
 }
 
 /// The measurements of an experiment, each with its target if it has one.

@@ -193,7 +193,7 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
             let how = match row.experiment.measured {
                 Run::Line(line) => format!("`{line}`{before}"),
                 Run::Replay(line) => format!("`{line} FILE`"),
-                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => {
+                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory | Run::Recovery(_) => {
                     format!("`tailwater-bench suite --size long --rows {}`", row.experiment.id)
                 }
             };

@@ -126,6 +126,11 @@ impl Fanout {
     pub(crate) fn process(&self) -> anyhow::Result<u32> {
         self.child.id().context("the fanout has exited")
     }
+
+    /// Kills the process, and waits until it has exited.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        Ok(self.child.kill().await?)
+    }
 }
 
 /// Returns a process's current resident memory, in bytes.

@@ -51,7 +51,7 @@ impl Target {
     }
 }
 
-pub(super) fn none_failed(measured: Measured) -> anyhow::Result<Measured> {
+pub(crate) fn none_failed(measured: Measured) -> anyhow::Result<Measured> {
     anyhow::ensure!(measured.failed == 0, "puts failed: {}", measured.first_error.unwrap_or_default());
     Ok(measured)
 }

@@ -1,10 +1,11 @@
 //! The experiments that take minutes.
 
 use crate::suite::experiment::Figure::{CpuPerOperation, MemoryMax, P99, Told as Tells, WrittenPerByte};
-use crate::suite::experiment::Run::{FanoutMemory, Large, Line, MostNodes, Restart};
+use crate::suite::experiment::Run::{FanoutMemory, Large, Line, MostNodes, Recovery, Restart};
 use crate::suite::experiment::Target::{AtLeast, AtMost, Itself};
 use crate::suite::experiment::Who::{Both, Ours};
-use crate::suite::experiment::{Experiment, Size, Told};
+use crate::suite::experiment::{Experiment, Figures, Size, Told};
+use crate::suite::recovery::Store;
 use crate::tier::memory::KEY_BYTES_MAX;
 
 pub(crate) const READY: Told = Told { id: "ready-s", what: "ready after kill -9, s", name: "ready s" };
@@ -29,6 +30,33 @@ pub(crate) const READY_PER_KEYS: Told =
 pub(crate) const KEY_BYTES: Told =
     Told { id: "bytes-per-key", what: "memory per key above its value, B", name: "bytes-per-key" };
 
+pub(crate) const BACKUP: [Told; 2] = [
+    Told { id: "backup-s", what: "save a snapshot, s", name: "backup-s" },
+    Told { id: "backup-cpu-s", what: "save a snapshot, CPU s", name: "backup-cpu-s" },
+];
+pub(crate) const RESTORE: [Told; 2] = [
+    Told { id: "restore-s", what: "restore it, until the member serves, s", name: "restore-s" },
+    Told { id: "restore-cpu-s", what: "restore it, until the member serves, CPU s", name: "restore-cpu-s" },
+];
+pub(crate) const NEW_MEMBER: [Told; 2] = [
+    Told { id: "new-member-s", what: "add a learner, until it serves, s", name: "new-member-s" },
+    Told { id: "new-member-cpu-s", what: "add a learner, until it serves, CPU s", name: "new-member-cpu-s" },
+];
+pub(crate) const NEW_FANOUT: [Told; 2] = [
+    Told { id: "new-fanout-s", what: "add a fanout, until it serves, s", name: "new-fanout-s" },
+    Told { id: "new-fanout-cpu-s", what: "add a fanout, until it serves, CPU s", name: "new-fanout-cpu-s" },
+];
+const RECOVERY: Figures = &[
+    (Tells(&BACKUP[0]), Some(AtMost(0.9))),
+    (Tells(&BACKUP[1]), None),
+    (Tells(&RESTORE[0]), Some(AtMost(0.8))),
+    (Tells(&RESTORE[1]), None),
+    (Tells(&NEW_MEMBER[0]), Some(AtMost(1.0))),
+    (Tells(&NEW_MEMBER[1]), None),
+    (Tells(&NEW_FANOUT[0]), None),
+    (Tells(&NEW_FANOUT[1]), None),
+];
+
 pub(super) const EXPERIMENTS: &[Experiment] = &[
     Experiment {
         id: "fanout-memory",
@@ -49,6 +77,26 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
         measured: Restart,
         who: Both,
         figures: &[(Tells(&READY), Some(Itself(10.0))), (Tells(&DISK), Some(Itself(1.5)))],
+    },
+    Experiment {
+        id: "recovery-2g",
+        what: "2 GiB in values of about 11 KB, on two cores",
+        size: Size::Long,
+        members: 1,
+        before: None,
+        measured: Recovery(&Store { bytes: 2 << 30, recorded_bytes: 2000..100_000, generated_bytes: 11_000 }),
+        who: Both,
+        figures: RECOVERY,
+    },
+    Experiment {
+        id: "recovery-small",
+        what: "256 MiB in values of about 600 B, on two cores",
+        size: Size::Long,
+        members: 1,
+        before: None,
+        measured: Recovery(&Store { bytes: 256 << 20, recorded_bytes: 1..1000, generated_bytes: 600 }),
+        who: Both,
+        figures: RECOVERY,
     },
     Experiment {
         id: "large",
