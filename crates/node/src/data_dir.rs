@@ -31,10 +31,13 @@ pub(crate) mod log_label;
 mod log_owner;
 mod log_place;
 pub(crate) mod old_data;
+mod restore;
 
 pub use access::{keep_new_files_private, original_umask};
 pub(crate) use log_owner::claim as claim_log;
 pub(crate) use log_place::move_to as move_log_to;
+#[doc(hidden)]
+pub use restore::Restore;
 
 const FORMAT: u32 = 1;
 #[doc(hidden)]
@@ -73,8 +76,8 @@ pub enum DataDirError {
     )]
     NoIdentity { path: String },
     #[error(
-        "data directory {path} contains files left by an interrupted restore; remove {path}/state, and restore the \
-         backup again"
+        "data directory {path} contains files left by an interrupted restore; remove {path}/state if it exists, and \
+         restore the backup again. To start without the backup, also remove {path}/{IDENTITY_STAGED}"
     )]
     HalfRestored { path: String },
     #[error(
@@ -174,6 +177,10 @@ impl DataDir {
         let is_existing = Self::is_founded(path);
         if !is_existing {
             refuse_data(path)?;
+            // The member would start empty, although its operator expects the backup's data.
+            if restore::has_begun(path) {
+                return Err(DataDirError::HalfRestored { path: path.display().to_string() });
+            }
         }
         let Some(lock) = LockFile::open(path).map_err(unusable)? else {
             return Err(DataDirError::Locked { path: path.display().to_string() });
@@ -208,13 +215,9 @@ impl DataDir {
     /// See [`DataDirError`]. Also fails if the directory already holds a member's data, or if `fill` fails. Files that
     /// `fill` has written are not removed.
     pub fn found<T>(path: &Path, founding: &Founding, fill: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let unusable = |reason| DataDirError::Unusable { path: path.display().to_string(), reason };
-        Self::check_vacant(path)?;
-        access::close(path);
-        // The temporary file marks the restore as in progress until the identity is written.
-        File::create(path.join(IDENTITY_STAGED)).map_err(unusable)?;
+        let restore = Restore::begin(path)?;
         let filled = fill()?;
-        write(path, &path.join(IDENTITY_FILE), &founding.beginning()).map_err(unusable)?;
+        restore.finish(founding)?;
         Ok(filled)
     }
 
@@ -321,6 +324,9 @@ pub fn is_written_here(name: &str) -> bool {
 fn refuse_data(path: &Path) -> Result<(), DataDirError> {
     if path.join(ETCD_DATABASE).exists() || path.join(ETCD_LOG).exists() {
         return Err(DataDirError::Etcd { path: path.display().to_string() });
+    }
+    if restore::is_running(path) {
+        return Err(DataDirError::Locked { path: path.display().to_string() });
     }
     // A new member writes its identity first, so a raft log without an identity means that the identity is missing. A
     // restore writes the identity last, so a store without one means that a restore was interrupted.

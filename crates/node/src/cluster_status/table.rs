@@ -145,6 +145,8 @@ fn put_furthest(out: &mut String, cluster_status: &ClusterStatus) {
     }
     let holders =
         cluster_status.nodes.iter().filter(|it| it.answered && !it.stands_aside && !it.node.is_only_gateway());
+    // A fanout that is still copying has no keys to save, and doesn't know the members yet.
+    let holders = holders.filter(|it| it.node.revision > 0);
     let Some(furthest) = holders.max_by_key(|it| (it.node.revision, it.is_member, !it.node.is_partial)) else { return };
     let ListedNode { node, is_member, .. } = furthest;
     put_line(

@@ -300,3 +300,13 @@ async fn an_asker_keeps_its_connections_until_it_is_dropped() {
     drop(asker);
     assert_eq!(serving.await.expect("no panic"), 3);
 }
+
+#[test]
+fn a_fanout_without_data_is_not_offered_as_the_last_copy() {
+    let shown = |revision| {
+        let status = Status { node: node("a", &[], revision), ..Status::default() };
+        render(&compose(&BTreeMap::from([("a".to_owned(), status)]), Vec::new(), Vec::new()))
+    };
+    assert!(shown(9).contains("na is furthest ahead"), "{}", shown(9));
+    assert!(!shown(0).contains("furthest ahead"), "{}", shown(0));
+}

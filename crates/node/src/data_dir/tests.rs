@@ -100,6 +100,42 @@ fn a_member_is_restored_beside_other_files_but_not_over_another_member() {
     assert!(again.to_string().contains("it contains \"IDENTITY\""), "{again}");
 }
 
+#[test]
+fn a_running_restore_keeps_others_out_and_a_failed_one_leaves_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path();
+    let restore = Restore::begin(path).expect("reserved");
+    fs::write(restore.scratch().expect("made").join("rows"), "").expect("written");
+    for error in [Restore::begin(path).expect_err("second").to_string(), open_at(path).expect_err("begun").to_string()]
+    {
+        assert!(error.contains("is used by another process"), "{error}");
+    }
+    drop(restore);
+    assert_eq!(fs::read_dir(path).expect("listed").count(), 0);
+}
+
+#[test]
+fn no_member_starts_empty_after_a_restore_was_killed_and_the_next_one_cleans_up() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path();
+    fs::write(path.join(IDENTITY_STAGED), "").expect("written");
+    fs::create_dir_all(path.join(".restoring/state")).expect("made");
+    let error = open_at(path).expect_err("begun").to_string();
+    assert!(error.contains("interrupted restore") && error.ends_with("/IDENTITY.tmp"), "{error}");
+    let founding = Founding { joins: false, identity: beginning().identity, members: beginning().members };
+    DataDir::found(path, &founding, || Ok(())).expect("restored");
+    assert!(!path.join(".restoring").exists() && open_at(path).expect("opened").is_existing);
+}
+
+#[test]
+fn a_first_start_that_was_killed_while_it_wrote_its_identity_starts_again() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for name in [LOCK_FILE, IDENTITY_STAGED] {
+        fs::write(directory.path().join(name), "").expect("written");
+    }
+    assert!(!open_at(directory.path()).expect("begun").is_existing);
+}
+
 /// Other programs also create files named `LOCK`.
 #[test]
 fn a_lock_file_of_another_program_is_not_changed() {

@@ -87,7 +87,7 @@ fn a_restore_that_is_killed_or_cannot_write_is_whole_or_never_served() {
             let mut member = cluster.start(0, &[]);
             member.wait_ready();
             assert_eq!(hash(&member), expected);
-        } else if data.join("state").exists() {
+        } else if data.join("IDENTITY.tmp").exists() {
             let mut member = cluster.start(0, &[]);
             assert!(!member.wait().success() && member.log().contains("interrupted restore"), "{}", member.log());
         }

@@ -7,7 +7,7 @@ use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{CellTable, KeyRange, Revision};
-use tailwater_node::data_dir::{self, DataDir};
+use tailwater_node::data_dir::{self, Restore};
 use tailwater_node::peers::snapshots;
 
 use super::cells::describe;
@@ -32,11 +32,8 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         return prefix::run(archive, point, &flags.keys, &flags.cluster).await;
     }
     // The store is built next to its destination, so that a failed restore leaves nothing at the destination.
-    let build = async |beside: &Path| {
-        let parent = beside.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let scratch = tempfile::Builder::new().prefix(".restoring-").tempdir_in(parent);
-        let scratch = scratch.with_context(|| parent.display().to_string())?;
-        let state = scratch.path().join("state");
+    let build = async |scratch: &Path| {
+        let state = scratch.join("state");
         let mut replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
         let Raise { amount: asked, is_from_clock } = match flags.bump_revision {
@@ -62,22 +59,25 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         let table = table_without(replayed.table()?, &flags.without);
         let revision = replayed.finish(bump)?;
         let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };
-        anyhow::Ok((scratch, table, format!("Restored {restored}{raised}")))
+        anyhow::Ok((table, format!("Restored {restored}{raised}")))
     };
     if let Some(file) = &flags.snapshot {
-        let (scratch, table, restored) = build(file).await?;
+        let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let scratch = tempfile::Builder::new().prefix(".restoring-").tempdir_in(parent);
+        let scratch = scratch.with_context(|| parent.display().to_string())?;
+        let (table, restored) = build(scratch.path()).await?;
         save(&scratch.path().join("state"), file, table).await?;
         return say(&format!("{restored} to the snapshot {}", file.display()));
     }
     let config = flags.member.config()?;
     let path = &config.data_dir;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(path))?;
-    DataDir::check_vacant(path)?;
-    let (scratch, _, restored) = build(&path.join("state")).await?;
-    DataDir::found(path, founding, || {
-        data_dir::move_contents(scratch.path(), path)?;
-        prepare_for_others(flags.bump_revision, path, founding)
-    })?;
+    let restore = Restore::begin(path)?;
+    let scratch = restore.scratch()?;
+    let (_, restored) = build(&scratch).await?;
+    data_dir::move_contents(&scratch, path)?;
+    prepare_for_others(flags.bump_revision, path, founding)?;
+    restore.finish(founding)?;
     say(&format!("{restored} to {}", path.display()))
 }
 

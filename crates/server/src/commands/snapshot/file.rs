@@ -37,8 +37,8 @@ impl SnapshotFile {
         }
         let reader = SnapshotReader::open(file, Limits::default()).context(name.clone())?;
         if checks_hash && !reader.has_trailer() {
-            let hint = "use --skip-hash-check for a database that was copied from a data directory";
-            return Err(SnapshotError::NoTrailer).context(format!("{name}; {hint}"));
+            let hint = "Use --skip-hash-check for a database that was copied from a data directory";
+            bail!("{name}: {}. {hint}", SnapshotError::NoTrailer);
         }
         Ok(Self { reader, path, checks_hash, checked: OnceLock::new() })
     }

@@ -7,6 +7,7 @@ use tailwater_ctl::without_controls;
 use tailwater_snapshot::{Limits, SnapshotReader, SnapshotStatus};
 use tailwater_text::size;
 
+use crate::commands::print::remark;
 use crate::commands::snapshot::flags::SnapshotStatusFlags;
 
 /// Checks the whole file (pages, rows, and the checksum if present) and prints its status.
@@ -20,6 +21,8 @@ pub(super) fn run(flags: &SnapshotStatusFlags) -> anyhow::Result<()> {
     let reader = SnapshotReader::open(file, Limits::default()).with_context(named)?;
     if reader.has_trailer() {
         reader.verify_trailer().with_context(named)?;
+    } else {
+        remark("Warning: the file has no checksum at its end. It was copied from a data directory, or is truncated.");
     }
     let status = reader.status().with_context(named)?;
     println!("{}", render(&status, &flags.write_out));
