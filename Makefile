@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -44,7 +44,12 @@ prepare-tests:
 
 build: prepare-release ## Build the server as a release has it, in target/release.
 	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes 10 to 20 minutes on two cores ...'
+ifeq ($(PGO),1)
+	$(RELEASE_ROCKSDB) scripts/pgo.py "$$(rustc --print host-tuple)"
+	install -D "$(TARGET)/$$(rustc --print host-tuple)/release/tailwater" "$(TARGET)/release/tailwater"
+else
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
+endif
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
 quick: prepare-quick
@@ -112,6 +117,13 @@ bench-reference: prepare-rust-tests ## The newer etcd that the benchmarks compar
 
 bench: build bench-reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.
 	$(MAKE) bench-full
+
+# The rows on recovery look for etcd's tools beside the server.
+bench-tools: bench-reference
+	@tests/etcd/build.sh "$(TARGET)/reference"
+	@ln -sf ../reference/etcdctl ../reference/etcdutl "$(TARGET)/bench-reference/"
+
+bench-long: bench-tools
 
 bench-quick bench-full bench-long: bench-%: build bench-reference
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench

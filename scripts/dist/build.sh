@@ -52,7 +52,12 @@ CARGO_ENCODED_RUSTFLAGS=$(printf '%s\037%s\037%s' -Ctarget-feature=+crt-static -
 export CARGO_ENCODED_RUSTFLAGS CARGO_PROFILE_RELEASE_DEBUG=0 CARGO_INCREMENTAL=0
 export RUSTC_WRAPPER=$PWD/scripts/dist/rustc.sh
 unset RUSTFLAGS RUSTC_WORKSPACE_WRAPPER CFLAGS CXXFLAGS TAILWATER_COMMIT
-cargo build --release --locked -p tailwater --target "$target"
+if [ "${PGO:-}" = 1 ] && [ "$machine" = "$(uname -m)" ]; then
+  scripts/pgo.py "$target"
+else
+  if [ "${PGO:-}" = 1 ]; then echo "careful: $1 is built without PGO, since this machine can't run its training" >&2; fi
+  cargo build --release --locked -p tailwater --target "$target"
+fi
 
 program=$out/tailwater
 "$tools-strip" --strip-debug -o "$program" "$CARGO_TARGET_DIR/$target/release/tailwater"
