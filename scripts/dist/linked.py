@@ -1,6 +1,6 @@
 """What is linked into the program: a bill of materials (CycloneDX 1.6) and the licences.
 
-Crates are those that `cargo tree` names for the program and its machine type. The C and C++ sources inside of two of them,
+Crates are those that `cargo tree` names for the program and its machine type. The C and C++ sources inside of three of them,
 Rust's standard library and the C and C++ libraries are parts of their own.
 """
 
@@ -106,7 +106,7 @@ def only(parts: dict[str, Part], name: str) -> Part:
 
 
 def bundled(parts: dict[str, Part]) -> list[Part]:
-    """RocksDB and lz4, whose sources come inside of crates."""
+    """RocksDB, lz4 and AWS-LC, whose sources come inside of crates."""
     rocksdb_crate, lz4_crate = only(parts, "librocksdb-sys"), only(parts, "lz4-sys")
     rocksdb, lz4 = rocksdb_crate.folder / "rocksdb", lz4_crate.folder / "liblz4/lib"
 
@@ -117,6 +117,9 @@ def bundled(parts: dict[str, Part]) -> list[Part]:
 
     of_rocksdb = version(rocksdb / "include/rocksdb/version.h", "ROCKSDB", "MAJOR MINOR PATCH")
     of_lz4 = version(lz4 / "lz4.h", "LZ4_VERSION", "MAJOR MINOR RELEASE")
+    aws_lc_crate = only(parts, "aws-lc-sys")
+    aws_lc = aws_lc_crate.folder / "aws-lc"
+    of_aws_lc = re.findall(r'AWSLC_VERSION_NUMBER_STRING "(.+)"', (aws_lc / "include/openssl/base.h").read_text())[0]
     found = [
         Part(
             name="rocksdb",
@@ -134,10 +137,19 @@ def bundled(parts: dict[str, Part]) -> list[Part]:
             source=f"{lz4_crate.source}, folder liblz4/lib",
             texts=licence_files(lz4),
         ),
+        Part(
+            name="aws-lc",
+            version=of_aws_lc,
+            purl=f"pkg:github/aws/aws-lc@v{of_aws_lc}",
+            licence=aws_lc_crate.licence,
+            source=f"{aws_lc_crate.source}, folder aws-lc",
+            texts=licence_files(aws_lc),
+        ),
     ]
     rocksdb_crate.depends_on.append(found[0].purl)
     lz4_crate.depends_on.append(found[1].purl)
     found[0].depends_on.append(found[1].purl)
+    aws_lc_crate.depends_on.append(found[2].purl)
     return found
 
 

@@ -5,8 +5,8 @@ use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use futures_util::{Stream, TryStreamExt as _};
-use ring::digest::{Context, SHA256};
 use tailwater_api::etcdserverpb::SnapshotResponse;
 use tonic::Status;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// The number of chunks that may wait for the thread. They keep it busy while the caller waits for the disk.

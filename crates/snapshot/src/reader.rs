@@ -1,7 +1,7 @@
 //! Reads key history, leases and other state from a snapshot or from the database in a data directory.
 
+use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
-use ring::digest::{Context, SHA256};
 use tailwater_api::cells::Table;
 use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;

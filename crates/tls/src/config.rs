@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 
 /// Cipher suites that Go, and therefore etcd, recognizes but this server doesn't support. They lack forward secrecy,
@@ -75,7 +75,7 @@ impl TlsConfig {
 
     /// Returns the crypto provider, restricted to the allowed cipher suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.retain(|suite| self.cipher_suites.allows(suite.suite()));
         // As in Go, AES-128 comes first, because it is the cheapest.
         let cheapest = [
@@ -137,7 +137,7 @@ fn known(name: &str) -> Option<CipherSuite> {
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
         name => name,
     };
-    let served = ring::ALL_CIPHER_SUITES.iter().map(|suite| suite.suite());
+    let served = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(|suite| suite.suite());
     let mut named = served.filter(|suite| suite.as_str().is_some_and(|own| own.replace("TLS13_", "TLS_") == name));
     named.next()
 }

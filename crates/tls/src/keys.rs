@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use p521::ecdsa::signature::Signer as _;
-use p521::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
-use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
-use rustls::sign::{Signer, SigningKey, public_key_to_spki};
-use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+use aws_lc_rs::agreement;
+use aws_lc_rs::signature::{self, EcdsaKeyPair};
+use rustls::pki_types::{PrivateKeyDer, alg_id};
+use rustls::sign::SigningKey;
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
@@ -16,8 +15,7 @@ use crate::x509::elements;
 use crate::x509::signature::bit_length;
 use crate::{PeerCertificate, pem};
 
-const SUPPORTED: &str = "RSA of 2048, 3072 or 4096 bits, P-256, P-384, P-521 or Ed25519";
-const P521_SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
+const SUPPORTED: &str = "RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
 
 /// Reads the first private key in a PEM file. Returns an RSA key as PKCS #1, and any other key as PKCS #8. Adds the
 /// public key to an EC key if it is missing.
@@ -79,66 +77,31 @@ fn unwrapped_key(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
 /// The curve is determined from the secret's length, regardless of how the file specifies it. If the `optional` fields
 /// include a public key, it must match.
 fn ec_key(secret: &[u8], optional: &[Any<'_>]) -> Option<PrivateKeyDer<'static>> {
-    macro_rules! on_curve {
-        ($curve:ident) => {{
-            let key = $curve::SecretKey::from_slice(secret).ok()?;
-            if let Some(public) = optional.iter().find(|field| field.tag() == Tag(1)) {
-                let point = Any::from_der(public.data).ok()?.1.data.get(1..)?;
-                $curve::PublicKey::from_sec1_bytes(point).ok().filter(|given| *given == key.public_key())?;
-            }
-            key.to_pkcs8_der().ok()?
-        }};
-    }
-    let complete = match secret.len() {
-        29..=32 => on_curve!(p256),
-        45..=48 => on_curve!(p384),
-        62..=66 => on_curve!(p521),
+    let (length, curve, signing) = match secret.len() {
+        29..=32 => (32, &agreement::ECDH_P256, &signature::ECDSA_P256_SHA256_ASN1_SIGNING),
+        45..=48 => (48, &agreement::ECDH_P384, &signature::ECDSA_P384_SHA384_ASN1_SIGNING),
+        62..=66 => (66, &agreement::ECDH_P521, &signature::ECDSA_P521_SHA512_ASN1_SIGNING),
         _ => return None,
     };
-    Some(PrivateKeyDer::Pkcs8(complete.as_bytes().to_vec().into()))
+    let padded = [&vec![0; length - secret.len()], secret].concat();
+    // The library derives a public key from a bare secret only for key agreement. It is the same point.
+    let derived = agreement::PrivateKey::from_private_key(curve, &padded).ok()?.compute_public_key().ok()?;
+    let public = match optional.iter().find(|field| field.tag() == Tag(1)) {
+        Some(given) => Any::from_der(given.data).ok()?.1.data.get(1..)?,
+        None => derived.as_ref(),
+    };
+    let pair = EcdsaKeyPair::from_private_key_and_public_key(signing, &padded, public).ok()?;
+    Some(PrivateKeyDer::Pkcs8(pair.to_pkcs8v1().ok()?.as_ref().to_vec().into()))
 }
 
 /// Like [`private_key`], but returns a key that can sign handshakes.
 pub(crate) fn signing_key(file: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
     let key = private_key(file)?;
-    if let Ok(secret) = p521::SecretKey::from_pkcs8_der(key.secret_der()) {
-        return Ok(Arc::new(P521Key(secret.into())));
-    }
-    rustls::crypto::ring::sign::any_supported_type(&key).map_err(|_| match elements(key.secret_der()).as_deref() {
+    rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(|_| match elements(key.secret_der()).as_deref() {
         Some([_, modulus, ..]) if modulus.tag() == Tag::Integer => format!(
-            "holds an unsupported RSA key of {} bits; it needs 2048, 3072 or 4096 bits, two primes and the exponent 65537",
+            "holds an unsupported RSA key of {} bits; it needs 2048 to 8192 bits and two primes",
             bit_length(modulus.data)
         ),
         _ => format!("holds a key that is not {SUPPORTED}"),
     })
-}
-
-/// A P-521 key. This is the only supported curve that `ring` can't sign with.
-#[derive(Clone, Debug)]
-struct P521Key(p521::ecdsa::SigningKey);
-
-impl SigningKey for P521Key {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&P521_SCHEME).then(|| Box::new(self.clone()) as Box<dyn Signer>)
-    }
-
-    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.verifying_key().to_sec1_bytes()))
-    }
-
-    fn algorithm(&self) -> SignatureAlgorithm {
-        SignatureAlgorithm::ECDSA
-    }
-}
-
-impl Signer for P521Key {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature: p521::ecdsa::Signature =
-            self.0.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
-        Ok(signature.to_der().as_bytes().to_vec())
-    }
-
-    fn scheme(&self) -> SignatureScheme {
-        P521_SCHEME
-    }
 }

@@ -5,11 +5,11 @@
 //! [`ForwardingSecret`]. An older replica ignores both headers, and treats the call as anonymous because of
 //! [`PROXIED`].
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use ring::hmac;
 use tailwater_model::ForwardingSecret;
 
 use crate::wire::headers;

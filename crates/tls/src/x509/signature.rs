@@ -1,9 +1,6 @@
-//! Verifies certificate and handshake signatures. Uses `ring` where possible, and the RustCrypto crates for P-521 and
-//! for SHA-512 with the other curves.
+//! Verifies certificate and handshake signatures.
 
-use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
-use ring::digest;
-use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
+use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::SignatureScheme;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::signature_algorithm::RsaSsaPssParams;
@@ -118,17 +115,7 @@ impl PublicKey {
     }
 
     pub(crate) fn has_signed(&self, algorithm: Algorithm, message: &[u8], signed: &[u8]) -> bool {
-        macro_rules! with_crate {
-            ($curve:ident, $hash:expr) => {
-                $curve::ecdsa::VerifyingKey::from_sec1_bytes(&self.bytes)
-                    .and_then(|key| {
-                        let signature = $curve::ecdsa::Signature::from_der(signed)?;
-                        key.verify_prehash($hash.of(message).as_ref(), &signature)
-                    })
-                    .is_ok()
-            };
-        }
-        let in_ring: &dyn VerificationAlgorithm = match (self.kind, algorithm) {
+        let verifying: &dyn VerificationAlgorithm = match (self.kind, algorithm) {
             (KeyKind::Rsa, Pkcs1(Sha256)) => &signature::RSA_PKCS1_2048_8192_SHA256,
             (KeyKind::Rsa, Pkcs1(Sha384)) => &signature::RSA_PKCS1_2048_8192_SHA384,
             (KeyKind::Rsa, Pkcs1(Sha512)) => &signature::RSA_PKCS1_2048_8192_SHA512,
@@ -137,25 +124,17 @@ impl PublicKey {
             (KeyKind::Rsa, Pss(Sha512)) => &signature::RSA_PSS_2048_8192_SHA512,
             (KeyKind::P256, Ecdsa(Sha256)) => &signature::ECDSA_P256_SHA256_ASN1,
             (KeyKind::P256, Ecdsa(Sha384)) => &signature::ECDSA_P256_SHA384_ASN1,
+            (KeyKind::P256, Ecdsa(Sha512)) => &signature::ECDSA_P256_SHA512_ASN1,
             (KeyKind::P384, Ecdsa(Sha256)) => &signature::ECDSA_P384_SHA256_ASN1,
             (KeyKind::P384, Ecdsa(Sha384)) => &signature::ECDSA_P384_SHA384_ASN1,
+            (KeyKind::P384, Ecdsa(Sha512)) => &signature::ECDSA_P384_SHA512_ASN1,
+            (KeyKind::P521, Ecdsa(Sha256)) => &signature::ECDSA_P521_SHA256_ASN1,
+            (KeyKind::P521, Ecdsa(Sha384)) => &signature::ECDSA_P521_SHA384_ASN1,
+            (KeyKind::P521, Ecdsa(Sha512)) => &signature::ECDSA_P521_SHA512_ASN1,
             (KeyKind::Ed25519, Ed25519) => &signature::ED25519,
-            (KeyKind::P256, Ecdsa(hash)) => return with_crate!(p256, hash),
-            (KeyKind::P384, Ecdsa(hash)) => return with_crate!(p384, hash),
-            (KeyKind::P521, Ecdsa(hash)) => return with_crate!(p521, hash),
             _ => return false,
         };
-        UnparsedPublicKey::new(in_ring, &self.bytes).verify(message, signed).is_ok()
-    }
-}
-
-impl Hash {
-    fn of(self, message: &[u8]) -> digest::Digest {
-        match self {
-            Sha256 => digest::digest(&digest::SHA256, message),
-            Sha384 => digest::digest(&digest::SHA384, message),
-            Sha512 => digest::digest(&digest::SHA512, message),
-        }
+        UnparsedPublicKey::new(verifying, &self.bytes).verify(message, signed).is_ok()
     }
 }
 

@@ -2,6 +2,8 @@ package tls
 
 import (
 	"context"
+	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"math/big"
@@ -144,6 +146,35 @@ func TestVersionsAndSuitesAreBounded(t *testing.T) {
 	}
 	served.waitForRejection(t, "tls: no cipher suite supported by both client and server")
 	served.waitForRejection(t, "tls: client offered only unsupported versions")
+}
+
+func TestKeyExchangeIsPostQuantumIfTheClientOffersIt(t *testing.T) {
+	dir := t.TempDir()
+	ours := newAuthority(t, dir, "ours")
+	served := start(t, dir, ours.signFor(t, "node", node(), newKey(t, false)))
+	offers := map[tls.CurveID][]tls.CurveID{
+		tls.X25519MLKEM768: nil, // Go's defaults.
+		tls.X25519:         {tls.X25519},
+		tls.CurveP256:      {tls.CurveP256},
+	}
+	for expected, offered := range offers {
+		settings := config(t, ours.file, nil)
+		settings.CurvePreferences = offered
+		connection, err := tls.Dial("tcp", strings.TrimPrefix(served.endpoint, "https://"), settings)
+		check(t, err)
+		if used := connection.ConnectionState().CurveID; used != expected {
+			t.Errorf("the key exchange is %v, not %v", used, expected)
+		}
+		check(t, connection.Close())
+	}
+}
+
+func TestOwnRSAKeyOfAnUnusualSize(t *testing.T) {
+	dir := t.TempDir()
+	ours := newAuthority(t, dir, "ours")
+	served := start(t, dir, ours.signFor(t, "node", node(), must(rsa.GenerateKey(rand.Reader, 2560))))
+	_, err := connect(t, served.endpoint, config(t, ours.file, nil)).Get(within(t, 5*time.Second), "k")
+	check(t, err)
 }
 
 // A certificate that is its own authority, as one command makes it.

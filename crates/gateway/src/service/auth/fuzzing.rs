@@ -75,9 +75,9 @@ pub fn token(data: &[u8]) -> bool {
 /// if they identify a user.
 #[must_use]
 pub fn claims(data: &[u8]) -> bool {
+    use aws_lc_rs::hmac;
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-    use ring::hmac;
 
     let signed = format!("{}.{}", BASE64.encode(br#"{"alg":"HS256","typ":"JWT"}"#), BASE64.encode(data));
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), signed.as_bytes());

@@ -3,13 +3,11 @@
 //! A token contains a user name and the auth revision at which it was issued. Once users or roles change, it is
 //! rejected with "revision of auth store is old", and the client logs in again. etcd does the same.
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, ParsedPublicKey, RsaKeyPair};
+use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use p521::ecdsa::signature::{Signer as _, Verifier as _};
-use p521::pkcs8::DecodePrivateKey as _;
-use ring::rand::SystemRandom;
-use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
-use ring::{digest, hmac, rsa};
 use serde::{Deserialize, Serialize};
 use tailwater_api::write::Caller;
 
@@ -40,14 +38,12 @@ pub(crate) struct JwtTokens {
 enum Signer {
     Rsa(Box<RsaKeyPair>, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
-    P521(p521::ecdsa::SigningKey),
     Ed25519(Ed25519KeyPair),
     Hmac(hmac::Key),
 }
 
 enum Verifier {
     Public(&'static dyn signature::VerificationAlgorithm, Vec<u8>),
-    P521(p521::ecdsa::VerifyingKey),
     Hmac(hmac::Key),
 }
 
@@ -132,7 +128,6 @@ impl JwtTokens {
         id.update(self.method.as_bytes());
         match &self.verifier {
             Verifier::Public(_, key) => id.update(key),
-            Verifier::P521(key) => id.update(&key.to_sec1_bytes()),
             // Like any token, this is the signature of a known text, so it makes the secret no easier to guess.
             Verifier::Hmac(key) => id.update(hmac::sign(key, b"key id").as_ref()),
         }
@@ -171,12 +166,11 @@ impl Signer {
         let random = SystemRandom::new();
         match self {
             Self::Rsa(pair, encoding) => {
-                let mut signature = vec![0; pair.public().modulus_len()];
+                let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(*encoding, &random, message, &mut signature).ok()?;
                 Some(signature)
             }
             Self::Ecdsa(pair) => Some(pair.sign(&random, message).ok()?.as_ref().to_vec()),
-            Self::P521(key) => key.try_sign(message).ok().map(|signature: p521::ecdsa::Signature| signature.to_vec()),
             Self::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
             Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
         }
@@ -189,9 +183,6 @@ impl Verifier {
             Self::Public(algorithm, key) => {
                 signature::UnparsedPublicKey::new(*algorithm, key).verify(message, signature).is_ok()
             }
-            Self::P521(key) => p521::ecdsa::Signature::from_slice(signature)
-                .and_then(|signature| key.verify(message, &signature))
-                .is_ok(),
             Self::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
         }
     }
@@ -211,13 +202,9 @@ fn rsa(
     config: &JwtConfig,
 ) -> Keys {
     let pair = private_key(config)?
-        .map(|der| RsaKeyPair::from_der(&der).map_err(|_| "the priv-key is not an RSA key of 2048, 3072 or 4096 bits"));
+        .map(|der| RsaKeyPair::from_der(&der).map_err(|_| "the priv-key is not an RSA key of 2048 to 8192 bits"));
     let pair: Option<RsaKeyPair> = pair.transpose()?;
-    let public = pair.as_ref().map(|pair| {
-        let public: &rsa::PublicKey = pair.public();
-        public.as_ref().to_vec()
-    });
-    let public = one_public_key(public, config)?;
+    let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
     Ok((pair.map(|pair| Signer::Rsa(Box::new(pair), encoding)), Verifier::Public(verifying, public)))
 }
 
@@ -227,8 +214,7 @@ fn ecdsa(
     config: &JwtConfig,
 ) -> Keys {
     let pair = private_key(config)?.map(|der| {
-        EcdsaKeyPair::from_pkcs8(signing, &der, &SystemRandom::new())
-            .map_err(|_| "the priv-key doesn't match the signing method's curve")
+        EcdsaKeyPair::from_pkcs8(signing, &der).map_err(|_| "the priv-key doesn't match the signing method's curve")
     });
     let pair: Option<EcdsaKeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
@@ -236,15 +222,13 @@ fn ecdsa(
 }
 
 fn ecdsa_p521(config: &JwtConfig) -> Keys {
-    let key = private_key(config)?.map(|der| {
-        p521::SecretKey::from_pkcs8_der(&der)
-            .map(p521::ecdsa::SigningKey::from)
-            .map_err(|_| "the priv-key is not a P-521 key")
-    });
-    let key = key.transpose()?;
-    let public = one_public_key(key.as_ref().map(|key| key.verifying_key().to_sec1_bytes().into()), config)?;
-    let public = p521::ecdsa::VerifyingKey::from_sec1_bytes(&public).map_err(|_| "the pub-key is not a P-521 key")?;
-    Ok((key.map(Signer::P521), Verifier::P521(public)))
+    let (signing, verifying) = (&signature::ECDSA_P521_SHA512_FIXED_SIGNING, &signature::ECDSA_P521_SHA512_FIXED);
+    let pair = private_key(config)?
+        .map(|der| EcdsaKeyPair::from_pkcs8(signing, &der).map_err(|_| "the priv-key is not a P-521 key"));
+    let pair: Option<EcdsaKeyPair> = pair.transpose()?;
+    let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
+    ParsedPublicKey::new(verifying, &public).map_err(|_| "the pub-key is not a P-521 key")?;
+    Ok((pair.map(Signer::Ecdsa), Verifier::Public(verifying, public)))
 }
 
 fn ed25519(config: &JwtConfig) -> Keys {

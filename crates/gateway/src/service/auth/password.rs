@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::Mutex;
-use ring::hmac;
 use tailwater_model::fair::Flow;
 
 use crate::service::tenants::Turns;
@@ -31,7 +31,7 @@ pub(crate) struct Passwords {
 impl Passwords {
     /// Uses the given bcrypt cost. Up to `at_once` operations run concurrently, and the rest wait their turn.
     pub(crate) fn new(cost: u32, at_once: usize) -> Self {
-        let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new())
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &aws_lc_rs::rand::SystemRandom::new())
             .expect("the system has random numbers");
         Self { cost: Arc::new(cost.into()), turns: Turns::new(at_once), remembered: Arc::new((key, Mutex::default())) }
     }

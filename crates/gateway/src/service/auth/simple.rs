@@ -21,10 +21,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use parking_lot::Mutex;
-use ring::{digest, hmac};
 use tailwater_state::{Auth, Authenticated, LoginMark};
 use tokio::time::Instant;
 

@@ -122,6 +122,7 @@ fn the_public_key_may_come_from_a_certificate() {
 fn unusable_keys_are_reported() {
     let refused = |method, private, public| JwtTokens::new(&config(method, private, public)).err().expect("refused");
     assert_eq!(refused("ES512", key!("p384.pem"), None), "the priv-key is not a P-521 key");
+    assert_eq!(refused("ES512", None, key!("p384.pub")), "the pub-key is not a P-521 key");
     assert_eq!(refused("RS256", None, None), "missing key data");
     assert_eq!(refused("HS256", None, key!("rsa.pub")), "a priv-key is needed");
     assert!(refused("ES999", key!("p256.pem"), None).starts_with("sign-method \"ES999\" is not one of RS256"));
