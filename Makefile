@@ -42,7 +42,7 @@ prepare-rust-tests:
 prepare-tests:
 	@scripts/prepare.sh all
 
-build: prepare-release ## Build the server as a release has it, in target/release.
+build: prepare-release ## Build the server as a release has it, in target/release. PGO=1: faster, but compiled twice; also for dist.
 	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes 10 to 20 minutes on two cores ...'
 ifeq ($(PGO),1)
 	$(RELEASE_ROCKSDB) scripts/pgo.py "$$(rustc --print host-tuple)"
