@@ -3,6 +3,7 @@ package deploy
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -72,5 +73,31 @@ func TestAlertsCountMembersWithoutAPod(t *testing.T) {
 	}
 	if got := firing(t, prometheus.New()); got != "NoMembers" {
 		t.Errorf("without any target ever: got %q", got)
+	}
+}
+
+// Each alert links to a heading of the runbook, and the runbook's table leads from each alert to the same heading.
+func TestAlertsAndRunbookLinkToEachOther(t *testing.T) {
+	runbook := read(t, root+"/docs/operating/runbook.md")
+	headings := map[string]bool{}
+	for _, heading := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(runbook, -1) {
+		headings[strings.NewReplacer(" ", "-", "'", "", ",", "").Replace(strings.ToLower(heading[1]))] = true
+	}
+	listed := map[string]string{}
+	for _, row := range regexp.MustCompile(`(?m)^\| \[.+\]\(#(.+)\) \|(.*)\|$`).FindAllStringSubmatch(runbook, -1) {
+		for _, name := range regexp.MustCompile(`\w+`).FindAllString(row[2], -1) {
+			listed["Tailwater"+name] = row[1]
+		}
+	}
+	all := read(t, root+"/deploy/prometheus/tailwater.yaml") + read(t, root+"/deploy/helm/tailwater/files/rules/cells.yaml")
+	for _, rule := range rules(t, all) {
+		anchor, isLink := strings.CutPrefix(rule.Annotations["runbook_url"], "docs/operating/runbook.md#")
+		if !isLink || !headings[anchor] || listed[rule.Alert] != anchor {
+			t.Errorf("%s links to %q, and the runbook lists it under %q", rule.Alert, anchor, listed[rule.Alert])
+		}
+		delete(listed, rule.Alert)
+	}
+	if len(listed) > 0 {
+		t.Errorf("the runbook lists alerts that don't exist: %v", listed)
 	}
 }

@@ -28,7 +28,7 @@ async function freePort() {
 
 class Cluster {
   constructor(binary, home) {
-    Object.assign(this, { binary, home, nodes: new Map(), loads: [], stalled: [] });
+    Object.assign(this, { binary, home, nodes: new Map(), loads: [], stalled: [], memberFlags: [] });
   }
 
   // Members of one group, ready to serve; returns their peer URLs.
@@ -38,7 +38,7 @@ class Cluster {
     const group = members.map(({ name, peer }) => `${name}=http://127.0.0.1:${peer}`).join(',');
     for (const member of members) {
       this.spawn(member, [`--data-dir=${path.join(this.home, member.name)}`, `--initial-cluster=${group}`,
-        `--listen-peer-urls=http://127.0.0.1:${member.peer}`, `--initial-advertise-peer-urls=http://127.0.0.1:${member.peer}`]);
+        `--listen-peer-urls=http://127.0.0.1:${member.peer}`, `--initial-advertise-peer-urls=http://127.0.0.1:${member.peer}`, ...this.memberFlags]);
     }
     await this.ready(names);
     return members.map(({ peer }) => `http://127.0.0.1:${peer}`).join(',');

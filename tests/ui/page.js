@@ -98,7 +98,8 @@ async function main(cluster, browser) {
   await cluster.kill(leader);
   const after = `!window.isTheSame ? 'reloaded' : ${rows('[data-leader=true][data-state=leader]')} === 1`
     + ` && document.querySelector('#nodes tr[data-leader=true]').dataset.node !== '${leader}'`
-    + ` && document.querySelector('#nodes tr[data-node="${leader}"]').dataset.state === 'no answer' && document.getElementById('alarm').hidden`;
+    + ` && document.querySelector('#nodes tr[data-node="${leader}"]').dataset.state === 'no answer'`
+    + ` && document.querySelector('#health h2').textContent.startsWith('1 problem')`;
   await tab.until('the next leader', after, LEADER_MAX_MS);
   const next = await tab.evaluate('document.getElementById("leader").textContent');
   console.log(`${next} leads after ${leader}: shown ${(performance.now() - killed).toFixed(0)} ms after the kill`);

@@ -2,11 +2,12 @@
 # `/ui` in a headless Chromium, on three members and four fanouts under load: is it there within a second, does it show them all,
 # and the next leader when one is killed? Then the key browser, `/ui/keys`: its text by itself, and on one member. Leaves pictures in TARGET_DIR/ui.
 #   tests/ui/run.sh             all tests
-#   tests/ui/run.sh NAME…       only these: values, page, keys, usage, certificates
+#   tests/ui/run.sh NAME…       only these: values, page, health, keys, usage, certificates
 #   tests/ui/run.sh picture     draws TARGET_DIR/ui/ui.png anew, which docs/ui.png is a copy of
 #   TAILWATER_BIN   server binary to start
 #   CHROMIUM        the browser (default: chromium or google-chrome from PATH)
 #   TARGET_DIR      where the pictures go (default: target)
+#   FANOUTS         how many fanouts `health` starts (default: 24)
 #   LOAD_MAX_MS     what the page may take (default: 1000), for a machine that is busy with other work
 # Where a tool is missing, a line "LEFT OUT: …" says so; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
@@ -27,5 +28,5 @@ done
 TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 PICTURES=$(realpath "$pictures")
 export TAILWATER_BIN PICTURES CHROMIUM=$chromium
-(($#)) || set -- values page keys usage certificates
+(($#)) || set -- values page health keys usage certificates
 for name; do node "$here/$name.js"; done

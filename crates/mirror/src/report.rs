@@ -84,6 +84,14 @@ impl Mirror {
             String::new()
         }
     }
+
+    /// Returns only the problems that [`Self::describe`] names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let sides = [Side::Source, Side::Standby].into_iter().filter(|_| self.shared.state().involves_etcd());
+        sides.flat_map(|side| self.shared.problems_of(side)).collect()
+    }
 }
 
 impl Shared {

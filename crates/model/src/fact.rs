@@ -84,6 +84,11 @@ impl LatestFacts {
         }
     }
 
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let alarms = |fact: &Fact| if let Fact::Alarms(alarms) = fact { Some(alarms.clone()) } else { None };
+        self.places.iter().flatten().find_map(alarms).unwrap_or_default()
+    }
+
     /// Returns all known facts.
     pub(crate) fn to_vec(&self) -> Vec<Fact> {
         self.places.iter().flatten().cloned().collect()

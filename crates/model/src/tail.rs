@@ -24,7 +24,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::fact::LatestFacts;
 use crate::terms::Terms;
-use crate::{Cursor, Fact, Frame, Position, Revision, Term};
+use crate::{Alarm, Cursor, Fact, Frame, Position, Revision, Term};
 
 mod demand;
 
@@ -219,6 +219,13 @@ impl Tail {
     pub fn snapshot_noticing(&self) -> (Cursor, Vec<Fact>, u64) {
         let hot = self.shared.hot.lock();
         (hot.end, hot.facts.to_vec(), hot.notices)
+    }
+
+    /// Returns the alarms that are raised at the end of the tail.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn alarms(&self) -> Vec<Alarm> {
+        self.shared.hot.lock().facts.alarms()
     }
 
     /// Returns about `bytes_max` bytes of frames after `cursor`, and at least one frame if any exists. A cursor ahead

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tailwater_api::tail::Problem;
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
-use tailwater_transport::{LinkConfig, fetch_report};
+use tailwater_transport::{DescribeClient, LinkConfig};
 use tokio::time::Instant;
 
 use crate::status::{CellStatus, MemberStatus, Node, Rejected, Status};
@@ -16,16 +17,22 @@ mod answers;
 mod apart;
 mod asker;
 pub mod cells;
+mod findings;
 mod releases;
 mod sources;
 pub mod table;
 
 pub(crate) use asker::{Asker, Reach};
+pub(crate) use findings::Finding;
+#[doc(hidden)]
+pub use findings::NOSPACE;
 
 /// Timeout for querying a member on a client's behalf.
 const PATIENCE_FOR_OTHERS: Duration = Duration::from_secs(2);
 /// The path prefix under which every node serves a member's status. The member's ID is appended to it.
 pub(crate) const MEMBER_STATUS: &str = "/status/members/";
+/// How `/status` begins at a fanout or gateway that hasn't found its cluster. Its conditions follow.
+pub(crate) const NO_STATUS: &str = "this node has no status to report yet: ";
 /// How long a node is remembered after it was last reported.
 const LATELY: Duration = Duration::from_secs(10);
 
@@ -74,6 +81,9 @@ pub struct ListedNode {
     /// Whether the node is known only from an earlier cluster status.
     #[serde(skip)]
     pub(crate) is_only_remembered: bool,
+    /// Why its `/readyz` failed, if it was asked.
+    #[serde(skip)]
+    pub(crate) failed_probe: Option<String>,
     /// ID of the node that this one follows. `None` for a member.
     pub(crate) parent: Option<String>,
     /// Number of hops to a member.
@@ -97,6 +107,13 @@ impl std::fmt::Display for Unanswered {
 }
 
 impl ListedNode {
+    /// Describes a node that hasn't found its cluster.
+    pub(crate) fn unlisted(name: &str, problems: Vec<Problem>) -> Self {
+        let node =
+            Node { name: name.into(), problems: problems.into_iter().map(Into::into).collect(), ..Node::default() };
+        Self { node, answered: true, ..Self::default() }
+    }
+
     /// Returns the name that the documentation uses for this kind of node.
     pub(crate) fn kind(&self) -> &'static str {
         match (self.is_member, self.node.peer_urls.is_empty()) {
@@ -151,19 +168,6 @@ impl ClusterStatus {
         (1..serving.count()).contains(&names.len()).then(|| {
             format!("{}: no audit log is reported, although other nodes have one; see --audit-log", names.join(", "))
         })
-    }
-
-    /// Returns one line per problem, naming the affected nodes.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let mut names = BTreeMap::<_, Vec<&str>>::new();
-        for ListedNode { node, .. } in self.nodes.iter().filter(|listed_node| listed_node.answered) {
-            for problem in &node.problems {
-                let detail = if problem.detail.is_empty() { "see the log" } else { &problem.detail };
-                names.entry((&problem.summary, detail)).or_default().push(&node.name);
-            }
-        }
-        let lines = names.iter().map(|((summary, detail), names)| format!("{}: {summary}: {detail}", names.join(", ")));
-        self.warnings.iter().cloned().chain(lines).collect()
     }
 
     /// Returns the slowest watch streams across all nodes, largest backlog first.
@@ -258,13 +262,17 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
 pub(crate) async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Status, String> {
     let mut answer = Err("the member has no peer URL".to_owned());
     for url in urls {
-        let report = fetch_report(url, 0, PATIENCE_FOR_OTHERS, link).await;
-        answer = report.map(Status::from).map_err(|error| error.to_string());
+        answer = ask_at_peer_url(&DescribeClient::new(link), url, PATIENCE_FOR_OTHERS).await;
         if answer.is_ok() {
             break;
         }
     }
     answer
+}
+
+async fn ask_at_peer_url(client: &DescribeClient, url: &str, patience: Duration) -> Result<Status, String> {
+    let (report, store) = client.report_with_store(url, patience).await.map_err(|error| error.to_string())?;
+    Ok(Status::from(report).with_store(store))
 }
 
 /// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over

@@ -1,43 +1,228 @@
-//! The problems on this node that need an operator's attention. `tailwater status` and `/ui` show them.
+//! A node's health, as one list of conditions.
+//!
+//! The probes, `/status`, `/ui`, the log, the metric and the service manager all read that list. [`condition`] has the
+//! table that gives each condition its effect, its text and its section of the runbook.
+//!
+//! A condition gets onto the list in one of three ways:
+//! - An *observer* derives it from what is in memory. Observers run whenever the list is read, so no view is out of
+//!   date. See [`Health::observe`].
+//! - A *check* needs to remember, read files or act. Checks run only in the [`Monitor`]'s rounds. See [`Health::check`].
+//! - The code that meets the trouble reports it. See [`Health::report`].
+
+pub(crate) mod certificates;
+mod condition;
+mod monitor;
+pub(crate) mod service_manager;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::Problem;
-use tailwater_text::progress::Progress;
+use tokio::sync::Notify;
 
-/// The current problems, at most one of each kind. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Problems(Arc<Mutex<BTreeMap<&'static str, Problem>>>);
+use self::condition::Logged;
+pub(crate) use self::condition::{Condition, Effect, see};
+pub(crate) use self::monitor::Monitor;
 
-impl Problems {
-    /// Reports a problem, or clears it if `detail` is `None`. The summary is visible to everyone, so it must not name a
-    /// path or server.
-    pub(crate) fn set(&self, kind: &'static str, summary: &str, detail: Option<String>) {
-        match detail {
-            Some(detail) => self.0.lock().insert(kind, Problem { kind: kind.into(), summary: summary.into(), detail }),
-            None => self.0.lock().remove(kind),
+/// How long a condition must last for [`Logged::WarningIfItLasts`]. Also the least time between two lines about one
+/// condition.
+const LOG_PATIENCE: Duration = Duration::from_secs(3);
+/// An error is logged again after this time, so that the end of the log shows it.
+const ERROR_INTERVAL: Duration = Duration::from_secs(60);
+
+type Observer = Box<dyn FnMut(&Health) + Send>;
+type Check = Box<dyn FnMut(&Health) -> Duration + Send>;
+
+/// The conditions of this node. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Health(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    raised: Mutex<BTreeMap<Condition, Raised>>,
+    observers: Mutex<Vec<Observer>>,
+    checks: Mutex<Vec<Check>>,
+    wake: Notify,
+}
+
+/// What a node knows about a condition beyond its row in the table. Each text that is set replaces the row's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Specifics {
+    summary: Option<String>,
+    detail: Option<String>,
+    answer: Option<String>,
+}
+
+struct Raised {
+    specifics: Specifics,
+    since: Instant,
+    /// When the condition was last logged, and with which advice.
+    logged: Option<(Instant, String)>,
+}
+
+/// The conditions that were raised at one moment, in the order of the table.
+pub(crate) struct Conditions(Vec<(Condition, Specifics)>);
+
+impl Specifics {
+    /// Says what is wrong. Anyone may see this, so it must not name a path, a key or a client.
+    pub(crate) fn summary(self, text: impl Into<String>) -> Self {
+        Self { summary: Some(text.into()), ..self }
+    }
+
+    /// Gives the cause and the remedy. Only the log and callers that may read keys get this.
+    pub(crate) fn detail(self, text: impl Into<String>) -> Self {
+        Self { detail: Some(text.into()), ..self }
+    }
+
+    /// Sets the reason that failing probes give.
+    pub(crate) fn answer(self, text: impl Into<String>) -> Self {
+        Self { answer: Some(text.into()), ..self }
+    }
+
+    pub(crate) fn problem(&self, condition: Condition) -> Problem {
+        let row = condition.row();
+        let summary = self.summary.as_deref().unwrap_or(row.summary).to_owned();
+        Problem { kind: row.kind.into(), summary, detail: row.advice(self.detail.as_deref()) }
+    }
+}
+
+impl Health {
+    /// Raises a condition with the texts of its row, or clears it.
+    pub(crate) fn set(&self, condition: Condition, is_raised: bool) {
+        self.report(condition, is_raised.then(Specifics::default));
+    }
+
+    /// Raises or updates a condition, or clears it if `specifics` is `None`.
+    pub(crate) fn report(&self, condition: Condition, specifics: Option<Specifics>) {
+        let mut all = self.0.raised.lock();
+        match (all.get_mut(&condition), specifics) {
+            (None, None) => return,
+            (Some(raised), Some(specifics)) => {
+                raised.specifics = specifics;
+                return;
+            }
+            (None, Some(specifics)) => {
+                let mut raised = Raised { specifics, since: Instant::now(), logged: None };
+                raised.log_if_due(condition, raised.since);
+                all.insert(condition, raised);
+            }
+            (Some(raised), None) => {
+                if raised.logged.is_some() {
+                    tracing::info!(condition = condition.row().kind, "a condition has ended");
+                }
+                all.remove(&condition);
+            }
+        }
+        self.wake();
+    }
+
+    /// Adds an observer. It runs on any thread, so it must be quick, and change nothing but the list.
+    pub(crate) fn observe(&self, observer: impl FnMut(&Self) + Send + 'static) {
+        self.0.observers.lock().push(Box::new(observer));
+        self.wake();
+    }
+
+    /// Adds a check. It runs after the observers, must not block, and returns how soon it needs to run again.
+    pub(crate) fn check(&self, check: impl FnMut(&Self) -> Duration + Send + 'static) {
+        self.0.checks.lock().push(Box::new(check));
+        self.wake();
+    }
+
+    /// Makes the monitor run now. Raising or clearing a condition does that too.
+    pub(crate) fn wake(&self) {
+        self.0.wake.notify_one();
+    }
+
+    /// Runs the observers, and returns the list. An observer must not call this.
+    pub(crate) fn current(&self) -> Conditions {
+        for observer in self.0.observers.lock().iter_mut() {
+            observer(self);
+        }
+        self.last_seen()
+    }
+
+    /// Returns the list as it is.
+    pub(crate) fn last_seen(&self) -> Conditions {
+        Conditions(self.0.raised.lock().iter().map(|(condition, it)| (*condition, it.specifics.clone())).collect())
+    }
+}
+
+impl Raised {
+    fn log_if_due(&mut self, condition: Condition, now: Instant) {
+        let logged = condition.row().logged;
+        let Problem { kind, summary, detail } = self.specifics.problem(condition);
+        let is_due = match &self.logged {
+            None => logged != Logged::WarningIfItLasts || now - self.since >= LOG_PATIENCE,
+            Some((at, advice)) if *advice != detail => now - *at >= LOG_PATIENCE,
+            Some((at, _)) => logged == Logged::Error && now - *at >= ERROR_INTERVAL,
         };
+        if !is_due {
+            return;
+        }
+        match logged {
+            Logged::Info => tracing::info!(condition = kind, "{summary}"),
+            Logged::Warning | Logged::WarningIfItLasts => tracing::warn!(condition = kind, detail, "{summary}"),
+            Logged::Error => tracing::error!(condition = kind, detail, "{summary}"),
+        }
+        self.logged = Some((now, detail));
+    }
+}
+
+impl Conditions {
+    pub(crate) fn has(&self, condition: Condition) -> bool {
+        self.0.iter().any(|(raised, _)| *raised == condition)
     }
 
-    pub(crate) fn get(&self) -> Vec<Problem> {
-        self.0.lock().values().cloned().collect()
+    /// Returns the reason for which the node must refuse calls, if any.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        self.0.iter().find_map(|(condition, _)| match condition.row().effect {
+            Effect::RefusesCalls(reason) => Some(reason),
+            Effect::Warns | Effect::Unhealthy(_) | Effect::Unready(_) => None,
+        })
+    }
+
+    /// Returns the reason for which `/readyz` fails, if any.
+    pub(crate) fn unready(&self) -> Option<String> {
+        self.first_answer(|effect| match effect {
+            Effect::Unready(reason) | Effect::RefusesCalls(reason) => Some(reason),
+            Effect::Warns | Effect::Unhealthy(_) => None,
+        })
+    }
+
+    /// Returns the reason for which `/health` fails, if any.
+    pub(crate) fn unhealthy(&self) -> Option<String> {
+        self.first_answer(|effect| match effect {
+            Effect::Unhealthy(reason) | Effect::Unready(reason) | Effect::RefusesCalls(reason) => Some(reason),
+            Effect::Warns => None,
+        })
+    }
+
+    fn first_answer(&self, reason_of: impl Fn(Effect) -> Option<&'static str>) -> Option<String> {
+        self.0.iter().find_map(|(condition, specifics)| {
+            let reason = reason_of(condition.row().effect)?;
+            Some(specifics.answer.as_deref().unwrap_or(reason).to_owned())
+        })
+    }
+
+    /// Returns the list as other nodes and `/status` get it.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        self.0.iter().map(|(condition, specifics)| specifics.problem(*condition)).collect()
+    }
+
+    /// Returns one line that anyone may see. It is empty if all is well.
+    pub(crate) fn summary(&self) -> String {
+        self.problems().into_iter().map(|problem| problem.summary).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Sets the metric, which has a series for each condition of the table.
+    pub(crate) fn export(&self) {
+        for condition in Condition::ALL {
+            metrics::gauge!("tailwater_condition", "kind" => condition.row().kind).set(u8::from(self.has(*condition)));
+        }
     }
 }
 
-/// Describes a member that is copying the state of another.
-pub(crate) fn copying(progress: Progress) -> Problem {
-    let detail = "wait until it has caught up".into();
-    Problem { kind: "transfer".into(), summary: format!("copying the state: {progress}"), detail }
-}
-
-/// The kind of problem for an advertised URL that doesn't lead to its node. Everyone can see such URLs in `/status`, so
-/// the summary may name them.
-pub(crate) const WRONG_ADDRESS: &str = "wrong-address";
-pub(crate) const WRONG_ADDRESS_REMEDY: &str = "advertise a URL that leads to that node from all machines. \
-                                               See \"An address leads elsewhere\" in docs/operating/runbook.md";
-
-pub(crate) fn wrong_address(summary: String) -> Problem {
-    Problem { kind: WRONG_ADDRESS.into(), summary, detail: WRONG_ADDRESS_REMEDY.into() }
-}
+#[cfg(test)]
+mod tests;

@@ -4,8 +4,8 @@
 //!
 //! Start at `serve.rs`. `flags` and `etcd_name` read our command line and etcd's, and `config` validates the result
 //! once. `startup` founds or joins a cluster, and `node` has a file for each kind of node. `clients` and `peers` serve
-//! the two kinds of port. `settings` passes the members' settings on to fanouts and gateways. The other modules report
-//! on the node: in logs, metrics, `/status` and `/ui`.
+//! the two kinds of port. `settings` passes the members' settings on to fanouts and gateways. `health` has the node's
+//! conditions. The other modules report on the node: in logs, metrics, `/status` and `/ui`.
 //!
 //! Every item is hidden from the docs, because only the `tailwater` binary uses this crate.
 #![allow(missing_docs, reason = "the public items are only for the program")]
@@ -21,12 +21,12 @@ pub mod data_dir;
 pub mod etcd_name;
 #[doc(hidden)]
 pub mod flags;
+mod health;
 mod metrics;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
 pub mod peers;
-mod problems;
 mod rejected;
 mod rounds;
 mod serve;

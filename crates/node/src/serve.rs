@@ -22,7 +22,7 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
     config.tls.prepare()?;
     config.warn();
     let shared = Shared::new(&config);
-    let _audit = shared.audit.as_ref().map(|audit| audit.start(shared.problems.clone())).transpose()?;
+    let _audit = shared.audit.as_ref().map(|audit| audit.start(shared.health.clone())).transpose()?;
     if config.roles.is_member() {
         serve_member(&config, &shared)
     } else if config.roles == Roles::Gateway {
@@ -44,7 +44,7 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
     data_dir::claim_log(&config.data_dir)?;
     let Some(node) = MemberNode::build(config, shared, locked)? else { return removed::go_on(config) };
     let outcome = node.run();
-    shared.send_progress();
+    shared.begin_stop();
     node.drain();
     match outcome? {
         Ending::Removed => removed::go_on(config),
@@ -55,7 +55,7 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
 fn serve_fanout(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
     let node = FanoutNode::build(config, shared)?;
     let outcome = node.run();
-    shared.send_progress();
+    shared.begin_stop();
     node.drain();
     outcome
 }
@@ -63,7 +63,7 @@ fn serve_fanout(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
 fn serve_gateway(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
     let node = GatewayNode::build(config, shared)?;
     let outcome = node.run();
-    shared.send_progress();
+    shared.begin_stop();
     node.drain();
     outcome
 }

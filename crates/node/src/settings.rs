@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use self::asking::Asker;
 use self::heard::Heard;
 use crate::config::Config;
+use crate::health::{Condition, Health, Specifics};
 use crate::peers::upstream::Found;
-use crate::problems::Problems;
 use crate::rounds::next_round;
 
 /// The settings that a node uses.
@@ -40,23 +40,20 @@ pub(crate) struct Inheritance {
     config: Config,
     /// The settings from this node's flags and their defaults.
     own: Settings,
-    problems: Problems,
+    health: Health,
     heard: Mutex<Heard>,
     /// `None` until a first answer has been applied, and always on a member.
     in_use: watch::Sender<Option<InUse>>,
-    /// The differences that were last logged.
-    logged: Mutex<Option<String>>,
 }
 
 impl Inheritance {
-    pub(crate) fn new(config: &Config, problems: Problems) -> Arc<Self> {
+    pub(crate) fn new(config: &Config, health: Health) -> Arc<Self> {
         Arc::new(Self {
             config: config.clone(),
             own: config.settings(),
-            problems,
+            health,
             heard: Mutex::default(),
             in_use: watch::Sender::default(),
-            logged: Mutex::default(),
         })
     }
 
@@ -139,17 +136,8 @@ impl Inheritance {
     fn show_differences(&self) {
         let members = self.heard.lock().settings();
         let found = self.read(|settings| differences::find(settings, self.config.roles, &self.config.given, &members));
-        let (summary, detail) = found.unzip();
-        let mut logged = self.logged.lock();
-        if *logged == detail {
-            return;
-        }
-        match &detail {
-            Some(detail) => tracing::warn!(detail, "some calls will fail, because settings differ from the members'"),
-            None => tracing::info!("the settings no longer differ from the members'"),
-        }
-        self.problems.set("settings-differ", &summary.unwrap_or_default(), detail.clone());
-        *logged = detail;
+        let specifics = found.map(|(summary, detail)| Specifics::default().summary(summary).detail(detail));
+        self.health.report(Condition::SettingsDiffer, specifics);
     }
 }
 

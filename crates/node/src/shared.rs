@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use crate::clients::watching::Watching;
 use crate::config::Config;
-use crate::problems::Problems;
+use crate::health::{Condition, Health};
 use crate::settings::Inheritance;
 use crate::telemetry::audit::AuditLog;
 
 /// Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    /// Collects the problems that need an operator's attention, from all parts of the node.
-    pub(crate) problems: Problems,
+    pub(crate) health: Health,
     /// The connections that have watchers. Set only if watchers get a progress notification before their connection
     /// closes.
     pub(crate) watching: Option<Watching>,
@@ -22,17 +21,18 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(config: &Config) -> Self {
-        let problems = Problems::default();
+        let health = Health::default();
         Self {
-            inheritance: Inheritance::new(config, problems.clone()),
-            problems,
+            inheritance: Inheritance::new(config, health.clone()),
+            health,
             watching: config.progress_on_close.map(Watching::new),
             audit: config.audit.clone().map(AuditLog::new).map(Arc::new),
         }
     }
 
-    /// Sends a progress notification to the watchers before their connections close.
-    pub(crate) fn send_progress(&self) {
+    /// Says that the node is stopping, and sends a progress notification to the watchers before their connections close.
+    pub(crate) fn begin_stop(&self) {
+        self.health.set(Condition::Stopping, true);
         if let Some(watching) = &self.watching {
             watching.send_progress();
         }

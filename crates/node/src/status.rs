@@ -5,14 +5,17 @@ mod moves;
 
 use serde::{Deserialize, Serialize};
 use tailwater_api::cells::{Cell, ConsultResponse, Detached, Table};
+use tailwater_api::tail::{self, StoreLoad};
 use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
 use tailwater_text::without_controls;
 use tailwater_transport::{ClusterReport, NodeReport, RejectedNode};
 
 pub use self::moves::MoveStatus;
+use crate::health::Condition;
+use crate::node::checks;
 
-/// The state of a cell that serves no keys. Its nodes also report this string as the problem kind.
-pub(crate) const DETACHED: &str = "detached";
+/// The state of a cell that serves no keys.
+pub(crate) const DETACHED: &str = Condition::Detached.row().kind;
 /// Maximum number of replicas listed for a cell whose members have no client URLs.
 const REPLICA_URLS_MAX: usize = 3;
 
@@ -127,6 +130,20 @@ pub struct Node {
     pub(crate) tier: Option<Tier>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_audit_log: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) store: Option<Store>,
+}
+
+/// A member's store; see [`StoreLoad`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Store {
+    bytes: u64,
+    quota_bytes: u64,
+    writes: u64,
+    write_micros: u64,
+    syncs: u64,
+    sync_micros: u64,
 }
 
 /// A fanout's `--rebalance-tier`, and its number of client connections with watches.
@@ -136,7 +153,7 @@ pub(crate) struct Tier {
     pub(crate) connections: u64,
 }
 
-/// A problem that needs an operator's attention, although the node may still be serving.
+/// One of a node's conditions; see [`crate::health`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Problem {
     pub(crate) kind: String,
@@ -263,6 +280,13 @@ impl Status {
         Self { cells, ..ClusterReport { cells: None, ..description }.into() }
     }
 
+    pub(crate) fn with_store(mut self, store: Option<StoreLoad>) -> Self {
+        self.node.store = store.map(|StoreLoad { bytes, quota_bytes, writes, write_micros, syncs, sync_micros }| {
+            Store { bytes, quota_bytes, writes, write_micros, syncs, sync_micros }
+        });
+        self
+    }
+
     /// Removes keys and client addresses, for callers that may not read keys.
     pub(crate) fn without_keys(mut self) -> Self {
         for cell in self.cells.iter_mut().chain(&mut self.restored_cells) {
@@ -274,7 +298,8 @@ impl Status {
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
-            for problem in node.problems.iter_mut().filter(|problem| problem.kind != crate::problems::WRONG_ADDRESS) {
+            for problem in node.problems.iter_mut().filter(|problem| problem.kind != Condition::WrongAddress.row().kind)
+            {
                 problem.detail.clear();
             }
             for stream in &mut node.load.slowest {
@@ -318,19 +343,18 @@ impl Range {
 
 impl From<ClusterReport> for Status {
     fn from(mut description: ClusterReport) -> Self {
+        let node = &mut description.node;
+        node.ready &= node.problems.iter().all(|problem| problem.kind != Condition::AuditRefuses.row().kind);
         let mut restored_cells = Vec::new();
         if let Some(table) = description.cells.take_if(|table| table.is_detached()) {
             if table.message().detached() == Detached::Restored {
                 restored_cells = CellStatus::of_backup(table.message(), description.node.cluster_id);
             }
-            let detail = table.message().detached().refusal().unwrap_or_default().replacen(
-                "tailwater: a cell is detached and",
-                "it",
-                1,
-            );
-            let kind = DETACHED.into();
-            let summary = format!("the cell {} is detached", table.message().part);
-            description.node.problems.push(tailwater_api::tail::Problem { kind, summary, detail });
+            // Members without clients, and earlier releases, don't report this themselves.
+            let problems = &mut description.node.problems;
+            if problems.iter().all(|problem| problem.kind != DETACHED) {
+                problems.extend(checks::detached(&table).map(|specifics| specifics.problem(Condition::Detached)));
+            }
             description.node.ready = false;
         }
         Self {
@@ -392,12 +416,15 @@ impl From<NodeReport> for Node {
                 .collect(),
             tier: None,
             has_audit_log: false,
-            problems: node
-                .problems
-                .into_iter()
-                .map(|it| Problem { kind: it.kind, summary: it.summary, detail: it.detail })
-                .collect(),
+            store: None,
+            problems: node.problems.into_iter().map(Problem::from).collect(),
         }
+    }
+}
+
+impl From<tail::Problem> for Problem {
+    fn from(tail::Problem { kind, summary, detail }: tail::Problem) -> Self {
+        Self { kind, summary, detail }
     }
 }
 

@@ -4,6 +4,7 @@
 //! is set.
 
 pub(crate) mod audit;
+mod journal;
 mod rotation;
 mod terminal;
 pub(crate) mod traces;
@@ -26,6 +27,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+#[doc(hidden)]
+pub use self::journal::error_prefix;
 use self::rotation::{Rotated, Settings};
 pub use self::terminal::SERVER_STOPPED;
 use crate::flags::Flags;
@@ -155,6 +158,7 @@ struct Sink {
     output: Output,
     format: Format,
     has_colours: bool,
+    is_journal: bool,
 }
 
 impl Sink {
@@ -168,14 +172,22 @@ impl Sink {
         let format = format.unwrap_or(if is_terminal { Format::Terminal } else { Format::Json });
         let variable = |name| std::env::var(name).unwrap_or_default();
         let has_colours = is_terminal && variable("NO_COLOR").is_empty() && variable("TERM") != "dumb";
-        Self { output, format, has_colours }
+        let is_journal = match &output {
+            Output::Stderr => journal::is_journal(std::io::stderr()),
+            Output::Stdout => journal::is_journal(std::io::stdout()),
+            Output::File(_) | Output::Rotated(_) => false,
+        };
+        Self { output, format, has_colours, is_journal }
     }
 
     fn write(&self, line: &Line) {
-        let text = match self.format {
+        let mut text = match self.format {
             Format::Terminal => terminal::render(line, self.has_colours),
             format => written(line, format),
         };
+        if self.is_journal {
+            text.insert_str(0, journal::prefix(line.level));
+        }
         // Ignore write errors, since there is nowhere to report them.
         match &self.output {
             Output::Stderr => std::io::stderr().lock().write_all(text.as_bytes()).ok(),

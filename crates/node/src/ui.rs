@@ -26,7 +26,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::frame::Frame;
+pub(crate) use self::frame::Frame;
 use crate::cluster_status::ClusterStatus;
 
 mod frame;

@@ -260,7 +260,7 @@ fn report(error: &clap::Error) -> ExitCode {
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
             let text = error.to_string();
-            eprintln!("{}", text.lines().next().unwrap_or_default());
+            eprintln!("{}{}", telemetry::error_prefix(), text.lines().next().unwrap_or_default());
             ExitCode::FAILURE
         }
         _ => {

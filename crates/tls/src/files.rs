@@ -112,7 +112,7 @@ fn content(path: &Path, reason: impl Into<String>) -> TlsError {
     TlsError::Content { path: path.to_owned(), reason: reason.into() }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates_in(path, &read(path)?)
 }
 
@@ -158,18 +158,25 @@ pub(crate) fn pair(
             return Err(TlsError::Pair { key: text(key), cert: text(cert) });
         }
     };
+    let (own, pair) = read_pair(cert, key)?;
+    let own = Trusted { certificates: vec![own], source: String::new() };
+    // This is only a warning, because the other side may not verify the certificate.
+    if let Err(invalid) = own.verify(&own.certificates[0], &[], OffsetDateTime::now_utc().unix_timestamp(), purpose) {
+        tracing::warn!(file = %cert.display(), error = invalid.message, "clients and peers that verify this certificate will reject it");
+    }
+    Ok(Some(Arc::new(pair.into())))
+}
+
+/// Reads a chain and its key. Also returns the chain's first certificate, to which the key belongs.
+pub(crate) fn read_pair(cert: &Path, key: &Path) -> Result<(Certificate, CertifiedKey), TlsError> {
     let chain = certificates(cert)?;
-    let own = Trusted { certificates: parse(cert, &chain[..1])?, source: String::new() };
+    let own = parse(cert, &chain[..1])?.remove(0);
     let key = keys::signing_key(&read(key)?).map_err(|reason| content(key, reason))?;
     // Compare the public keys ourselves, because rustls's own check rejects X.509 v1.
     if key.public_key().as_deref() != PeerCertificate::public_key_info(&chain[0]).as_deref() {
         return Err(TlsError::KeyMismatch);
     }
-    // This is only a warning, because the other side may not verify the certificate.
-    if let Err(invalid) = own.verify(&own.certificates[0], &[], OffsetDateTime::now_utc().unix_timestamp(), purpose) {
-        tracing::warn!(file = %cert.display(), error = invalid.message, "clients and peers that verify this certificate will reject it");
-    }
-    Ok(Some(Arc::new(CertifiedKey::new(chain, key).into())))
+    Ok((own, CertifiedKey::new(chain, key)))
 }
 
 fn parse(path: &Path, found: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, TlsError> {

@@ -25,6 +25,7 @@ mod door;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod inspect;
 mod keys;
 mod names;
 mod overlap;
@@ -48,6 +49,8 @@ pub use config::{CipherSuites, TlsConfig, TlsVersions};
 pub use connect::LOOKUP_MAX;
 pub use door::{Accepted, Arrival, Door, HANDSHAKE_MAX};
 pub use files::TlsError;
+#[doc(hidden)]
+pub use inspect::{Inspected, Validity};
 pub use keys::{private_key, public_key};
 #[doc(hidden)]
 pub use overlap::shared_authority;

@@ -22,6 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// Maximum response size. Large enough for a thousand members with the longest URLs.
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// An error repeats at most this much of a response's body.
+const REASON_CHARS_MAX: usize = 300;
 
 /// A member, in the JSON format that etcd serves on its peer URLs.
 #[derive(Serialize, Deserialize)]
@@ -212,6 +214,13 @@ impl Connection {
         let mut bytes = Vec::new();
         while let Some(frame) = tokio::time::timeout(timeout, body.frame()).await.map_err(silent)? {
             bytes.extend_from_slice(&frame.map_err(|error| answer(error.to_string()))?.into_data().unwrap_or_default());
+        }
+        if head.status == StatusCode::SERVICE_UNAVAILABLE {
+            // The body says why. A probe also lists the checks that have passed.
+            let text = String::from_utf8_lossy(&bytes);
+            let reason = text.lines().find(|line| !line.starts_with("[+]")).unwrap_or_default();
+            let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
+            return Err(answer(format!("{}: {reason}", head.status)));
         }
         if head.status != StatusCode::OK {
             return Err(answer(head.status.to_string()));

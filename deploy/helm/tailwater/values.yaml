@@ -221,6 +221,8 @@ monitoring:
   prometheusRule:
     enabled: false
     labels: {}
+    # Where you publish docs/operating/runbook.md. Each alert links to its section there.
+    runbookUrl: ""
   dashboards:
     enabled: false
     labels: {grafana_dashboard: "1"}

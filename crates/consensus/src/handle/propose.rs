@@ -1,7 +1,8 @@
 //! Fills in a command's missing values, proposes it, and waits for the response.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
@@ -62,6 +63,7 @@ impl Consensus {
             Box::pin(self.cells().admit_step(step)).await?;
             Box::pin(self.cells().approach_revision(step)).await?;
         }
+        let began = Instant::now();
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
         }
@@ -74,6 +76,11 @@ impl Consensus {
         let answer = self.check_and_enqueue(flow, floor, caller, id, &proposal.command, exemption)?;
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
+        if answer.is_ok() {
+            let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            self.shared.all_writes_micros.fetch_add(micros, Ordering::Relaxed);
+            self.shared.writes.fetch_add(1, Ordering::Relaxed);
+        }
         if let (Ok(applied), Some(stages)) = (&answer, proposal.stages) {
             self.shared.timeline.mark(applied.position.0, stages);
         }

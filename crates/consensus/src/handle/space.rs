@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
+use tailwater_api::tail::StoreLoad;
 use tailwater_api::write::command::Command;
 use tailwater_model::{MemberId, Position};
 use tailwater_state::machine::quota;
@@ -62,6 +63,21 @@ impl Consensus {
     #[must_use]
     pub fn allowance(&self) -> Option<u64> {
         Some(self.shared.quota.limit()).filter(|limit| *limit > self.shared.config.quota_bytes)
+    }
+
+    /// Returns the store's size, and how long its writes and syncs have taken.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store_load(&self) -> StoreLoad {
+        let shared = &self.shared;
+        StoreLoad {
+            bytes: self.events.disk_bytes().0,
+            quota_bytes: shared.quota.limit(),
+            writes: shared.writes.load(Ordering::Relaxed),
+            write_micros: shared.all_writes_micros.load(Ordering::Relaxed),
+            syncs: shared.syncs.load(Ordering::Relaxed),
+            sync_micros: shared.all_syncs_micros.load(Ordering::Relaxed),
+        }
     }
 
     /// Whether this member has so much garbage that it slows writes down while it leads.

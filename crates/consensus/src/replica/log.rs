@@ -85,6 +85,7 @@ impl LogWriter {
             self.log.sync().map_err(|error| error.to_string())?;
             let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.shared.sync_micros.store(micros, Ordering::Relaxed);
+            self.shared.all_syncs_micros.fetch_add(micros, Ordering::Relaxed);
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
         self.shared.writing_since.store(u64::MAX, Ordering::Relaxed);

@@ -10,6 +10,7 @@ use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
+use tailwater_api::tail::StoreLoad;
 use tailwater_fanout::SocketShare;
 use tailwater_gateway::{
     AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, probe_without_store, serve_batch, tell_whether_ready,
@@ -24,11 +25,13 @@ use tokio::time::Instant;
 use crate::clients::addresses::Addresses;
 use crate::clients::rebalance;
 use crate::clients::watching::Watching;
-use crate::cluster_status::{Asker, Asking, Door, Doors, Lately, MEMBER_STATUS, Reach, ask_peer};
+use crate::cluster_status::{
+    Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
+};
 use crate::config::Config;
 use crate::data_dir::Identity;
+use crate::health::Health;
 use crate::metrics::{exposition, histogram, process};
-use crate::problems::wrong_address;
 use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
@@ -58,6 +61,7 @@ pub(crate) struct Front {
     access: Arc<AccessControl>,
     /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
     plain: Arc<dyn Plain>,
+    health: Health,
     /// Whether new HTTP/2 connections are rejected.
     is_shut: Arc<AtomicBool>,
     description: Arc<OnceLock<Describe>>,
@@ -83,17 +87,16 @@ type Describe = Box<dyn Fn() -> Status + Send + Sync>;
 /// Updates the gauges that must be sampled because no event reports their changes.
 type Sample = Box<dyn Fn() + Send + Sync>;
 
-/// Provides health and metrics for a process that has no gateway.
+/// What depends on the kind of node, while a process has no gateway.
 pub(crate) trait Plain: Send + Sync {
-    /// Returns the status code and message to use when rejecting calls.
-    fn unserved(&self) -> (Code, String);
+    /// Returns why calls are refused, unless that is the reason for which the node is unready.
+    fn unserved(&self) -> Option<&'static str> {
+        None
+    }
 
-    /// Returns the reason this process isn't ready, if any.
-    fn unready(&self) -> Option<String>;
-
-    /// Returns the reason this process is unhealthy, if any. An unhealthy process may still serve calls.
-    fn unhealthy(&self) -> Option<String> {
-        self.unready()
+    /// Returns the load on a member's store.
+    fn store(&self) -> Option<StoreLoad> {
+        None
     }
 
     /// Whether auth is known to be disabled.
@@ -118,7 +121,8 @@ impl Front {
         let description = Arc::default();
         let opened = gateway.clone();
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
-        let ui = Ui::new(config.name.clone(), status_source(config, &description), is_open, control.clone());
+        let ui =
+            Ui::new(config.name.clone(), status_source(config, &description, &shared.health), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
         let front = Self {
             addresses: Addresses::default(),
@@ -129,6 +133,7 @@ impl Front {
             memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
             access: Arc::new(config.access.clone()),
             plain,
+            health: shared.health.clone(),
             is_shut: Arc::default(),
             description,
             cells: Arc::default(),
@@ -176,12 +181,8 @@ impl Front {
     /// # Panics
     /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> ClusterReport + Send + Sync + 'static) {
-        let cells = self.cells.clone();
-        let describe = move || {
-            let mut report = describe();
-            report.node.problems.extend(cells.get().into_iter().flat_map(Cells::wrong_addresses).map(wrong_address));
-            Status::with_cells(report, cells.get())
-        };
+        let (cells, plain) = (self.cells.clone(), self.plain.clone());
+        let describe = move || Status::with_cells(describe(), cells.get()).with_store(plain.store());
         assert!(self.description.set(Box::new(describe)).is_ok(), "the status callback is set only once");
     }
 
@@ -232,7 +233,9 @@ impl Front {
     pub(crate) fn render_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let metrics = self.metrics.clone();
         let sample = Arc::downgrade(&self.sample);
+        let health = self.health.clone();
         move || {
+            health.current().export();
             if let Some(sample) = sample.upgrade().as_deref().and_then(OnceLock::get) {
                 sample();
             }
@@ -374,10 +377,10 @@ impl Front {
         match request.uri().path() {
             "/metrics" => {
                 self.plain.refresh_gauges();
-                tell_whether_ready(self.plain.unready().is_none());
+                tell_whether_ready(self.health.current().unready().is_none());
                 response(StatusCode::OK, TEXT, (self.render_metrics())())
             }
-            path => probe_without_store(path, || self.plain.unready(), || self.plain.unhealthy()),
+            path => probe_without_store(path, || self.health.current().unready(), || self.health.current().unhealthy()),
         }
     }
 
@@ -395,13 +398,13 @@ impl Front {
 
     fn status(&self, admitted: bool) -> Response<Body> {
         let Some(describe) = self.description.get() else {
-            return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node has no status to report yet\n".into());
+            let text = format!("{NO_STATUS}{}\n", self.health.current().summary());
+            return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         };
         let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
         status.node.has_audit_log = self.audit.is_some();
-        status.node.ready &= self.gateway.read().is_none() || !self.audit.as_ref().is_some_and(|it| it.refuses_calls());
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
@@ -424,9 +427,10 @@ impl Front {
 
     /// Rejects a gRPC call with a trailers-only response.
     fn refuse_call(&self) -> Response<Body> {
-        let (code, text) = self.plain.unserved();
+        let text =
+            self.plain.unserved().map(str::to_owned).or_else(|| self.health.current().unready()).unwrap_or_default();
         let mut response = Response::new(Body::empty());
-        let headers: HeaderMap = tailwater_api::grpc::trailers(code as i32, &text);
+        let headers: HeaderMap = tailwater_api::grpc::trailers(Code::Unavailable as i32, &text);
         *response.headers_mut() = headers;
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
@@ -474,23 +478,28 @@ fn asking(config: &Config, prefers_peers: bool) -> Asking {
 fn status_source(
     config: &Config,
     description: &Arc<OnceLock<Describe>>,
+    health: &Health,
 ) -> impl Fn() -> StatusSource + Send + Sync + use<> {
     let asking = asking(config, true);
     let upstream: Vec<Doors> = config.upstream.iter().map(|url| vec![Door::Peer(url.clone())]).collect();
-    let description = description.clone();
+    let (description, health, name) = (description.clone(), health.clone(), config.name.clone());
     let lately = Arc::new(Mutex::new(Lately::default()));
     move || {
         let asker = Asker::new(asking.clone());
         let (upstream, description, lately) = (upstream.clone(), description.clone(), lately.clone());
+        let (health, name) = (health.clone(), name.clone());
         Box::new(move || {
             let own = description.get().map(|describe| describe());
             let knows_members = own.as_ref().is_some_and(|own| !own.members.is_empty());
             let doors = if knows_members { Vec::new() } else { upstream.clone() };
+            // Nobody lists a node that has no description yet, so add its conditions here.
+            let unlisted = own.is_none().then(|| ListedNode::unlisted(&name, health.current().problems()));
             let (asker, lately) = (asker.clone(), lately.clone());
             Box::pin(async move {
                 let known = lately.lock().nodes();
-                let cluster_status = asker.ask_all(Reach::All, doors, own, known).await;
+                let mut cluster_status = asker.ask_all(Reach::All, doors, own, known).await;
                 lately.lock().note(&cluster_status, Instant::now());
+                cluster_status.nodes.extend(unlisted);
                 cluster_status
             })
         })

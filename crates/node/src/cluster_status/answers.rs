@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::problems::WRONG_ADDRESS_REMEDY;
+use crate::health::Condition;
 use crate::status::{Node, Status};
 
 const MANUAL: &str = "See \"The wrong disk\" in docs/operating/runbook.md";
@@ -25,8 +25,8 @@ impl Answers {
         let is_same_cluster = other.cluster_id == meant.cluster_id;
         if !is_same_cluster || other.is_only_gateway() || !other.client_urls.contains(&url) {
             let who = if is_same_cluster { &other.name } else { "another cluster" };
-            let name = &meant.name;
-            self.warnings.insert(format!("{name}: {who} answers at its client URL {url}: {WRONG_ADDRESS_REMEDY}"));
+            let (name, remedy) = (&meant.name, Condition::WrongAddress.row().advice(None));
+            self.warnings.insert(format!("{name}: {who} answers at its client URL {url}: {remedy}"));
         }
         self.wrong_urls.insert((url, meant.id.clone()));
     }
@@ -53,9 +53,8 @@ impl Answers {
         }
         if let Some(first) = self.by_id.get(&node.id).filter(|first| is_other_cluster(&first.node, node)) {
             let Node { name, id, client_urls, .. } = &first.node;
-            self.warnings.insert(format!(
-                "{name}: another cluster with the same IDs answers at its URLs: {WRONG_ADDRESS_REMEDY}"
-            ));
+            let remedy = Condition::WrongAddress.row().advice(None);
+            self.warnings.insert(format!("{name}: another cluster with the same IDs answers at its URLs: {remedy}"));
             self.wrong_urls.extend(client_urls.iter().map(|url| (url.clone(), id.clone())));
             return false;
         }

@@ -3,11 +3,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use tailwater_transport::{DescribeClient, TextClient};
+use tailwater_transport::{DescribeClient, FetchError, TextClient};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asking, ClusterStatus, Door, Doors, MEMBER_STATUS, Unanswered, answers, compose};
+use super::{
+    Asking, ClusterStatus, Door, Doors, MEMBER_STATUS, NO_STATUS, Unanswered, answers, ask_at_peer_url, compose,
+};
 use crate::status::{Node, Status};
 
 /// Maximum number of endpoints asked to fetch the status of a member that has no client URL.
@@ -102,7 +104,8 @@ impl Asker {
         let mut cluster_status = compose(&answers.by_id, lately, errors);
         cluster_status.wrong_urls = answers.wrong_urls;
         let found = [
-            cluster_status.unaudited(),
+            // Answers at peer URLs don't mention the audit log.
+            cluster_status.unaudited().filter(|_| !asking.prefers_peers),
             cluster_status.outdated_fanouts(),
             cluster_status.orphaned_gateways(),
             cluster_status.feeding_leader(),
@@ -126,7 +129,7 @@ impl Asker {
     async fn ask(self, meant: Option<String>, doors: Doors) -> Result<Answered, Unanswered> {
         let Shared { asking, clients, peers } = &*self.0;
         let fetch = async |url: &str, path: &str| {
-            let text = clients.fetch(url, path, asking.patience).await.map_err(|error| error.to_string())?;
+            let text = clients.fetch(url, path, asking.patience).await.map_err(in_words)?;
             serde_json::from_str(&text).map_err(|error| error.to_string())
         };
         let mut last = Unanswered::default();
@@ -134,9 +137,7 @@ impl Asker {
         for door in doors {
             let answer = match &door {
                 Door::Client(url) => fetch(url, "/status").await,
-                Door::Peer(url) => {
-                    peers.report(url, 0, asking.patience).await.map(Status::from).map_err(|error| error.to_string())
-                }
+                Door::Peer(url) => ask_at_peer_url(peers, url, asking.patience).await,
                 Door::Through(url, id) => fetch(url, &format!("{MEMBER_STATUS}{id}")).await,
             };
             match (answer, door) {
@@ -154,6 +155,12 @@ impl Asker {
         }
         instead.map(|(_, status)| Answered { status, instead: None }).ok_or(last)
     }
+}
+
+/// A node that has no status yet has still answered properly, so only its own words are kept.
+fn in_words(error: FetchError) -> String {
+    let text = error.to_string();
+    text.find(NO_STATUS).map_or(&*text, |at| &text[at..]).to_owned()
 }
 
 /// Returns the ID and URLs of each node within `reach` that a response lists.

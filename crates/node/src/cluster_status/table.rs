@@ -1,6 +1,5 @@
 //! Renders the cluster status as text.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tailwater_model::SlowStream;
@@ -10,6 +9,7 @@ use tailwater_text::{size, table};
 use tailwater_transport::NodeReport;
 use time::OffsetDateTime;
 
+use super::findings::CLOSED_LINK_REMEDY;
 use super::{ClusterStatus, ListedNode};
 use crate::status::{CellStatus, Rejected};
 
@@ -20,7 +20,7 @@ const MANUAL: &str = "\"A disk came back or was lost\" in docs/operating/runbook
 const STREAMS_SHOWN_MAX: usize = 20;
 
 /// Formats a Unix time in UTC, to the second.
-fn instant(seconds: u64) -> String {
+pub(crate) fn instant(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
     let Some(time) = time else { return "an invalid time".into() };
     let year = time.year();
@@ -68,8 +68,8 @@ pub(crate) fn render(cluster_status: &ClusterStatus) -> String {
         out.push('\n');
     }
     put_closed_links(&mut out, cluster_status);
-    for problem in cluster_status.problems() {
-        put_line(&mut out, &problem);
+    for finding in cluster_status.findings(true) {
+        put_line(&mut out, &finding.to_string());
         out.push('\n');
     }
     put_furthest(&mut out, cluster_status);
@@ -91,8 +91,8 @@ pub fn render_with_cells(cluster_status: &ClusterStatus, others: &[(String, Clus
     for (name, cell) in others {
         out.push('\n');
         put_line(&mut out, &format!("cell {name}"));
-        for warning in &cell.warnings {
-            put_line(&mut out, warning);
+        for finding in cell.findings(true) {
+            put_line(&mut out, &finding.to_string());
         }
         put_furthest(&mut out, cell);
         if !cell.nodes.is_empty() {
@@ -195,19 +195,12 @@ fn put_away(out: &mut String, rejection: &Rejected) {
 }
 
 fn put_closed_links(out: &mut String, cluster_status: &ClusterStatus) {
-    let nodes = || cluster_status.nodes.iter().map(|listed_node| &listed_node.node);
-    let find = |id: &str| nodes().find(|node| node.id == id);
-    let name =
-        |id: &str| find(id).map(|node| node.name.as_str()).filter(|name| !name.is_empty()).unwrap_or(id).to_owned();
-    let closed: BTreeSet<_> = nodes().flat_map(|node| &node.closed_links).collect();
+    let closed = cluster_status.closed_links();
     for link in &closed {
-        let from = name(&link.from);
-        let to = name(&link.to);
-        let urls = find(&link.to).map_or_else(|| "its peer URL".to_owned(), |node| node.peer_urls.join(","));
-        put_line(out, &format!("{from} can't connect to {to} at {urls}, although {to} connects to {from}."));
+        put_line(out, &format!("{link}."));
     }
     if !closed.is_empty() {
-        put_line(out, "Members need both directions. Check the firewall, that URL and the peer certificates.");
+        put_line(out, CLOSED_LINK_REMEDY);
         out.push('\n');
     }
 }

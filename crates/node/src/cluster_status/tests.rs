@@ -209,7 +209,7 @@ fn the_table_begins_with_rejected_nodes() {
     let sides = "It is at position 50, and n1 at 9. The side with n1 keeps serving. Since 2026-09-21 14:13:20 UTC.";
     assert_eq!(lines[2], format!("n2 (2): why\\u001b[2J. {sides}"), "text of other nodes can't steer the terminal");
     assert_eq!(lines[3], "What to do: \"A disk came back or was lost\" in docs/operating/runbook.md");
-    assert!(lines[5].starts_with("NODE"), "{text}");
+    assert!(lines[5].starts_with("nc: this node doesn't answer") && lines[7].starts_with("NODE"), "{text}");
 }
 
 #[test]
@@ -218,6 +218,9 @@ fn the_table_shows_the_tree_and_slow_streams() {
     let text = render(&compose(&answers(), Vec::new(), errors));
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], "cluster 7, leader n1, term 4, revision 9");
+    assert!(lines[2].starts_with("n2: this member doesn't answer: start it"), "{text}");
+    assert!(lines[4].starts_with("nc: this node doesn't answer"), "{text}");
+    let lines = &lines[4..];
     assert!(lines[2].starts_with("NODE"), "{text}");
     assert!(lines[3].starts_with("n1 ") && lines[3].contains("leader"), "{text}");
     assert!(lines[4].starts_with("└ na"), "{text}");

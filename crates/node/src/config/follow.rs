@@ -17,6 +17,7 @@ pub(crate) struct Follow {
     pub(crate) urls: Vec<String>,
     /// TLS settings for connections to the source and the standby.
     pub(crate) tls: ClientTls,
+    pub(crate) tls_files: TlsConfig,
     /// `None` if no password is set.
     pub(crate) login: Option<Login>,
 }
@@ -48,11 +49,11 @@ impl Follow {
             return Err("--follow-etcd-cert-file and --follow-etcd-key-file must be specified together".into());
         }
         let has_files = config.trusted_ca_file.is_some() || config.client_cert_file.is_some();
-        let tls = ClientTls::new(config);
+        let tls = ClientTls::new(config.clone());
         if has_files && !urls.is_empty() {
             tls.check().map_err(|error| format!("can't use the TLS files for --follow-etcd: {error}"))?;
         }
-        Ok(Self { urls, tls, login: login(flags)? })
+        Ok(Self { urls, tls, tls_files: config, login: login(flags)? })
     }
 }
 

@@ -6,36 +6,35 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::problems::Problems;
+use tokio::task::JoinHandle;
+
+use crate::health::{Condition, Health, Specifics};
 
 /// Name prefix for a replaced member's data directory.
 pub(super) const MEMBER: &str = "kept-member-";
 /// Name prefix for the snapshot that a mirror takes before copying etcd again.
 pub(crate) const MIRROR: &str = "kept-mirror-";
 
-const SUMMARY: &str = "keeps old data that the cluster may lack";
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Reports kept data as a problem for as long as there is any. Runs until dropped.
-pub(crate) async fn report(data_dir: PathBuf, problems: Problems) {
-    let mut told = None;
-    loop {
-        let path = data_dir.clone();
-        // Use a separate task: tokio panics if it can't start a thread, and the next check must still run.
-        let looked = tokio::spawn(async { tokio::task::spawn_blocking(move || describe(&path)).await });
-        if let Ok(Ok(Ok(detail))) = looked.await
-            && detail != told
-        {
-            if let Some(detail) = &detail {
-                tracing::warn!(detail, "this member {SUMMARY}");
-            }
-            problems.set("kept-data", SUMMARY, detail.clone());
-            told = detail;
+/// Reports kept data for as long as there is any.
+pub(crate) fn check(health: &Health, data_dir: PathBuf) {
+    let mut last = None::<(Instant, JoinHandle<_>)>;
+    health.check(move |health| {
+        if last.as_ref().is_none_or(|(began, look)| began.elapsed() >= LOOK_INTERVAL && look.is_finished()) {
+            let (health, path) = (health.clone(), data_dir.clone());
+            let look = move || {
+                if let Ok(detail) = describe(&path) {
+                    health.report(Condition::KeptData, detail.map(|detail| Specifics::default().detail(detail)));
+                }
+            };
+            // Use a separate task: tokio panics if it can't start a thread, and the next check must still run.
+            last = Some((Instant::now(), tokio::spawn(async { tokio::task::spawn_blocking(look).await })));
         }
-        crate::rounds::next_round(LOOK_INTERVAL).await;
-    }
+        LOOK_INTERVAL
+    });
 }
 
 fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
@@ -50,6 +49,5 @@ fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
         found.push(format!("{} (read it with `tailwater snapshot {command}`)", entry.path().display()));
     }
     found.sort();
-    let advice = "Delete what you don't need. See \"Kept data\" in docs/operating/runbook.md";
-    Ok((!found.is_empty()).then(|| format!("{}. {advice}", found.join(", "))))
+    Ok((!found.is_empty()).then(|| format!("{}. Delete what you don't need", found.join(", "))))
 }

@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::config::Config;
-use crate::problems::Problems;
+use crate::health::{Condition, Health, Specifics};
 
 /// Maximum number of threads for the object store's blocking calls: file IO and DNS lookups.
 const STORE_THREADS_MAX: usize = 4;
@@ -34,7 +34,7 @@ pub(super) struct Running {
 /// Fails if a thread can't be spawned.
 pub(super) fn start(
     config: &Config,
-    problems: &Problems,
+    health: &Health,
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
 ) -> anyhow::Result<Option<Running>> {
@@ -46,13 +46,8 @@ pub(super) fn start(
     }
     let runtime = runtime_with(STORE_THREADS_MAX)?;
     let reads = runtime_with(READ_THREADS_MAX)?;
-    let node = Node {
-        write_plane,
-        source,
-        reads: reads.handle().clone(),
-        url: archiving.url.clone(),
-        problems: problems.clone(),
-    };
+    let node =
+        Node { write_plane, source, reads: reads.handle().clone(), url: archiving.url.clone(), health: health.clone() };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         let writer = Writer::new(archiving.archive, Box::new(node), archiving.writer).with_interval(archiving.interval);
@@ -71,14 +66,14 @@ pub(super) fn start(
 /// unreachable.
 pub(super) async fn check_revisions(
     config: &Config,
-    problems: &Problems,
+    health: &Health,
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
 ) -> anyhow::Result<()> {
     let Some(archiving) = &config.archiving else { return Ok(()) };
     let url = archiving.url.clone();
-    let problems = problems.clone();
-    let node = Node { write_plane, source, reads: Handle::current(), url, problems };
+    let health = health.clone();
+    let node = Node { write_plane, source, reads: Handle::current(), url, health };
     loop {
         match archiving.archive.revision_above(&node).await {
             Ok(None) => return Ok(()),
@@ -113,7 +108,7 @@ struct Node {
     /// Runs the calls to `source`.
     reads: Handle,
     url: String,
-    problems: Problems,
+    health: Health,
 }
 
 #[async_trait(?Send)]
@@ -149,7 +144,7 @@ impl Feed for Node {
     }
 
     fn show_problem(&self, problem: Option<String>) {
-        self.problems.set("archive", "the archive has a problem", problem);
+        self.health.report(Condition::Archive, problem.map(|problem| Specifics::default().detail(problem)));
     }
 }
 

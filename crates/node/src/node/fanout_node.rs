@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{AuthDelegate, Cells, Code, DelegatedJwts, Forwarder, Gateway};
-use tailwater_model::{HistoryId, MemberId, Revision};
+use tailwater_gateway::{AuthDelegate, Cells, DelegatedJwts, Forwarder, Gateway};
+use tailwater_model::{MemberId, Revision};
 use tailwater_transport::{
     ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
 };
@@ -17,9 +17,11 @@ use tokio::runtime::{Builder, Runtime};
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
 use crate::data_dir::Identity;
-use crate::node::freshness::{self, STUCK};
-use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
-use crate::node::{archiving, loading};
+use crate::health::Condition;
+use crate::node::checks::loading::Loading;
+use crate::node::checks::tail::Tail;
+use crate::node::host::{Bound, Ending, Host, bind_all};
+use crate::node::{archiving, checks, freshness};
 use crate::peers::discovery;
 use crate::peers::logins::TokenKind;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
@@ -27,31 +29,18 @@ use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Contact, Found, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, snapshots};
-use crate::problems::Problems;
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
-use crate::rounds::next_round;
-use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::telemetry;
 
-const WAITING: &str = "tailwater: waiting for an upstream";
-const TRANSFERRING: &str = "tailwater: the state is being transferred";
-const NOT_LIVE: &str = "tailwater: no live tail from any upstream";
-
-/// How often to check the tail while this node is unready, or could become unready before the next regular check.
-const WATCH_PERIOD: Duration = Duration::from_millis(50);
-const USUAL_WATCH_PERIOD: Duration = Duration::from_secs(1);
-/// The tail stream no longer counts as live after this many election timeouts without a message.
-const SILENT_TIMEOUTS_MAX: u32 = 3;
 /// How long a stopping relay still carries its readers' calls, while they switch to other sources.
 const HANDOVER: Duration = Duration::from_secs(1);
 
 /// The components of a fanout process.
 pub(crate) struct FanoutNode {
     config: Config,
-    problems: Problems,
-    inheritance: Arc<Inheritance>,
+    shared: Shared,
     /// A random ID that is unique to this run of the process.
     id: MemberId,
     host: Host,
@@ -78,18 +67,10 @@ struct Started {
     is_ready: Arc<AtomicBool>,
 }
 
-/// Responds to clients and probes until the cluster has been found.
+/// Responds to clients until the cluster has been found.
 struct Waiting;
 
-impl Plain for Waiting {
-    fn unserved(&self) -> (Code, String) {
-        (Code::Unavailable, WAITING.to_owned())
-    }
-
-    fn unready(&self) -> Option<String> {
-        Some(WAITING.to_owned())
-    }
-}
+impl Plain for Waiting {}
 
 impl FanoutNode {
     /// Binds the ports; nothing is served yet.
@@ -97,7 +78,8 @@ impl FanoutNode {
     /// # Errors
     /// Fails if a port is taken.
     pub(crate) fn build(config: &Config, shared: &Shared) -> anyhow::Result<Self> {
-        let host = Host::bind(config)?;
+        let host = Host::bind(config, &shared.health)?;
+        shared.health.set(Condition::NoUpstream, true);
         let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
         let peers = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
         let workers = config.is_relay().then(start_link_workers).transpose()?;
@@ -118,8 +100,7 @@ impl FanoutNode {
         let started = OnceLock::new();
         Ok(Self {
             config,
-            problems: shared.problems.clone(),
-            inheritance: shared.inheritance.clone(),
+            shared: shared.clone(),
             id,
             host,
             front,
@@ -139,7 +120,7 @@ impl FanoutNode {
         self.host.control.block_on(async {
             tokio::select! {
                 outcome = self.serve() => outcome,
-                told = told_to_end() => told,
+                told = self.host.ending() => told,
             }
         })
     }
@@ -148,12 +129,14 @@ impl FanoutNode {
         // Answer probes while this node waits.
         self.host.listen(&self.front)?;
         let upstream = Upstream::new(&self.config);
-        let found = upstream.find().await?;
-        found.local_urls.report(&self.problems);
+        let health = &self.shared.health;
+        let found = upstream.find(health).await?;
+        health.set(Condition::Transfer, true);
+        health.set(Condition::NoUpstream, false);
         let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
         self.front.open(started.gateway.clone());
         let _archiving =
-            archiving::start(&self.config, &self.problems, Arc::new(routes.router.clone()), started.fanout.source())?;
+            archiving::start(&self.config, health, Arc::new(routes.router.clone()), started.fanout.source())?;
         let contact = || match (started.is_ready.load(Ordering::Relaxed), started.remote.uses_fallback()) {
             (false, _) => Contact::Lost,
             (true, true) => Contact::Fallback,
@@ -164,9 +147,8 @@ impl FanoutNode {
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),
             () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
-            () = loading::report(&self.config, &self.problems, &started.fanout, &started.remote, &found) => bail!("internal error: the task that logs progress stopped unexpectedly"),
             () = self.front.rebalance(&self.config) => bail!("internal error: the task that rebalances clients stopped unexpectedly"),
-            ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
+            () = self.check_tail(started, &found) => bail!("internal error: the read plane stopped unexpectedly"),
             moved = upstream.moved(&found, contact) => {
                 moved?;
                 Ok(Ending::Again)
@@ -194,7 +176,7 @@ impl FanoutNode {
             started.gateway.config().update(&config.gateway(identity), jwts);
         };
         let source = || started.remote.followed().map(|source| source.url);
-        self.inheritance.keep(found, source, apply).await;
+        self.shared.inheritance.keep(found, source, apply).await;
     }
 
     /// Continuously discovers other replicas, so that this node can forward requests for keys outside its own ranges.
@@ -242,7 +224,7 @@ impl FanoutNode {
         gateway.accept_forwarded_names(&self.config.forwarding_secret);
         let source = remote.clone();
         gateway.answer_for_members(self.config.client_urls.clone(), move || source.quota_bytes());
-        gateway.set_unready(Some(TRANSFERRING));
+        gateway.set_unready(self.shared.health.last_seen().refusal());
         let members = directory.clone();
         let link = self.config.link();
         gateway.forward_hashes(Box::new(move |at| {
@@ -278,6 +260,8 @@ impl FanoutNode {
         }
         let cells = Cells::beside(&gateway, Some(self.config.tls.client_dialer.clone()));
         self.front.show(cells.clone());
+        checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
+        checks::observe_read_plane(&self.shared, fanout.clone());
         let started = Started { remote, fanout, gateway, forwarder, cells, relay, is_ready };
         assert!(self.started.set(started).is_ok(), "a node is started only once");
         Ok((self.started.get().expect("just set"), routes))
@@ -300,8 +284,8 @@ impl FanoutNode {
             remote: remote.clone(),
             is_ready: Arc::new(move || is_ready.load(Ordering::Relaxed)),
             rejected: self.rejected.clone(),
-            problems: self.problems.clone(),
-            inheritance: self.inheritance.clone(),
+            health: self.shared.health.clone(),
+            inheritance: self.shared.inheritance.clone(),
         };
         let seen = describer.clone();
         let version = tailwater_gateway::version_without_store(&self.config.reported_version);
@@ -344,91 +328,32 @@ impl FanoutNode {
         }
     }
 
-    /// Marks the gateway ready or unready, depending on whether the tail is live and making progress.
-    async fn watch_tail(&self, started: &Started) -> anyhow::Result<()> {
-        let silence_max = self.config.election_timeout() * SILENT_TIMEOUTS_MAX;
-        let mut unready = Some(TRANSFERRING);
-        let mut history = None::<HistoryId>;
-        let began = Instant::now();
-        let mut quiet_since = began;
-        let mut leaderless_until = began;
-        let mut given_up = GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone());
-        let remote = started.remote.clone();
+    /// Lets the monitor decide whether this node serves, and wakes it whenever the state changes.
+    async fn check_tail(&self, started: &Started, found: &Found) {
+        let (remote, began) = (started.remote.clone(), Instant::now());
         self.front.sample_with(move || freshness::export_age(&remote.freshness().report(Instant::now()), began));
-        self.inheritance.applied().await;
+        let loading = Loading::new(&self.config, found);
+        self.shared.inheritance.applied().await;
         let mut changes = started.fanout.changes();
-        // The state may be complete by now, so look at once.
-        changes.mark_changed();
-        let mut period = WATCH_PERIOD;
-        loop {
-            tokio::select! {
-                () = next_round(period) => {}
-                _ = changes.changed() => {}
+        let tail = Tail {
+            remote: started.remote.clone(),
+            fanout: started.fanout.clone(),
+            gateway: started.gateway.clone(),
+            is_ready: started.is_ready.clone(),
+            loading,
+            given_up: GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone()),
+            election_timeout: self.config.election_timeout(),
+        };
+        let (tls, front, announcer) = (self.config.tls.clone(), self.front.clone(), self.host.announcer.clone());
+        tail.check(&self.shared.health, move |snapshot, has_transferred| {
+            if has_transferred {
+                tls.warn_of_open_peer_urls(snapshot.auth.users.len());
             }
-            let snapshot = started.fanout.snapshot();
-            let word = started.remote.core_word();
-            let freshness = started.remote.freshness();
-            let looked = Instant::now();
-            let report = freshness.report(looked);
-            let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
-            given_up.look(&snapshot, MemberId(source));
-            if snapshot.leader.is_none() || report.is_leaderless {
-                // Keep treating the cell as leaderless for a while. A new leader is announced in a tail frame, but the
-                // age of this node's data is updated only by a later heartbeat.
-                leaderless_until = looked + silence_max;
-            }
-            let silence = started.remote.silence().unwrap_or(silence_max);
-            let is_quiet_after = |time: Duration| {
-                let is_leaderless = looked + time < leaderless_until;
-                word.as_ref().is_none_or(|word| is_cut_off(silence + time, word.age + time, is_leaderless, silence_max))
-            };
-            let is_quiet = is_quiet_after(Duration::ZERO);
-            if !is_quiet {
-                quiet_since = Instant::now();
-            }
-            let now = match (started.fanout.is_ready(), is_quiet) {
-                (false, _) => Some(TRANSFERRING),
-                // Keep the previous reason if there is one, so that it doesn't flap: the tail starts only after a
-                // transfer, and an unstable link alternates between silence and handshakes.
-                (true, true) => unready.or(Some(NOT_LIVE)),
-                (true, false) if freshness.is_stuck(looked) => Some(STUCK),
-                // A successful handshake doesn't prove that the tail is working again.
-                (true, false) if freshness.is_stalled(looked) => unready,
-                (true, false) => None,
-            };
-            if history.is_some_and(|history| history != snapshot.cursor.history) {
-                started.gateway.forget_answered();
-            }
-            if now.is_none() {
-                history = Some(snapshot.cursor.history);
-            }
-            let is_well = now.is_none() && snapshot.leader.is_some() && !report.is_leaderless;
-            let stays_well = !is_quiet_after(USUAL_WATCH_PERIOD) && !freshness.is_stalled(looked + USUAL_WATCH_PERIOD);
-            period = if is_well && stays_well { USUAL_WATCH_PERIOD } else { WATCH_PERIOD };
-            if now == unready {
-                continue;
-            }
-            started.gateway.set_unready(now);
-            started.is_ready.store(now.is_none(), Ordering::Relaxed);
-            match now {
-                None => {
-                    if unready == Some(TRANSFERRING) {
-                        self.config.tls.warn_of_open_peer_urls(snapshot.auth.users.len());
-                    }
-                    self.front.shut(false);
-                    self.host.tell_ready(Some(snapshot.cursor.revision.0));
-                }
-                Some(STUCK) => {
-                    freshness::log_stuck(&report);
-                    started.fanout.end_streams();
-                }
-                Some(reason) => {
-                    let quiet_ms = u64::try_from(quiet_since.elapsed().as_millis()).unwrap_or(u64::MAX);
-                    tracing::warn!(reason, quiet_ms, "this node is not ready, and is rejecting clients");
-                    started.fanout.end_streams();
-                }
-            }
-            unready = now;
+            front.shut(false);
+            announcer.tell_ready(Some(snapshot.cursor.revision.0));
+        });
+        while changes.changed().await.is_ok() {
+            self.shared.health.wake();
         }
     }
 
@@ -458,27 +383,5 @@ impl FanoutNode {
         drop(workers);
         peers.shutdown_timeout(Duration::from_millis(100));
         tracing::info!("server stopped");
-    }
-}
-
-/// Whether a fanout has lost contact with the cell. `silence` is the time since the last byte from its source, and
-/// `core_age` also includes the silence on each link further upstream. `core_age` is ignored while there is no leader:
-/// the tail stream already reports a missing leader, and that is no reason to send clients to another node.
-fn is_cut_off(silence: Duration, core_age: Duration, is_leaderless: bool, silence_max: Duration) -> bool {
-    silence >= silence_max || (core_age >= silence_max && !is_leaderless)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn brief_outage_keeps_the_fanout_ready() {
-        let after = |silence, core_age, is_leaderless| {
-            let seconds = Duration::from_secs;
-            is_cut_off(seconds(silence), seconds(core_age), is_leaderless, seconds(3))
-        };
-        assert!(!after(2, 2, false) && !after(2, 9, true));
-        assert!(after(3, 0, false) && after(3, 0, true) && after(0, 3, false));
     }
 }

@@ -11,8 +11,7 @@ use tailwater_model::{Freshness, FreshnessReport, Position};
 use tailwater_transport::{ClusterReport, DescribeClient, LinkConfig, Peers, tail_metrics};
 use tokio::sync::Notify;
 
-/// The error message that a stuck node returns to clients and probes.
-pub(crate) const STUCK: &str = "tailwater: this node is stuck behind the leader; use another one";
+use crate::health::{Condition, Specifics};
 
 /// How often a member without a leader queries the other members, and the timeout for each query.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,13 +30,10 @@ pub(crate) fn export_age(report: &FreshnessReport, started: Instant) {
     metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(report.age.unwrap_or_else(|| started.elapsed()));
 }
 
-pub(crate) fn log_stuck(report: &FreshnessReport) {
-    tracing::warn!(
-        position = report.position.0,
-        committed = report.committed.0,
-        stalled = ?report.stalled,
-        "not ready: this node is stuck behind the leader. See \"A node is stuck\" in docs/operating/freshness.md"
-    );
+pub(super) fn stuck(report: &FreshnessReport) -> Specifics {
+    let summary = Condition::Stuck.row().summary;
+    Specifics::default()
+        .summary(format!("{summary}: it is at position {} of {}", report.position.0, report.committed.0))
 }
 
 /// Tracks a member's freshness, which is recomputed on each call. Clones share their state.

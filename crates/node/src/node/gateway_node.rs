@@ -1,59 +1,42 @@
 //! A gateway process. It has no store, and provides one stable address for a changing set of replicas.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
-use tailwater_gateway::{Cells, Code, Forwarder};
+use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_transport::{ClusterReport, NodeReport};
 
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
+use crate::health::{Condition, Health, Specifics};
+use crate::node::checks;
 use crate::node::describe::node_load;
-use crate::node::host::{Ending, Host, told_to_end};
+use crate::node::host::{Ending, Host};
 use crate::peers::discovery;
 use crate::peers::upstream::{Contact, Upstream};
-use crate::problems::Problems;
 use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::{peers, telemetry};
 
-const UNREADY: &str = "tailwater: no known replica answers reads";
-const NO_CELL: &str =
-    "tailwater: no cell in this gateway's table is serving; if they were all abandoned, restart the gateway";
-const TABLE_LOST: &str = "the upstream cell has lost the table of cells, so this gateway keeps the old one";
-const TABLE_REMEDY: &str = "see `tailwater cells show`; if all cells were abandoned, restart this gateway";
-
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
     config: Config,
-    problems: Problems,
+    health: Health,
     inheritance: Arc<Inheritance>,
     host: Host,
     front: Front,
     forwarder: Forwarder,
-    refusal: Refusal,
     upstream: Upstream,
     /// This node's description. The cluster ID is filled in once it is known.
     announced: NodeReport,
 }
 
-/// The reason no cell is serving keys even though replicas are responding.
-type Refusal = Arc<Mutex<Option<&'static str>>>;
+/// A gateway forwards every call, so it has nothing to add.
+struct Forwarding;
 
-/// Answers probes.
-struct Readiness(Forwarder, Refusal);
-
-impl Plain for Readiness {
-    fn unserved(&self) -> (Code, String) {
-        (Code::Unavailable, self.0.connection_problem().unwrap_or_else(|| UNREADY.to_owned()))
-    }
-
-    fn unready(&self) -> Option<String> {
-        self.1.lock().map(str::to_owned).or_else(|| (!self.0.is_ready()).then(|| self.unserved().1))
-    }
-}
+impl Plain for Forwarding {}
 
 impl GatewayNode {
     /// Binds the ports; nothing is served yet.
@@ -61,14 +44,15 @@ impl GatewayNode {
     /// # Errors
     /// Fails if a port is taken.
     pub(crate) fn build(config: &Config, shared: &Shared) -> anyhow::Result<Self> {
-        let host = Host::bind(config)?;
+        let host = Host::bind(config, &shared.health)?;
         // The recorder must exist before the forwarder registers its metrics.
         let metrics = telemetry::start_metrics()?;
         let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
         forwarder.advertise(config.client_urls.clone());
-        let refusal = Refusal::default();
-        let readiness = Arc::new(Readiness(forwarder.clone(), refusal.clone()));
-        let front = Front::new(readiness, metrics, config, shared, host.control.handle());
+        let replicas = forwarder.clone();
+        shared.health.observe(move |health| health.report(Condition::NoReplica, no_replica(&replicas, health)));
+        shared.health.set(Condition::NoUpstream, true);
+        let front = Front::new(Arc::new(Forwarding), metrics, config, shared, host.control.handle());
         front.forward(forwarder.clone(), config.json_access());
         tracing::info!(
             name = config.name,
@@ -81,12 +65,11 @@ impl GatewayNode {
         let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
         Ok(Self {
             config: config.clone(),
-            problems: shared.problems.clone(),
+            health: shared.health.clone(),
             inheritance: shared.inheritance.clone(),
             host,
             front,
             forwarder,
-            refusal,
             upstream: Upstream::new(config),
             announced,
         })
@@ -100,7 +83,7 @@ impl GatewayNode {
         self.host.control.block_on(async {
             tokio::select! {
                 outcome = self.serve() => outcome,
-                told = told_to_end() => told,
+                told = self.host.ending() => told,
             }
         })
     }
@@ -109,20 +92,21 @@ impl GatewayNode {
         self.forwarder.expect_replicas();
         // Answer probes even before any replica is known.
         self.host.listen(&self.front)?;
-        let found = self.upstream.find().await?;
-        found.local_urls.report(&self.problems);
+        let found = self.upstream.find(&self.health).await?;
+        self.health.set(Condition::NoUpstream, false);
         let tell = |is_ready| {
+            self.health.wake();
             if is_ready {
-                self.host.tell_ready(None)
-            } else {
-                tracing::warn!("none of the known replicas is responding to reads; rejecting requests")
+                self.host.announcer.tell_ready(None);
             }
         };
         let cluster = Arc::new(Mutex::new(None::<ClusterReport>));
         let cells = Cells::over(&self.forwarder, found.cluster_id);
         self.front.show(cells.clone());
-        let was_lost = AtomicBool::new(false);
+        checks::observe_addresses(&self.health, cells.clone(), found.local_urls.summary());
         let hear = |described: Option<ClusterReport>| {
+            // Discovery has woken this thread anyway, so the monitor's thread can sleep on.
+            self.health.run_round(Instant::now());
             let Some(described) = described else {
                 for known in cluster.lock().iter_mut() {
                     known.leader = None;
@@ -132,12 +116,9 @@ impl GatewayNode {
             let is_lost = !cells.try_follow(described.cells.clone()) && cells.table().is_some();
             let is_cut_off = is_lost && cells.told().iter().flatten().all(|told| told.revision == 0);
             let only = described.cells.as_ref().filter(|_| cells.table().is_none());
-            *self.refusal.lock() =
-                only.and_then(|table| table.message().detached().refusal()).or(is_cut_off.then_some(NO_CELL));
-            self.problems.set("table-lost", TABLE_LOST, is_lost.then(|| TABLE_REMEDY.to_owned()));
-            if !was_lost.swap(is_lost, Ordering::Relaxed) && is_lost {
-                tracing::warn!(remedy = TABLE_REMEDY, "{TABLE_LOST}");
-            }
+            self.health.report(Condition::Detached, only.and_then(|table| checks::detached(table)));
+            self.health.set(Condition::NoCell, is_cut_off);
+            self.health.set(Condition::TableLost, is_lost);
             if cluster.lock().replace(described).is_none() {
                 self.describe_with(cluster.clone());
             }
@@ -168,7 +149,7 @@ impl GatewayNode {
     fn describe_with(&self, cluster: Arc<Mutex<Option<ClusterReport>>>) {
         let announced = self.announced.clone();
         let forwarder = self.forwarder.clone();
-        let problems = self.problems.clone();
+        let health = self.health.clone();
         self.front.describe_with(move || {
             let cluster = cluster.lock().clone().unwrap_or_default();
             let node = NodeReport {
@@ -176,7 +157,7 @@ impl GatewayNode {
                 path: vec![announced.id.0],
                 ready: forwarder.is_ready(),
                 load: node_load(None),
-                problems: problems.get(),
+                problems: health.current().problems(),
                 ..announced.clone()
             };
             // A node without a store has no readers.
@@ -190,4 +171,14 @@ impl GatewayNode {
         host.drain(|| forwarder.drain());
         tracing::info!("server stopped");
     }
+}
+
+/// Describes why no replica is ready, if none is.
+fn no_replica(forwarder: &Forwarder, health: &Health) -> Option<Specifics> {
+    if forwarder.is_ready() || health.last_seen().has(Condition::Stopping) {
+        return None;
+    }
+    let explained =
+        |problem: String| Specifics::default().detail(problem.trim_start_matches("tailwater: ")).answer(problem);
+    Some(forwarder.connection_problem().map(explained).unwrap_or_default())
 }

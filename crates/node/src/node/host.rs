@@ -1,12 +1,9 @@
 //! The components common to all roles: listeners, their runtimes, and shutdown.
 
-use std::ffi::OsStr;
 use std::io::Write as _;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -25,6 +22,7 @@ use crate::clients::front::Front;
 use crate::clients::listener::{Connections, bind};
 use crate::config::connections::ConnectionLimits;
 use crate::config::{Config, Listen, PEER_FLAG, explain};
+use crate::health::{Health, Monitor, certificates, service_manager};
 use crate::startup::welcome;
 
 /// Average delay between draining one connection and the next on shutdown.
@@ -43,8 +41,8 @@ pub(crate) struct Host {
     draining: watch::Sender<Draining>,
     connections: TaskTracker,
     is_listening: AtomicBool,
-    /// The welcome message for a terminal, printed when the server first becomes ready.
-    welcome: Mutex<Option<String>>,
+    pub(crate) announcer: Arc<Announcer>,
+    monitor: Monitor,
     _trimming: AbortOnDropHandle<()>,
     /// A small runtime for signals, member publication, compaction and metrics, so that they never queue behind client
     /// requests.
@@ -59,8 +57,9 @@ impl Host {
     ///
     /// # Errors
     /// Fails if a port is already in use or a thread can't be spawned.
-    pub(crate) fn bind(config: &Config) -> anyhow::Result<Self> {
+    pub(crate) fn bind(config: &Config, health: &Health) -> anyhow::Result<Self> {
         let control = Builder::new_multi_thread().worker_threads(1).thread_name("control").enable_all().build()?;
+        certificates::check(health, config);
         Ok(Self {
             client_listeners: bind_all(&config.client_listens, &config.tls.client)?,
             http_listeners: bind_all(&config.http_listens, &config.tls.client)?,
@@ -70,7 +69,8 @@ impl Host {
             draining: watch::channel(Draining::No).0,
             connections: TaskTracker::new(),
             is_listening: AtomicBool::new(false),
-            welcome: Mutex::new(welcome::text(config)),
+            announcer: Arc::new(Announcer { welcome: Mutex::new(welcome::text(config)) }),
+            monitor: Monitor::start(health, control.handle()),
             _trimming: AbortOnDropHandle::new(control.spawn(super::trim::when_idle())),
             control,
             clients: Builder::new_multi_thread().thread_name("clients").enable_all().build()?,
@@ -117,17 +117,14 @@ impl Host {
         Ok(())
     }
 
-    /// Announces that the server is ready: in the log, on the terminal, and to the service manager if `NOTIFY_SOCKET`
-    /// is set.
-    #[expect(clippy::print_stderr, reason = "for a person, and no line of the log")]
-    pub(crate) fn tell_ready(&self, revision: Option<i64>) {
-        tracing::info!(revision, "ready to serve client requests");
-        if let Some(welcome) = self.welcome.lock().take() {
-            eprint!("{}", without_controls(&welcome, &['\n']));
-        }
-        let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
-        if let Err(error) = notify(&socket) {
-            tracing::warn!(%error, "could not notify the service manager");
+    /// Waits for a signal.
+    ///
+    /// # Errors
+    /// Fails if the signal handlers can't be installed, or the node's health is no longer checked.
+    pub(crate) async fn ending(&self) -> anyhow::Result<Ending> {
+        tokio::select! {
+            told = told_to_end() => told,
+            error = self.monitor.failed() => Err(error),
         }
     }
 
@@ -158,6 +155,24 @@ impl Host {
             );
         }
         self.clients.shutdown_timeout(Duration::from_millis(100));
+    }
+}
+
+pub(crate) struct Announcer {
+    /// The welcome message for a terminal, printed when the server first becomes ready.
+    welcome: Mutex<Option<String>>,
+}
+
+impl Announcer {
+    /// Announces that the server is ready: in the log, on the terminal, and to the service manager if `NOTIFY_SOCKET`
+    /// is set.
+    #[expect(clippy::print_stderr, reason = "for a person, and no line of the log")]
+    pub(crate) fn tell_ready(&self, revision: Option<i64>) {
+        tracing::info!(revision, "ready to serve client requests");
+        if let Some(welcome) = self.welcome.lock().take() {
+            eprint!("{}", without_controls(&welcome, &['\n']));
+        }
+        service_manager::tell_ready();
     }
 }
 
@@ -261,15 +276,6 @@ pub fn end_by(signal: i32) -> ExitCode {
         signal_hook::low_level::emulate_default_handler(signal).ok();
     }
     ExitCode::SUCCESS
-}
-
-fn notify(socket: &OsStr) -> std::io::Result<()> {
-    let datagram = UnixDatagram::unbound()?;
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
-    };
-    datagram.send_to_addr(b"READY=1", &address).map(drop)
 }
 
 async fn report_end(accepting: impl Future<Output = std::io::Result<()>>) {

@@ -23,13 +23,13 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, old_data};
-use crate::node::host::{Ending, Host, told_to_end};
-use crate::node::{alarm, alone, archiving, mirroring, remedy};
+use crate::health::{Condition, Health};
+use crate::node::host::{Ending, Host};
+use crate::node::{alarm, archiving, checks, mirroring, remedy};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing};
-use crate::problems::Problems;
 use crate::startup::{copied_disk, wrong_disk};
 
 /// Delay between attempts to publish this member's name and client URLs while there is no leader.
@@ -82,7 +82,7 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
 /// The components of a member process.
 pub(crate) struct MemberNode {
     config: Config,
-    problems: Problems,
+    health: Health,
     identity: Identity,
     /// Background tasks, which are aborted when the node is dropped.
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -128,7 +128,9 @@ impl MemberNode {
                 // An unreachable archive store must not keep the member from serving.
                 let checked = tokio::time::timeout(ARCHIVE_CHECK_MAX, &mut revisions).await.ok().transpose()?;
                 self.open()?;
-                self.host.tell_ready(None);
+                self.host.announcer.tell_ready(None);
+                let names = &self.config.healing.initial_names;
+                checks::member::observe_alone(&self.health, &self.data_dir.members, names, self.peer.directory());
                 let own = MemberId(self.identity.member_id);
                 // A mirror follows the compactions of its source, and other cells follow those of the home cell. In
                 // both cases, report revision 0 so that this member doesn't start a compaction of its own.
@@ -148,7 +150,6 @@ impl MemberNode {
                         compaction,
                         self.keep_members(),
                         self.keep_alarm(),
-                        self.report_if_alone(),
                         self.keep_mirror_led(),
                         check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
                     )
@@ -170,7 +171,7 @@ impl MemberNode {
                     Err(copied_disk::stay_out(&self.config, self.identity, &self.peer.directory().members(), &twin))
                 }
                 () = self.keep_cells() => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
-                told = told_to_end() => told,
+                told = self.host.ending() => told,
             }
         })
     }
@@ -180,13 +181,8 @@ impl MemberNode {
         if self.consensus.log_history().restored.is_empty() {
             return Ok(());
         }
-        archiving::check_revisions(
-            &self.config,
-            &self.problems,
-            self.write_plane.clone(),
-            Arc::new(self.source.clone()),
-        )
-        .await
+        archiving::check_revisions(&self.config, &self.health, self.write_plane.clone(), Arc::new(self.source.clone()))
+            .await
     }
 
     async fn keep_mirror_led(&self) {
@@ -200,11 +196,6 @@ impl MemberNode {
         if self.config.disarms_nospace {
             alarm::end_when_there_is_room(&self.consensus, &*self.write_plane).await;
         }
-    }
-
-    async fn report_if_alone(&self) {
-        let names = &self.config.healing.initial_names;
-        alone::report(&self.data_dir.members, names, &self.peer.directory(), &self.problems).await;
     }
 
     /// Deletes or keeps the predecessor's data once this member is a voter, and then keeps applying `--members-file`.
@@ -252,6 +243,7 @@ impl MemberNode {
         if let Some((_, gateway)) = &self.read {
             self.front.open(gateway.clone());
         }
+        self.health.set(Condition::Starting, false);
         self.front.shut(false);
         self.host.listen(&self.front)
     }

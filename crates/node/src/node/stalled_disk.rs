@@ -1,4 +1,4 @@
-//! Reports that a member's disk has stalled, and decides when the member forwards its clients' calls.
+//! Decides when a member whose disk has stalled forwards its clients' calls.
 //!
 //! A leader never forwards: it hands over instead. So calls can't circle when all disks are slow.
 
@@ -14,19 +14,16 @@ use tokio::sync::Notify;
 use crate::node::freshness::MemberAge;
 use crate::peers::discovery;
 use crate::peers::upstream::Upstream;
-use crate::problems::Problems;
 
 /// A disk has stalled once a sync has taken this long.
-const SYNC_MAX: Duration = Duration::from_secs(1);
+pub(super) const SYNC_MAX: Duration = Duration::from_secs(1);
 /// The watches move once a sync has taken this long. That ends their streams, and not every client resumes.
 const LONG_SYNC: Duration = Duration::from_secs(5);
 /// The member serves again once its data and its syncs have been younger than `LAG_MAX` for `WELL_FOR`. Each return to a
 /// slow disk holds calls up for `SYNC_MAX`, so it must not happen after every sync.
 const LAG_MAX: Duration = Duration::from_millis(500);
-const WELL_FOR: Duration = Duration::from_secs(2);
+pub(super) const WELL_FOR: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-const STALLED: &str = "this member's disk has stalled";
-const REMEDY: &str = "see \"A slow disk\" in docs/operating/runbook.md";
 
 pub(super) struct StalledDisk {
     pub(super) consensus: Consensus,
@@ -86,18 +83,6 @@ impl StalledDisk {
 
     fn leads(&self) -> bool {
         self.consensus.status().leader == self.consensus.member_id()
-    }
-}
-
-/// Shows each stall in the log and in `tailwater status`. Runs until dropped.
-pub(super) async fn report(consensus: Consensus, problems: Problems) {
-    let slow_sync = check_at_each_tick(&consensus);
-    loop {
-        slow_sync.notified().await;
-        tracing::warn!(remedy = REMEDY, "{STALLED}");
-        problems.set("disk-stalled", STALLED, Some(REMEDY.to_owned()));
-        while tokio::time::timeout(WELL_FOR, slow_sync.notified()).await.is_ok() {}
-        problems.set("disk-stalled", STALLED, None);
     }
 }
 

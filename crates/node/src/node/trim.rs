@@ -2,11 +2,9 @@
 //!
 //! Trimming locks each of the allocator's arenas in turn, so it runs only twice after each burst of work.
 
-use std::time::Duration;
-
 use crate::metrics::process::used_cpu_seconds;
+use crate::rounds::{SLOW_ROUND, next_round};
 
-const PERIOD: Duration = Duration::from_secs(15);
 /// A process that uses less than this fraction of a core is idle.
 const IDLE_CORES: f64 = 0.02;
 /// A period in which the process uses more than this fraction of a core counts as a burst. The gap between the idle and
@@ -34,9 +32,9 @@ pub(crate) async fn when_idle() {
     let mut idle = Idle::default();
     let mut used = used_cpu_seconds();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        next_round(SLOW_ROUND).await;
         let before = std::mem::replace(&mut used, used_cpu_seconds());
-        if idle.step((used - before) / PERIOD.as_secs_f64()) {
+        if idle.step((used - before) / SLOW_ROUND.as_secs_f64()) {
             // This fails only if the runtime is shutting down.
             let _ = tokio::task::spawn_blocking(trim).await;
             used = used_cpu_seconds();

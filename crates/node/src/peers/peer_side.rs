@@ -18,6 +18,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
+use crate::health::{Condition, Health, Specifics};
 use crate::node::describe::node_load;
 use crate::node::freshness::MemberAge;
 use crate::node::host::Bound;
@@ -28,7 +29,6 @@ use crate::peers::member_plane::MemberPlane;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::snapshots;
-use crate::problems::{Problems, copying};
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
@@ -66,7 +66,7 @@ pub(crate) struct PeerSide {
     age: OnceLock<MemberAge>,
     quota_bytes: u64,
     closed_links: ClosedLinks,
-    problems: Problems,
+    health: Health,
     inheritance: Arc<Inheritance>,
 }
 
@@ -116,7 +116,7 @@ impl PeerSide {
             quota_bytes: config.quota_bytes,
             age: OnceLock::new(),
             closed_links: ClosedLinks::default(),
-            problems: shared.problems.clone(),
+            health: shared.health.clone(),
             inheritance: shared.inheritance.clone(),
         })
     }
@@ -166,7 +166,7 @@ impl PeerSide {
         self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
         self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
         self.runtime.spawn(self.inheritance.clone().keep_as_member(self.announced.id, self.directory()));
-        self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone()));
+        self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone(), self.health.clone()));
         Ok(())
     }
 
@@ -208,6 +208,8 @@ impl PeerSide {
         let (inheritance, id, directory) = (self.inheritance.clone(), self.announced.id, self.directory());
         service.report_settings_with(move || inheritance.report_as_member(id, &directory));
         let member = consensus.clone();
+        service.report_store_with(move || member.store_load());
+        let member = consensus.clone();
         service.note_older_nodes_with(move |address| member.note_older_node(address));
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
         service
@@ -245,7 +247,7 @@ impl PeerSide {
             rejected: self.rejected.clone(),
             age: self.age(consensus),
             closed_links: self.closed_links.clone(),
-            problems: self.problems.clone(),
+            health: self.health.clone(),
         }
     }
 
@@ -326,7 +328,7 @@ struct Describer {
     rejected: Known,
     age: MemberAge,
     closed_links: ClosedLinks,
-    problems: Problems,
+    health: Health,
 }
 
 impl Describer {
@@ -341,7 +343,7 @@ impl Describer {
             core_age: freshness.age.unwrap_or(NodeReport::UNKNOWN_AGE),
             ready: source.is_some() && !is_stuck,
             closed_links: self.closed_links.get(),
-            problems: self.problems.get().into_iter().chain(self.peers.copy_progress().map(copying)).collect(),
+            problems: self.health.current().problems(),
             format_level: status.format_level,
             mirror: self.mirror.describe(),
             load: node_load(self.fanout.get()),
@@ -381,7 +383,7 @@ fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
 }
 
 /// Copies another member's state whenever the local replica requests it.
-async fn catch_up(consensus: Consensus, peers: Peers, link: LinkConfig) {
+async fn catch_up(consensus: Consensus, peers: Peers, link: LinkConfig, health: Health) {
     let mut wanted = consensus.catch_up_wanted();
     loop {
         let Ok(wish) = wanted.wait_for(Option::is_some).await.map(|wish| *wish) else { return };
@@ -396,7 +398,8 @@ async fn catch_up(consensus: Consensus, peers: Peers, link: LinkConfig) {
                 let _ = tokio::time::timeout(COPY_PAUSE, wanted.wait_for(Option::is_none)).await;
             }
             Err(error) => {
-                tracing::warn!(reason = format!("{error:#}"), "failed to copy the state of another member");
+                let detail = format!("{error:#}. It tries again");
+                health.report(Condition::CopyFailed, Some(Specifics::default().detail(detail)));
                 tokio::time::sleep(COPY_PAUSE).await;
             }
         }

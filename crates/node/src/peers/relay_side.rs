@@ -12,11 +12,11 @@ use tailwater_transport::{
 };
 use tokio::runtime::Handle;
 
+use crate::health::Health;
 use crate::node::describe::node_load;
 use crate::node::host::Bound;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::{hashes, snapshots};
-use crate::problems::Problems;
 use crate::rejected::Known;
 use crate::settings::Inheritance;
 
@@ -35,7 +35,7 @@ pub(crate) struct Describer {
     pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The list of rejected nodes. This fanout appears in it for a while after discarding its state.
     pub(crate) rejected: Known,
-    pub(crate) problems: Problems,
+    pub(crate) health: Health,
     pub(crate) inheritance: Arc<Inheritance>,
 }
 
@@ -50,7 +50,7 @@ impl Describer {
             ready: (self.is_ready)(),
             load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
-            problems: self.problems.get(),
+            problems: self.health.current().problems(),
             ..self.announced.clone()
         };
         ClusterReport {

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_transport::{Backoff, DescribeClient, LinkConfig, fetch_report};
+use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, fetch_report};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
+use crate::health::{Condition, Health, Specifics};
 
 mod choice;
 mod local_urls;
@@ -63,7 +64,7 @@ impl Upstream {
     ///
     /// # Errors
     /// Fails if the upstreams that respond belong to two different clusters.
-    pub(crate) async fn find(&self) -> Result<Found, TwoClusters> {
+    pub(crate) async fn find(&self, health: &Health) -> Result<Found, TwoClusters> {
         let mut backoff = Backoff::new(self.link.backoff.0, PAUSE_MAX);
         let mut told: Option<Instant> = None;
         loop {
@@ -84,6 +85,8 @@ impl Upstream {
                 }
                 verdict if !is_told => {
                     told = Some(Instant::now());
+                    let summary = format!("waiting for an upstream: {}", self.obstacle(&verdict, &answers));
+                    health.report(Condition::NoUpstream, Some(Specifics::default().summary(summary)));
                     self.tell_waiting(&verdict, &answers);
                 }
                 Verdict::Silent | Verdict::Doubtful(_) => {}
@@ -214,6 +217,19 @@ impl Upstream {
             places.extend(found);
         }
         places
+    }
+
+    /// Says why the node waits, in words that anyone may see. The errors themselves may name files.
+    fn obstacle(&self, verdict: &Verdict, answers: &[Answer]) -> String {
+        if let Verdict::Doubtful(found) = verdict {
+            return format!(
+                "{} in --upstream may belong to another cluster, and doesn't answer",
+                found.unknown.join(",")
+            );
+        }
+        let mistakes = self.urls.iter().map(|url| DescribeFailed::ClientUrl(url.clone()).to_string());
+        let mut mistakes = mistakes.zip(answers).filter(|(mistake, answer)| answer.as_ref().err() == Some(mistake));
+        mistakes.next().map_or_else(|| format!("can't connect to {}", self.urls.join(",")), |(mistake, _)| mistake)
     }
 
     fn tell_waiting(&self, verdict: &Verdict, answers: &[Answer]) {

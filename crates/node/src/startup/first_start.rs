@@ -26,6 +26,7 @@ use super::from_archive;
 use crate::config::Config;
 use crate::config::urls::lead_to_same;
 use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
+use crate::health::{Condition, Health, Specifics};
 use crate::node::host::{Bound, end_at_once, serve_nodes, told_to_end};
 
 /// Timeout for a query to a single node.
@@ -66,12 +67,13 @@ impl WaitingPort {
 pub(crate) fn begin(
     locked: Locked,
     config: &Config,
+    health: &Health,
     ports: &[Bound],
     handle: &Handle,
 ) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
     let (data_dir, port) = match locked {
         Locked::Begun(data_dir) => (data_dir, None),
-        Locked::Empty(empty) => begin_empty(empty, config, ports, handle)?,
+        Locked::Empty(empty) => begin_empty(empty, config, health, ports, handle)?,
     };
     from_archive::adopt(&config.data_dir, &data_dir)?;
     Ok((data_dir, port))
@@ -80,6 +82,7 @@ pub(crate) fn begin(
 fn begin_empty(
     mut empty: EmptyDir,
     config: &Config,
+    health: &Health,
     ports: &[Bound],
     handle: &Handle,
 ) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
@@ -122,7 +125,7 @@ fn begin_empty(
     let core = FirstStart::new(founding, own, empty.told.clone());
     let asker = Arc::new(Mutex::new(asker));
     let shown = Arc::new(Mutex::new(core.standing()));
-    let mut start = Starting { config, link: config.link(), core, empty, joins, shown, asker };
+    let mut start = Starting { config, health, link: config.link(), core, empty, joins, shown, asker };
     let port = start.serve(ports, handle)?;
     let beginning = handle.block_on(start.decide())?;
     Ok((start.empty.begin(beginning)?, Some(port)))
@@ -134,6 +137,7 @@ fn drawn() -> Told {
 
 struct Starting<'a> {
     config: &'a Config,
+    health: &'a Health,
     link: LinkConfig,
     core: FirstStart,
     empty: EmptyDir,
@@ -210,7 +214,9 @@ impl Starting<'_> {
             }
             if begun.elapsed() >= next_tell {
                 next_tell = begun.elapsed() + TELL_INTERVAL;
-                tell(&waits, self.joins || !refusal.is_empty());
+                let joins = self.joins || !refusal.is_empty();
+                tell(&waits, joins);
+                self.health.report(Condition::Starting, Some(Specifics::default().summary(summary(&waits, joins))));
                 self.asker.lock().start = Start::Waits;
             }
             // Wake up regularly, because elapsed time alone can change the decision.
@@ -267,6 +273,15 @@ impl Starting<'_> {
         // Ignore failures: the peers are notified again on the next start.
         join_all(told).await;
         anyhow::Error::msg(reason)
+    }
+}
+
+fn summary(waits: &Waits, joins: bool) -> String {
+    match waits {
+        Waits::Silent { members, .. } => format!("waiting for other members: {members}"),
+        Waits::Operator(_) if joins => "this member can't join its cluster yet; its log says why".into(),
+        Waits::Operator(_) => "the new cluster can't be created; this member's log says why".into(),
+        Waits::Others => "waiting for other members to proceed".into(),
     }
 }
 

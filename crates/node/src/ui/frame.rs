@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use tailwater_model::readable;
 
-use crate::cluster_status::{ClusterStatus, ListedNode, Unanswered};
-use crate::status::{MoveStatus, Rejected};
+use crate::cluster_status::{ClusterStatus, Finding, ListedNode, Unanswered};
+use crate::status::{MoveStatus, Rejected, Store};
 
 /// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
 const STREAMS_SHOWN_MAX: usize = 10;
@@ -20,7 +20,7 @@ const KEY_LETTERS_MAX: usize = 256;
 
 /// The cluster status in the format that the page expects.
 #[derive(Serialize)]
-pub(super) struct Frame<'a> {
+pub(crate) struct Frame<'a> {
     /// Milliseconds on this node's clock. The origin is arbitrary, because the page only uses differences to compute
     /// rates.
     at_ms: u64,
@@ -30,6 +30,9 @@ pub(super) struct Frame<'a> {
     term: u64,
     revision: i64,
     mirror: &'a str,
+    /// What is wrong. Empty if all is well.
+    findings: Vec<Finding>,
+    /// The first findings, as `tailwater status` prints them.
     problems: Vec<String>,
     cells: Vec<CellView<'a>>,
     nodes: Vec<NodeView<'a>>,
@@ -74,6 +77,8 @@ struct NodeView<'a> {
     kind: &'static str,
     state: &'static str,
     is_leader: bool,
+    is_sick: bool,
+    parent: Option<&'a str>,
     depth: usize,
     revision: i64,
     lag_revisions: i64,
@@ -91,6 +96,7 @@ struct NodeView<'a> {
     is_without_clients: bool,
     client_url: &'a str,
     version: &'a str,
+    store: Option<Store>,
 }
 
 /// A slow watch stream. The client address and key range are omitted unless the viewer may see keys.
@@ -113,7 +119,7 @@ struct PrefixView {
 }
 
 impl<'a> Frame<'a> {
-    pub(super) fn new(cluster_status: &'a ClusterStatus, served_by: &'a str, at: Duration, with_keys: bool) -> Self {
+    pub(crate) fn new(cluster_status: &'a ClusterStatus, served_by: &'a str, at: Duration, with_keys: bool) -> Self {
         let slowest = cluster_status.slowest(STREAMS_SHOWN_MAX).into_iter().map(|(listed_node, stream)| StreamView {
             node: &listed_node.node.name,
             backlog_revisions: stream.backlog_revisions,
@@ -142,6 +148,7 @@ impl<'a> Frame<'a> {
             move_summary: cell.incoming.clone().map(summary).unwrap_or_default(),
             move_problem: cell.incoming.as_ref().map_or("", |open| &open.problem),
         });
+        let findings = cluster_status.all_findings(with_keys);
         Self {
             at_ms: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
             served_by,
@@ -150,7 +157,8 @@ impl<'a> Frame<'a> {
             term: cluster_status.term,
             revision: cluster_status.revision,
             mirror: &cluster_status.mirror,
-            problems: cluster_status.problems().into_iter().take(ERRORS_SHOWN_MAX).collect(),
+            problems: findings.iter().take(ERRORS_SHOWN_MAX).map(Finding::to_string).collect(),
+            findings,
             cells: cells.collect(),
             nodes: cluster_status.nodes.iter().map(NodeView::new).collect(),
             slowest: slowest.collect(),
@@ -161,7 +169,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Encodes the frame as one server-sent event.
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         // Compact JSON always fits on one line, because newlines in strings are escaped.
         let json = serde_json::to_string(self).expect("numbers and strings are JSON");
         format!("data: {json}\n\n").into()
@@ -190,6 +198,8 @@ impl<'a> NodeView<'a> {
             kind: listed_node.kind(),
             state: listed_node.state(),
             is_leader: listed_node.is_leader,
+            is_sick: listed_node.is_sick(),
+            parent: listed_node.parent.as_deref(),
             depth: listed_node.depth,
             revision: node.revision,
             lag_revisions: listed_node.lag_revisions,
@@ -207,6 +217,7 @@ impl<'a> NodeView<'a> {
             is_without_clients: listed_node.is_without_clients(),
             client_url: node.client_urls.first().map_or("", String::as_str),
             version: &node.version,
+            store: node.store,
         }
     }
 }

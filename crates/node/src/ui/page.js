@@ -39,9 +39,11 @@ class Series {
 
 const tiles = [
   ['writes', 'Writes per second'],
+  ['latency', 'Write latency'],
+  ['size', 'Store size'],
   ['events', 'Watch events per second'],
   ['watchers', 'Watchers'],
-  ['lag', 'Revisions that the slowest stream lacks'],
+  ['lag', 'Watch lag'],
 ].map(([name, title]) => {
   const element = made('tile');
   element.id = `tile-${name}`;
@@ -50,8 +52,10 @@ const tiles = [
   return { name, element, series: new Series() };
 });
 
+const tileOf = (name) => tiles.find((tile) => tile.name === name);
+
 function showTile(name, sample, shown, note) {
-  const { element, series } = tiles.find((tile) => tile.name === name);
+  const { element, series } = tileOf(name);
   if (sample !== null) series.add(sample);
   text(element.querySelector('.value'), shown(series.now, sample));
   text(element.querySelector('.note'), note);
@@ -75,12 +79,14 @@ function show(frame) {
     if (last) events += node.rate ?? 0;
   }
   showFacts(frame);
+  showHealth(frame.findings);
   showAway(frame.turned_away);
   showCells(frame.cells ?? []);
   // Among several cells, a write raises the revision by up to 64, so this is an estimate.
   const stride = frame.cells?.length ? 64 : 1;
   const writes = last && frame.revision && last.revision ? perSecond(frame.revision, last.revision) / stride : null;
   showTiles(frame, writes, events);
+  showStores(frame, earlier);
   showNodes(frame);
   showPrefixes(frame.prefixes);
   showSlowest(frame.slowest);
@@ -107,18 +113,7 @@ function showFacts(frame) {
   text($('server'), frame.served_by);
   text($('mirror'), frame.mirror ?? '');
   $('mirror').hidden = !frame.mirror;
-  let alarm = '';
-  if (!frame.nodes.length) alarm = 'No node answers. Asking again every second.';
-  else if (!frame.leader) alarm = 'No leader: writes and linearizable reads wait for an election.';
-  else if (leader && !isKnown(leader)) alarm = `The leader, ${leader.name || leader.id}, does not answer.`;
-  const away = (frame.cells ?? []).find(({ state, problem }) => state && state !== 'ready' && !problem);
-  if (away && !alarm) alarm = `The cell ${away.name} has ${away.state === 'no leader' ? 'no leader' : 'given no answer'}.`;
-  const ofCells = (frame.cells ?? []).map(({ name, problem }) => problem && `Cell ${name}: ${problem}.`);
-  const ofMoves = (frame.cells ?? []).map(({ move_problem }) => move_problem && `The move is stuck: ${move_problem}.`);
-  alarm = [alarm, ...ofCells, ...ofMoves, ...(frame.problems ?? [])].filter(Boolean).join('\n');
-  text($('alarm'), alarm);
-  $('alarm').hidden = !alarm;
-  document.title = `${alarm || frame.turned_away.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
+  document.title = `${frame.findings.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
 }
 
 function showCells(cells) {
@@ -163,10 +158,10 @@ function showTiles(frame, writes, events) {
   const lag = Math.max(0, ...frame.nodes.map((node) => node.stream_lag_revisions));
   const keys = Math.max(0, ...frame.nodes.map((node) => node.keys));
   showTile('writes', writes, rate, keys ? `${count(keys)} keys` : `revision ${whole.format(frame.revision)}`);
-  const mean = tiles[0].series.now;
-  showTile('events', events, rate, mean && tiles[1].series.now ? `${(tiles[1].series.now / mean).toFixed(1)} for each write` : 'sent by all nodes');
+  const [writeRate, eventRate] = [tileOf('writes').series.now, tileOf('events').series.now];
+  showTile('events', events, rate, writeRate && eventRate ? `${(eventRate / writeRate).toFixed(1)} for each write` : 'sent by all nodes');
   showTile('watchers', watchers, (_, now) => count(now), `on ${plural(streams, 'stream')}, ${behind ? count(behind) : 'none'} catching up`);
-  showTile('lag', lag, (_, now) => count(now), `${bytes(sum(frame.nodes, 'held_bytes'))} held for clients`);
+  showTile('lag', lag, (_, now) => count(now), `revisions, at the slowest stream; ${bytes(sum(frame.nodes, 'held_bytes'))} buffered`);
   const gateways = frame.nodes.filter((node) => node.kind === 'gateway').length;
   const fanouts = frame.nodes.length - members.length - gateways;
   const silent = frame.nodes.filter((node) => !isKnown(node)).length;
@@ -177,15 +172,16 @@ function showTiles(frame, writes, events) {
 
 function showNodes(frame) {
   const body = $('nodes').tBodies[0];
-  const mean = tiles[0].series.now;
-  const here = new Set(frame.nodes.map((node) => node.id));
+  const mean = tileOf('writes').series.now;
+  const nodes = fold(frame.nodes);
+  const here = new Set(nodes.map((node) => node.id));
   for (const [id, { row }] of rows) {
     if (!here.has(id)) {
       row.remove();
       rows.delete(id);
     }
   }
-  frame.nodes.forEach((node, at) => {
+  nodes.forEach((node, at) => {
     if (!rows.has(node.id)) rows.set(node.id, { row: made('node'), series: new Series() });
     const { row, series } = rows.get(node.id);
     // Move a row only when necessary, so that it doesn't jump while the user is reading it.
@@ -199,17 +195,20 @@ function age(milliseconds) {
   return milliseconds < 10000 ? `${whole.format(milliseconds)} ms` : `${whole.format(Math.round(milliseconds / 1000))} s`;
 }
 
+const stateOf = (node) => (node.state === 'ready' && node.is_sick ? 'has a warning' : node.state);
+
 function showNode(row, series, node, writesPerSecond) {
   const known = isKnown(node);
   const cell = (name, value) => text(row.querySelector(`.${name}`), known ? value : '–');
-  Object.assign(row.dataset, { node: node.name, kind: node.kind, state: node.state, leader: node.is_leader });
+  Object.assign(row.dataset, { node: node.name, kind: node.kind, state: stateOf(node), leader: node.is_leader });
   row.classList.toggle('gone', !known);
   row.title = `id ${node.id}`;
   text(row.querySelector('.branch'), node.depth ? `${'  '.repeat(node.depth - 1)}└ ` : '');
   text(row.querySelector('.name'), node.name || node.id);
   const kind = node.is_without_clients ? `${node.kind} without clients` : node.kind;
-  text(row.querySelector('.kind'), node.is_partial ? `${kind} of some prefixes` : kind);
-  text(row.querySelector('.state'), node.state === 'aside' ? 'quarantined' : node.state);
+  text(row.querySelector('.kind'), node.is_partial ? `${kind} of some prefixes` : kind.replace('group', ''));
+  text(row.querySelector('.state'), node.state === 'aside' ? 'quarantined' : stateOf(node));
+  showFoldButton(row.querySelector('button'), node, () => showNodes(before));
   cell('version', node.version || '–');
   cell('lag', count(node.lag_revisions));
   // Nodes are sampled at different times while writes continue, so highlight only a lag of more than one second of
@@ -231,7 +230,7 @@ function showNode(row, series, node, writesPerSecond) {
   text(row.querySelector('.held span'), known && node.held_bytes_max ? bytes(node.held_bytes) : '–');
   cell('keys', node.keys ? count(node.keys) : '–');
   cell('memory', node.resident_bytes ? bytes(node.resident_bytes) : '–');
-  text(row.querySelector('.url'), node.client_url || 'none');
+  text(row.querySelector('.url'), node.kind === 'group' ? '' : node.client_url || 'none');
 }
 
 // Draws a bar list. Each row has a label, an optional link, a note, a value, and a bar scaled to the largest value.
@@ -263,7 +262,7 @@ function showPrefixes(prefixes) {
 function showSlowest(slowest) {
   const bars = slowest.map(({ node, peer, range, backlog_revisions, held_bytes }) => ({
     label: range || node,
-    note: [range ? node : '', peer ? `to ${peer}` : '', `${bytes(held_bytes)} held`].filter(Boolean).join(' · '),
+    note: [range ? node : '', peer ? `to ${peer}` : '', `${bytes(held_bytes)} buffered`].filter(Boolean).join(' · '),
     value: backlog_revisions,
   }));
   showBars($('slowest'), bars);
@@ -332,6 +331,7 @@ function lose() {
     lostAt = performance.now();
     if (before) note('no answer from this node; trying again');
   }
+  showVerdict('unknown', before ? 'This node doesn\'t answer, so the page is out of date' : 'This node doesn\'t answer');
   const seconds = Math.round((performance.now() - lostAt) / 1000);
   showLink('lost', `reconnecting${seconds > 1 ? `, ${seconds} s` : ''}`);
 }

@@ -17,7 +17,7 @@ pub(super) static CLUSTER: LazyLock<Page> = LazyLock::new(|| {
     Page::new(
         include_str!("page.html"),
         &[include_str!("common.css"), include_str!("page.css")],
-        &[include_str!("common.js"), include_str!("page.js")],
+        &[include_str!("common.js"), include_str!("health.js"), include_str!("fold.js"), include_str!("page.js")],
     )
 });
 

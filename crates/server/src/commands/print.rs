@@ -49,7 +49,7 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
 
 /// Prints why the flags are invalid or a command failed, and returns exit code 1.
 pub(crate) fn refuse(reason: &str) -> ExitCode {
-    tailwater_ctl::complain(&format!("error: {reason}"));
+    tailwater_ctl::complain(&format!("{}error: {reason}", tailwater_node::telemetry::error_prefix()));
     ExitCode::FAILURE
 }
 

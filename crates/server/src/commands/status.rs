@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::Args;
 use futures_util::future::join_all;
 use tailwater_model::KeyRange;
-use tailwater_node::cluster_status::{Asking, ClusterStatus, Door, ListedNode, ask_all, cells, table};
+use tailwater_node::cluster_status::{Asking, ClusterStatus, Door, ListedNode, NOSPACE, ask_all, cells, table};
 use tailwater_node::flags::host_names;
 use tailwater_node::status::{self, CellStatus};
 use tailwater_tls::{ClientTls, with_scheme};
@@ -27,8 +27,6 @@ const PATIENCE_FOR_HINTS: Duration = Duration::from_secs(2);
 const NODES_MAX: usize = 4096;
 /// Skips the `non_learner` check, because learners are shown with their own state.
 const READYZ: &str = "/readyz?exclude=non_learner";
-const NOSPACE: &str = "NOSPACE is raised, so writes are refused. `tailwater alarm list` shows whose alarm it is; \
-                       a member that is down can't end its own. See \"NOSPACE\" in docs/operating/runbook.md";
 
 /// Flags of `tailwater status`.
 #[derive(Clone, Debug, Args)]
@@ -126,35 +124,38 @@ async fn cluster_status(connection: &Connection, asking: &Asking) -> anyhow::Res
 /// Like [`ask_all`], but a node counts as ready only if its `/readyz` also says so.
 async fn ask(doors: Vec<Vec<Door>>, asking: &Asking) -> ClusterStatus {
     let mut cluster_status = ask_all(doors, None, Vec::new(), asking).await;
-    let is_ready = async |ListedNode { node, answered, .. }: &ListedNode| match cluster_status.client_url_of(node) {
+    let probe = async |ListedNode { node, answered, .. }: &ListedNode| {
+        let url = cluster_status.client_url_of(node).filter(|_| *answered && node.ready)?;
         // The node may have responded at another URL, so only an explicit refusal counts as not ready.
-        Some(url) if *answered && node.ready => {
-            !is_refusal(&fetch_text(url, READYZ, asking.patience, &asking.clients).await)
-        }
-        _ => node.ready,
+        refusal(fetch_text(url, READYZ, asking.patience, &asking.clients).await)
     };
-    let confirmed = join_all(cluster_status.nodes.iter().map(is_ready)).await;
-    for (listed_node, is_ready) in cluster_status.nodes.iter_mut().zip(confirmed) {
-        listed_node.node.ready = is_ready;
+    let refusals = join_all(cluster_status.nodes.iter().map(probe)).await;
+    for (listed_node, refusal) in cluster_status.nodes.iter_mut().zip(refusals) {
+        if let Some(reason) = refusal {
+            listed_node.note_failed_probe(reason);
+        }
     }
-    if is_full(&cluster_status, asking).await {
+    if cluster_status.reports_nospace() || is_full(&cluster_status, asking).await {
         cluster_status.warnings.push(NOSPACE.into());
     }
     cluster_status
 }
 
-/// Whether the NOSPACE alarm is raised. Only `/health` reports this without authentication.
+/// Whether the NOSPACE alarm is raised. Up to release 0.4.0, only `/health` reports this without authentication.
 async fn is_full(cluster_status: &ClusterStatus, asking: &Asking) -> bool {
     let mut serving =
         cluster_status.nodes.iter().filter(|it| it.answered && it.node.ready && !it.node.is_only_gateway());
     let Some(url) = serving.find_map(|it| cluster_status.client_url_of(&it.node)) else { return false };
     let probe = async |path| fetch_text(url, path, asking.patience, &asking.clients).await;
-    is_refusal(&probe("/health?serializable=true").await)
+    refusal(probe("/health?serializable=true").await).is_some()
         && probe("/health?serializable=true&exclude=NOSPACE").await.is_ok()
 }
 
-fn is_refusal(answer: &Result<String, FetchError>) -> bool {
-    matches!(answer, Err(FetchError::Answer { reason, .. }) if reason.starts_with("503"))
+/// Returns the reason for which a probe has failed.
+fn refusal(answer: Result<String, FetchError>) -> Option<String> {
+    let Err(FetchError::Answer { reason, .. }) = answer else { return None };
+    let (_, text) = reason.strip_prefix("503")?.split_once(": ")?;
+    Some(text.trim_start_matches("[-]").to_owned())
 }
 
 /// Returns the name and status of each cell that `cluster_status` doesn't cover.

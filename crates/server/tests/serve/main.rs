@@ -20,6 +20,7 @@ mod flags;
 mod grpc;
 mod hangup;
 mod healing;
+mod health;
 mod http;
 mod idle;
 mod kept;

@@ -49,7 +49,7 @@ impl Events {
     }
 
     /// Reads until a frame satisfies `is_it`.
-    fn wait_for(&mut self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn wait_for(&mut self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         let begun = Instant::now();
         loop {
             let frame = self.next().expect("the stream goes on");
@@ -211,7 +211,8 @@ fn nodes_without_a_replica_show_the_cluster_too() {
     let mut seen = [&fanout, &gateway].map(|server| Events::open(server.port));
     for events in &mut seen {
         let frame = events.next().unwrap();
-        assert!(frame["nodes"].as_array().unwrap().is_empty() && frame["leader"] == "", "{frame}");
+        assert!(frame["nodes"].as_array().unwrap().len() == 1 && frame["leader"] == "", "{frame}");
+        assert!(frame["problems"].to_string().contains("waiting for an upstream"), "{frame}");
     }
     let member = [
         "serve".to_owned(),

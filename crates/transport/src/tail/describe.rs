@@ -113,6 +113,21 @@ impl DescribeClient {
         self.fetch(url, cluster_id, timeout).await.map(ClusterReport::from_wire)
     }
 
+    /// Like [`DescribeClient::report`], for a node of any cluster. A member also reports the load on its store.
+    ///
+    /// # Errors
+    /// See [`DescribeFailed`].
+    #[doc(hidden)]
+    pub async fn report_with_store(
+        &self,
+        url: &str,
+        timeout: Duration,
+    ) -> Result<(ClusterReport, Option<wire::StoreLoad>), DescribeFailed> {
+        let answer = self.fetch(url, 0, timeout).await?;
+        let store = answer.store;
+        Ok((ClusterReport::from_wire(answer), store))
+    }
+
     pub(super) async fn fetch(&self, url: &str, cluster_id: u64, timeout: Duration) -> Fetched {
         match self.last(url) {
             Some((Last::Answered(kept), opened)) => match self.ask(url, cluster_id, timeout, kept, opened).await {

@@ -238,6 +238,7 @@ impl ClusterReport {
             cells: self.cells.as_ref().map(|table| table.message().clone()),
             settings: None,
             reader_count: 0,
+            store: None,
         }
     }
 

@@ -150,6 +150,7 @@ struct Inner {
     started: Instant,
     description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
     settings: OnceLock<Box<dyn Fn() -> wire::CellSettings + Send + Sync>>,
+    store: OnceLock<Box<dyn Fn() -> wire::StoreLoad + Send + Sync>>,
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
     login_checker: OnceLock<LoginChecker>,
@@ -196,6 +197,7 @@ impl TailService {
             started: Instant::now(),
             description: OnceLock::new(),
             settings: OnceLock::new(),
+            store: OnceLock::new(),
             hashes: OnceLock::new(),
             snapshots: OnceLock::new(),
             login_checker: OnceLock::new(),
@@ -254,6 +256,15 @@ impl TailService {
     #[doc(hidden)]
     pub fn report_settings_with(&self, report: impl Fn() -> wire::CellSettings + Send + Sync + 'static) {
         assert!(self.inner.settings.set(Box::new(report)).is_ok(), "the settings reporter is already set");
+    }
+
+    /// Sets the function that reports the load on a member's store.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn report_store_with(&self, report: impl Fn() -> wire::StoreLoad + Send + Sync + 'static) {
+        assert!(self.inner.store.set(Box::new(report)).is_ok(), "the store reporter is already set");
     }
 
     /// Sets the handler that forwards Hash requests if this node has no log.
@@ -548,7 +559,8 @@ impl Tail for TailService {
             level.check_table(table)?;
         }
         let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
-        Ok(Response::new(wire::DescribeResponse { reader_count, ..description.to_wire() }))
+        let store = self.inner.store.get().map(|report| report());
+        Ok(Response::new(wire::DescribeResponse { reader_count, store, ..description.to_wire() }))
     }
 
     async fn maintain(

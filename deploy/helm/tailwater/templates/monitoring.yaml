@@ -46,6 +46,9 @@ spec:
   {{- range $job := list "members" "fanouts" }}
   {{- $rules = $rules | replace (printf `job="tailwater-%s"` $job) (printf `job="%s-%s",namespace="%s"` $name $job $root.Release.Namespace) }}
   {{- end }}
+  {{- with .runbookUrl }}
+  {{- $rules = $rules | replace `"docs/operating/runbook.md#` (quote (print . "#") | trimSuffix `"`) }}
+  {{- end }}
   {{- $rules | nindent 2 }}
 {{- end }}
 {{- end }}

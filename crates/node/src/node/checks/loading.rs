@@ -1,77 +1,104 @@
-//! Reports the progress of a fanout's transfer, and whether the data fits in its memory.
+//! Follows the progress of a fanout's transfer, and checks whether the data fits in its memory.
 
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use tailwater_fanout::Fanout;
+use tailwater_model::KeyRange;
 use tailwater_text::progress::Progress;
 use tailwater_text::size::binary;
-use tailwater_transport::{RemoteSource, fetch_report};
+use tailwater_transport::{LinkConfig, RemoteSource, fetch_report};
 
-use super::memory::soft_limit;
 use crate::config::Config;
+use crate::health::{Condition, Health, Specifics};
 use crate::metrics::process::resident_bytes;
+use crate::node::memory::soft_limit;
 use crate::peers::upstream::{Found, TELL_INTERVAL};
-use crate::problems::Problems;
-use crate::rounds::next_round;
 
-/// The reporting interval during a transfer. A transfer loads at most about 100 MB in this time.
-const PERIOD: Duration = Duration::from_millis(100);
-const READY_PERIOD: Duration = Duration::from_secs(1);
-const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// Memory overhead per key, in addition to its row.
 const KEY_BYTES: u64 = 200;
-const REMEDY: &str = "give it more memory, or split the keys across several fanouts with --prefixes";
+/// A shortage of memory ends below this percentage of the limit.
+const RELIEF_PERCENT: u64 = 95;
 
-/// Runs until dropped.
-pub(super) async fn report(
-    config: &Config,
-    problems: &Problems,
-    fanout: &Fanout,
-    remote: &RemoteSource,
-    found: &Found,
-) {
-    let limit = soft_limit(config.soft_memory_bytes);
-    let mut told = Instant::now();
-    let mut warned = None::<Instant>;
-    let mut keys = None;
-    let mut progress = Progress::new(0, 0);
-    let mut changes = fanout.changes();
-    loop {
-        tokio::select! {
-            () = next_round(if keys.is_none() && fanout.is_ready() { READY_PERIOD } else { PERIOD }) => {}
-            _ = changes.changed(), if fanout.is_ready() => {}
-        }
-        let is_loading = !fanout.is_ready();
-        keys = match keys {
-            None if is_loading => Some(keys_in_all(config, found).await),
-            known => known.filter(|_| is_loading),
+pub(in crate::node) struct Loading {
+    limit: u64,
+    counter: KeyCounter,
+    /// The number of keys in the transfer that is under way, once the upstream has said it.
+    keys: Option<Arc<OnceLock<u64>>>,
+    progress: Progress,
+    told: Instant,
+}
+
+/// Asks the preferred upstream how many keys it holds.
+#[derive(Clone)]
+struct KeyCounter {
+    url: Option<String>,
+    cluster_id: u64,
+    link: LinkConfig,
+    ranges: Vec<KeyRange>,
+}
+
+impl Loading {
+    pub(in crate::node) fn new(config: &Config, found: &Found) -> Self {
+        let counter = KeyCounter {
+            url: found.urls.first().cloned(),
+            cluster_id: found.cluster_id,
+            link: config.link(),
+            ranges: config.ranges.clone(),
         };
-        let total = keys.flatten();
+        let limit = soft_limit(config.soft_memory_bytes);
+        Self { limit, counter, keys: None, progress: Progress::new(0, 0), told: Instant::now() }
+    }
+
+    /// Checks the memory, and describes the transfer.
+    pub(super) fn look(&mut self, health: &Health, remote: &RemoteSource, is_loading: bool) -> Specifics {
         let (rows, bytes) = remote.transferred();
-        let percent = total.map(|total| (rows * 100 / total).min(100));
-        if !is_loading || bytes < progress.done() {
-            progress = Progress::new(bytes, 0);
+        if !is_loading || bytes < self.progress.done() {
+            self.progress = Progress::new(bytes, 0);
         }
+        if !is_loading {
+            self.keys = None;
+            self.check_memory(health, "about", 0);
+            return Specifics::default();
+        }
+        let total = self.keys.get_or_insert_with(|| self.counter.start()).get().copied();
+        match total {
+            Some(total) => self.check_memory(health, "about", still_needed(rows, bytes, total, self.limit)),
+            None => self.check_memory(health, "more than", 0),
+        }
+        let progress = &mut self.progress;
         progress.add(bytes - progress.done());
         progress.total = total.map_or(0, |total| total.saturating_mul(bytes / rows.max(1)));
-        let share = percent.map(|percent| format!("{percent}% of the keys, ")).unwrap_or_default();
-        problems.set("transfer", &format!("copying the state: {share}{progress}"), is_loading.then(String::new));
-        if is_loading && told.elapsed() >= TELL_INTERVAL {
-            told = Instant::now();
+        let percent = total.map(|total| (rows * 100 / total).min(100));
+        if self.told.elapsed() >= TELL_INTERVAL {
+            self.told = Instant::now();
             tracing::info!(rows, bytes, percent, %progress, "transferring the state from an upstream");
         }
-        let needed = resident_bytes().saturating_add(total.map_or(0, |total| still_needed(rows, bytes, total, limit)));
-        let about = if is_loading && total.is_none() { "more than" } else { "about" };
-        let shortage = format!(
-            "this fanout needs {about} {} of memory, and should stay below {}: {REMEDY}",
-            binary(needed),
-            binary(limit)
-        );
-        problems.set("memory", &shortage, (needed > limit).then(String::new));
-        if needed > limit && warned.is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
-            warned = Some(Instant::now());
-            tracing::error!("{shortage}");
-        }
+        let share = percent.map(|percent| format!("{percent}% of the keys, ")).unwrap_or_default();
+        Specifics::default().summary(format!("copying the state: {share}{progress}"))
+    }
+
+    fn check_memory(&self, health: &Health, about: &str, still_needed: u64) {
+        let needed = resident_bytes().saturating_add(still_needed);
+        let was_short = health.last_seen().has(Condition::Memory);
+        let is_short = needed > if was_short { self.limit / 100 * RELIEF_PERCENT } else { self.limit };
+        let summary = || {
+            let (needed, limit) = (binary(needed), binary(self.limit));
+            format!("this fanout needs {about} {needed} of memory, and should stay below {limit}")
+        };
+        health.report(Condition::Memory, is_short.then(|| Specifics::default().summary(summary())));
+    }
+}
+
+impl KeyCounter {
+    /// The result stays empty unless the upstream holds the same ranges, and reports a count.
+    fn start(&self) -> Arc<OnceLock<u64>> {
+        let keys = Arc::new(OnceLock::new());
+        let (Self { url, cluster_id, link, ranges }, counted) = (self.clone(), keys.clone());
+        tokio::spawn(async move {
+            let node = fetch_report(&url?, cluster_id, Duration::from_secs(1), &link).await.ok()?.node;
+            (node.ranges == ranges && node.load.keys > 0).then(|| counted.set(node.load.keys))
+        });
+        keys
     }
 }
 
@@ -79,12 +106,4 @@ pub(super) async fn report(
 /// estimate.
 fn still_needed(rows: u64, bytes: u64, total: u64, limit: u64) -> u64 {
     if bytes < limit / 8 { 0 } else { total.saturating_sub(rows).saturating_mul(bytes / rows.max(1) + KEY_BYTES) }
-}
-
-/// Returns the number of keys this fanout will hold, provided that its preferred upstream holds the same ranges and
-/// reports a count.
-async fn keys_in_all(config: &Config, found: &Found) -> Option<u64> {
-    let node =
-        fetch_report(found.urls.first()?, found.cluster_id, Duration::from_secs(1), &config.link()).await.ok()?.node;
-    (node.ranges == config.ranges && node.load.keys > 0).then_some(node.load.keys)
 }

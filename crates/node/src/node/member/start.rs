@@ -20,11 +20,12 @@ use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, etcd_folder, kept, log_label};
+use crate::health::Condition;
 use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
 use crate::node::memory;
-use crate::node::stalled_disk::{self, StalledDisk};
-use crate::node::{archiving, freshness, member_readiness, mirroring, remedy, space};
+use crate::node::stalled_disk::StalledDisk;
+use crate::node::{archiving, checks, freshness, mirroring, remedy};
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
@@ -48,11 +49,16 @@ impl MemberNode {
     /// directory.
     pub(crate) fn build(config: &Config, shared: &Shared, data_dir: Locked) -> anyhow::Result<Option<Self>> {
         // 1. Bind all ports, so that a conflict is reported before anything is written.
-        let host = Host::bind(config)?;
+        let health = &shared.health;
+        let host = Host::bind(config, health)?;
         let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
 
         // 2. If the directory is empty, found a new cluster or join an existing one.
-        let (data_dir, waiting_port) = first_start::begin(data_dir, config, &peer_listeners, host.control.handle())?;
+        health.set(Condition::Starting, true);
+        let (data_dir, waiting_port) =
+            first_start::begin(data_dir, config, health, &peer_listeners, host.control.handle())?;
+        // Forget what the first start waited for.
+        health.set(Condition::Starting, true);
         let identity = data_dir.identity;
         etcd_folder::record(&config.data_dir);
         let metrics = telemetry::start_metrics()?;
@@ -79,14 +85,10 @@ impl MemberNode {
         let mirror = mirroring::write_plane(config, identity, &consensus);
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
         peer.serve(&consensus, &own_plane, peer_listeners)?;
-        let mut tasks = vec![
-            AbortOnDropHandle::new(
-                host.control.spawn(stalled_disk::report(consensus.clone(), shared.problems.clone())),
-            ),
-            AbortOnDropHandle::new(host.control.spawn(space::report(consensus.clone(), shared.problems.clone()))),
-            AbortOnDropHandle::new(host.control.spawn(peer.watch_rejected(&consensus))),
-            AbortOnDropHandle::new(host.control.spawn(kept::report(config.data_dir.clone(), shared.problems.clone()))),
-        ];
+        checks::store::check(health, &consensus);
+        checks::member::observe_replica(health, consensus.clone(), peer.peers().clone(), mirror.clone());
+        kept::check(health, config.data_dir.clone());
+        let mut tasks = vec![AbortOnDropHandle::new(host.control.spawn(peer.watch_rejected(&consensus)))];
         let others = others(&data_dir);
         let telling = tell_waiting(&host, &consensus, &peer, &others);
         let Some(source) = unless_removed(source.wait())? else { return Ok(None) };
@@ -116,6 +118,7 @@ impl MemberNode {
         let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));
         if let Some(cells) = &cells {
             front.show(cells.clone());
+            checks::observe_addresses(health, cells.clone(), None);
         }
 
         // 7. Start serving fanouts, and start the remaining tasks.
@@ -130,10 +133,12 @@ impl MemberNode {
         let pacing =
             pacing::run(tail.clone(), config.transfer_rate_bytes, write_plane.clone(), move || replica.last_sync());
         let (told, is_quarantined) = watch::channel(false);
-        let readiness = member_readiness::watch(consensus.clone(), peer.age(&consensus), tail, read.clone(), told);
-        tasks.push(AbortOnDropHandle::new(host.control.spawn(readiness)));
-        let archiving = archiving::start(config, &shared.problems, write_plane.clone(), Arc::new(source.clone()))?;
+        checks::member::observe_alarms(health, source.clone(), peer.directory());
+        checks::member::observe_serving(health, consensus.clone(), peer.age(&consensus));
+        checks::member::enforce(health, tail, read.clone(), told);
+        let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
         if let Some((fanout, gateway)) = &read {
+            checks::observe_read_plane(shared, fanout.clone());
             let stalled_disk = StalledDisk {
                 consensus: consensus.clone(),
                 age: peer.age(&consensus),
@@ -151,7 +156,7 @@ impl MemberNode {
 
         Ok(Some(Self {
             config: config.clone(),
-            problems: shared.problems.clone(),
+            health: health.clone(),
             identity,
             _tasks: tasks,
             archiving,
@@ -185,7 +190,7 @@ struct Parts<'a> {
 impl Parts<'_> {
     fn front(&self, shared: &Shared, metrics: PrometheusHandle, mirror: &Mirror) -> Front {
         let Self { config, host, peer, consensus, source, .. } = *self;
-        let plain = Arc::new(MemberFront::new(config, consensus, source, peer.age(consensus)));
+        let plain = Arc::new(MemberFront::new(config, consensus, source));
         let front = Front::new(plain, metrics, config, shared, host.control.handle());
         let age = peer.age(consensus);
         let started = Instant::now();

@@ -10,7 +10,6 @@ use tailwater_transport::{ClusterReport, DescribeClient, DescribeFailed};
 
 use super::TIMEOUT;
 use crate::config::authority;
-use crate::problems::{Problems, WRONG_ADDRESS, WRONG_ADDRESS_REMEDY};
 
 const LOCAL_HOSTS: [&str; 5] = ["localhost", "127.0.0.1", "[::1]", "0.0.0.0", "[::]"];
 
@@ -41,11 +40,10 @@ impl LocalUrls {
         }
     }
 
-    pub(crate) fn report(&self, problems: &Problems) {
-        let Some((advertised, upstream)) = self.0.first_key_value() else { return };
-        let summary = format!("a member advertises the peer URL {advertised}, so this node uses --upstream instead");
-        tracing::warn!(advertised, upstream, "a member's peer URL only works on its own machine; using --upstream");
-        problems.set(WRONG_ADDRESS, &summary, Some(WRONG_ADDRESS_REMEDY.to_owned()));
+    /// Describes the first URL that is replaced.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let (advertised, _) = self.0.first_key_value()?;
+        Some(format!("a member advertises the peer URL {advertised}, so this node uses --upstream instead"))
     }
 }
 

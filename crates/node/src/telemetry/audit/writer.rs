@@ -11,7 +11,7 @@ use metrics::{counter, gauge};
 use serde_json::json;
 
 use super::{AuditLog, STDOUT};
-use crate::problems::Problems;
+use crate::health::{Condition, Health, Specifics};
 use crate::telemetry::rotation::{Rotated, open_log};
 
 /// Lines that were dropped because the queue was full.
@@ -26,7 +26,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(5);
 /// Maximum time to spend flushing the remaining lines before the process exits.
 const STOP_MAX: Duration = Duration::from_secs(3);
-const PROBLEM: &str = "the audit log can't be written";
 
 /// Flushes the remaining lines when dropped.
 pub(crate) struct Writing(Arc<AuditLog>, mpsc::Receiver<()>);
@@ -46,7 +45,7 @@ impl AuditLog {
     ///
     /// # Errors
     /// Fails if the file can't be opened.
-    pub(crate) fn start(self: &Arc<Self>, problems: Problems) -> anyhow::Result<Writing> {
+    pub(crate) fn start(self: &Arc<Self>, health: Health) -> anyhow::Result<Writing> {
         let mut writer = Writer::open(self).with_context(|| format!("--audit-log={}", self.config.path))?;
         if self.config.rotation.keeps_all() && !STDOUT.contains(&&*self.config.path) {
             tracing::warn!(
@@ -59,7 +58,7 @@ impl AuditLog {
         let log = self.clone();
         let (ended, end) = mpsc::sync_channel(0);
         std::thread::Builder::new().name("audit".into()).spawn(move || {
-            while writer.step(&log, &problems) {}
+            while writer.step(&log, &health) {}
             drop(ended);
         })?;
         Ok(Writing(self.clone(), end))
@@ -115,7 +114,7 @@ impl Writer {
     }
 
     /// Returns whether to continue.
-    fn step(&mut self, log: &AuditLog, problems: &Problems) -> bool {
+    fn step(&mut self, log: &AuditLog, health: &Health) -> bool {
         log.report_omitted(false);
         let mut queue = log.queue.lock();
         if self.unwritten.is_empty() {
@@ -134,12 +133,12 @@ impl Writer {
             self.lock(&log.config.path).ok();
         }
         let was_failing = std::mem::replace(&mut log.queue.lock().is_failing, is_failing);
-        match &error {
-            _ if was_failing == is_failing => {}
-            Some(error) => tracing::error!(error, refuses_calls = log.config.refuses, "{PROBLEM}"),
-            None => tracing::info!(lost, "writing the audit log has resumed"),
+        if was_failing && !is_failing {
+            tracing::info!(lost, "writing the audit log has resumed");
         }
-        problems.set("audit-log", PROBLEM, error);
+        let explained =
+            |error| Specifics::default().detail(format!("{error}. The node resumes once it can write there"));
+        health.report(Condition::AuditFails, error.map(explained));
         gauge!(FAILING).set(u8::from(is_failing));
         counter!(LOST).absolute(lost);
         counter!(OMITTED).increment(0);

@@ -1,0 +1,356 @@
+//! The table of conditions. A condition exists only through its row.
+//!
+//! If several conditions fail a probe, the first in the table gives the reason.
+
+use self::Effect::{RefusesCalls, Unhealthy, Unready, Warns};
+use self::Logged::{Error, Info, Warning, WarningIfItLasts};
+
+/// What a condition does to calls and probes. Each effect includes those before it, and has the reason that they give.
+/// No condition fails `/livez`.
+///
+/// A node with a read plane answers with etcd's named checks, which read the same alarms, leader and table of cells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Warns,
+    /// `/health` fails.
+    Unhealthy(&'static str),
+    /// `/readyz` fails.
+    Unready(&'static str),
+    /// Calls get UNAVAILABLE, and streams end.
+    RefusesCalls(&'static str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Logged {
+    /// For what is routine, or has a warning of its own.
+    Info,
+    /// For what every start or election brings for a moment.
+    WarningIfItLasts,
+    Warning,
+    Error,
+}
+
+pub(crate) struct Row {
+    /// The name in JSON, the metric and the log.
+    pub(crate) kind: &'static str,
+    pub(crate) effect: Effect,
+    pub(super) logged: Logged,
+    pub(crate) summary: &'static str,
+    remedy: &'static str,
+    /// A heading of the runbook.
+    pub(crate) section: &'static str,
+}
+
+impl Row {
+    /// Returns what to do, and where to read more. `detail` replaces the row's remedy.
+    pub(crate) fn advice(&self, detail: Option<&str>) -> String {
+        format!("{}. {}", detail.unwrap_or(self.remedy).trim_end_matches('.'), see(self.section))
+    }
+}
+
+/// Refers to a heading of the runbook.
+pub(crate) fn see(section: &str) -> String {
+    format!("See \"{section}\" in docs/operating/runbook.md")
+}
+
+impl Condition {
+    /// Returns `None` for a kind from a later release.
+    pub(crate) fn of_kind(kind: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|condition| condition.row().kind == kind)
+    }
+
+    /// Whether all nodes of a cell share the condition, so that it says nothing against the one that reports it.
+    pub(crate) fn is_shared(self) -> bool {
+        matches!(self, Self::Corrupt | Self::NoSpace | Self::NoLeader)
+    }
+}
+
+macro_rules! conditions {
+    ($($name:ident { $($row:tt)* })*) => {
+        /// Something about a node that an operator should know.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Condition {
+            $($name,)*
+        }
+
+        impl Condition {
+            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
+
+            pub(crate) const fn row(self) -> Row {
+                match self {
+                    $(Self::$name => Row { $($row)* },)*
+                }
+            }
+        }
+    };
+}
+
+conditions! {
+    Corrupt {
+        kind: "corrupt",
+        effect: Unready("ALARM CORRUPT"),
+        logged: Error,
+        summary: "CORRUPT is raised, so writes are refused",
+        remedy: "the leader's log says whose data differs. Replace that member, and then disarm the alarm",
+        section: "CORRUPT",
+    }
+    NoSpace {
+        kind: "nospace",
+        effect: Unhealthy("ALARM NOSPACE"),
+        logged: Warning,
+        summary: "NOSPACE is raised, so writes are refused",
+        remedy: "delete keys and compact, or raise --quota-backend-bytes. A member that is down can't end its own alarm",
+        section: "NOSPACE",
+    }
+    Quarantined {
+        kind: "quarantined",
+        effect: RefusesCalls("the data of this member differs from that of its cluster, which continues without it"),
+        logged: Error,
+        summary: "the data of this member differs from that of its cluster, which continues without it",
+        remedy: "it is quarantined, and keeps its data. If the other members have the correct data, replace this member; \
+                 if this member does, stop them and start it with --force-new-cluster",
+        section: "A disk came back or was lost",
+    }
+    FirstCopy {
+        kind: "first-copy",
+        effect: Unready("this mirror has no copy of its etcd yet; see `tailwater move --status`"),
+        logged: Info,
+        summary: "this mirror has no copy of its etcd yet",
+        remedy: "`tailwater move --status` shows the progress",
+        section: "A mirror has a problem",
+    }
+    Stuck {
+        kind: "stuck",
+        effect: RefusesCalls("tailwater: this node is stuck behind the leader; use another one"),
+        logged: Warning,
+        summary: "this node is stuck behind the leader, and refuses calls",
+        remedy: "heartbeats arrive, but no entries. Check its disk, and the link to the node above it",
+        section: "A node is stuck",
+    }
+    Transfer {
+        kind: "transfer",
+        effect: RefusesCalls("tailwater: the state is being transferred"),
+        logged: Info,
+        summary: "the state is being transferred",
+        remedy: "wait until it has all keys",
+        section: "A fanout that is not ready",
+    }
+    NoTail {
+        kind: "no-tail",
+        effect: RefusesCalls("tailwater: no live tail from any upstream"),
+        logged: Warning,
+        summary: "this fanout has no live tail from any upstream, and refuses calls",
+        remedy: "start the nodes in its --upstream, or check the network to them",
+        section: "A fanout that is not ready",
+    }
+    Detached {
+        kind: "detached",
+        effect: Unready(tailwater_api::errors::DETACHED),
+        logged: Warning,
+        summary: "the cell is detached",
+        remedy: "it serves no keys. `tailwater cells show` says why",
+        section: "A cell is detached or away",
+    }
+    NoCell {
+        kind: "no-cell",
+        effect: Unready(
+            "tailwater: no cell in this gateway's table is serving; if they were all abandoned, restart the gateway",
+        ),
+        logged: Warning,
+        summary: "no cell in this gateway's table is serving",
+        remedy: "if they were all abandoned, restart the gateway",
+        section: "A cell is detached or away",
+    }
+    NoReplica {
+        kind: "no-replica",
+        effect: Unready("tailwater: no known replica answers reads"),
+        logged: WarningIfItLasts,
+        summary: "no known replica answers this gateway's reads",
+        remedy: "its /readyz says why. It must reach the client URLs of the members or fanouts",
+        section: "A gateway that is not ready",
+    }
+    NoUpstream {
+        kind: "no-upstream",
+        effect: RefusesCalls("tailwater: waiting for an upstream"),
+        logged: WarningIfItLasts,
+        summary: "waiting for an upstream",
+        remedy: "--upstream needs the peer URLs of running members or relays. Its log has the error for each URL",
+        section: "A fanout that is not ready",
+    }
+    AuditRefuses {
+        kind: "audit-refuses",
+        effect: Unready("tailwater: this node can't write its audit log"),
+        logged: Warning,
+        summary: "this node refuses the calls that it can't audit",
+        remedy: "let it write the file of --audit-log again",
+        section: "The audit log can't be written",
+    }
+    NoLeader {
+        kind: "no-leader",
+        effect: Unready("RAFT NO LEADER"),
+        logged: WarningIfItLasts,
+        summary: "there is no leader, so writes and linearizable reads fail",
+        remedy: "a majority of the members must be running and able to reach each other",
+        section: "No leader",
+    }
+    Starting {
+        kind: "starting",
+        effect: Unready("this member is starting"),
+        logged: Info,
+        summary: "this member is starting",
+        remedy: "if that lasts, its log says what it waits for",
+        section: "A node that does not start",
+    }
+    Stopping {
+        kind: "stopping",
+        effect: Unready("server stopping"),
+        logged: Info,
+        summary: "this node is stopping",
+        remedy: "its clients move to other nodes",
+        section: "A node is stopping",
+    }
+    DiskStalled {
+        kind: "disk-stalled",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's disk has stalled",
+        remedy: "move other work off that disk, or move the member",
+        section: "A slow disk",
+    }
+    WritesThrottled {
+        kind: "writes-throttled",
+        effect: Warns,
+        logged: Warning,
+        summary: "garbage is filling this member's disk, so it slows down or refuses writes while it leads",
+        remedy: "wait for a copy or hash to end, or give it a faster disk",
+        section: "Writes are slowed down",
+    }
+    WriteStall {
+        kind: "write-stall",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's disk can't keep up, so RocksDB holds writes back",
+        remedy: "give it a faster disk",
+        section: "Writes are slowed down",
+    }
+    Copying {
+        kind: "copying",
+        effect: Warns,
+        logged: Info,
+        summary: "copying the state",
+        remedy: "wait until it has caught up",
+        section: "A member copies the state",
+    }
+    CopyFailed {
+        kind: "copy-failed",
+        effect: Warns,
+        logged: Warning,
+        summary: "failed to copy the state of another member",
+        remedy: "it tries again. Its log says why; check its free space",
+        section: "A member copies the state",
+    }
+    QuotaNearlyFull {
+        kind: "quota-nearly-full",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's store is near its quota",
+        remedy: "writes stop at the quota. Delete keys and compact, or raise --quota-backend-bytes",
+        section: "A store is near its quota",
+    }
+    QuotaAllowance {
+        kind: "quota-allowance",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's store may exceed its quota, because an earlier release counted less",
+        remedy: "raise --quota-backend-bytes on all members",
+        section: "A store may exceed its quota",
+    }
+    ReloadFailed {
+        kind: "reload-failed",
+        effect: Warns,
+        logged: Warning,
+        summary: "changed TLS files can't be loaded, so this node won't start again",
+        remedy: "it uses the old ones for now, and its log says why. Correct the files before any restart",
+        section: "TLS files can't be reloaded",
+    }
+    CertificateExpires {
+        kind: "certificate-expires",
+        effect: Warns,
+        logged: Warning,
+        summary: "a certificate is near its end",
+        remedy: "renew it. A new authority must sign all certificates again. No restart is needed",
+        section: "A certificate is near its end",
+    }
+    Memory {
+        kind: "memory",
+        effect: Warns,
+        logged: Error,
+        summary: "this fanout needs more memory than it should use",
+        remedy: "give it more memory, or split the keys across several fanouts with --prefixes",
+        section: "A fanout is short of memory",
+    }
+    Alone {
+        kind: "alone",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member is a cluster of one, although --initial-cluster names several members",
+        remedy: "its data directory was created for one member, so it shares no writes with the others",
+        section: "A member is alone",
+    }
+    KeptData {
+        kind: "kept-data",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member keeps old data that the cluster may lack",
+        remedy: "look for kept-* in its data directory, and delete what you don't need",
+        section: "Kept data",
+    }
+    Archive {
+        kind: "archive",
+        effect: Warns,
+        logged: Info,
+        summary: "the archive has a problem",
+        remedy: "see the log of this node",
+        section: "The archive has a problem",
+    }
+    Mirror {
+        kind: "mirror",
+        effect: Warns,
+        logged: Info,
+        summary: "the mirror has a problem",
+        remedy: "`tailwater move --status` names it",
+        section: "A mirror has a problem",
+    }
+    AuditFails {
+        kind: "audit-log",
+        effect: Warns,
+        logged: Error,
+        summary: "the audit log can't be written",
+        remedy: "check the directory of --audit-log, and its free space",
+        section: "The audit log can't be written",
+    }
+    SettingsDiffer {
+        kind: "settings-differ",
+        effect: Warns,
+        logged: Warning,
+        summary: "some calls will fail, because settings differ from the members'",
+        remedy: "give all members the same value, and start fanouts and gateways without the flag",
+        section: "Settings differ",
+    }
+    TableLost {
+        kind: "table-lost",
+        effect: Warns,
+        logged: Warning,
+        summary: "the upstream cell has lost the table of cells, so this gateway keeps the old one",
+        remedy: "see `tailwater cells show`; if all cells were abandoned, restart this gateway",
+        section: "A cell is detached or away",
+    }
+    WrongAddress {
+        kind: "wrong-address",
+        effect: Warns,
+        logged: Warning,
+        summary: "an advertised URL doesn't lead to its node",
+        remedy: "advertise a URL that leads to that node from all machines",
+        section: "An address leads elsewhere",
+    }
+}

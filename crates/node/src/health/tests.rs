@@ -1,0 +1,157 @@
+use std::io::Write;
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use tailwater_transport::{ClusterReport, NodeReport};
+use tracing::field::{Field, Visit};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+
+use super::*;
+use crate::cluster_status::{ClusterStatus, ListedNode, table};
+use crate::status::{self, Status};
+
+/// Collects the fields of all log lines.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Visit for Log {
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        write!(self.0.lock(), "{field}={value:?} ").expect("memory");
+    }
+}
+
+impl<S: tracing::Subscriber> Layer<S> for Log {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        event.record(&mut self.clone());
+    }
+}
+
+impl Log {
+    fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+        let log = Self::default();
+        (log.clone(), tracing::subscriber::set_default(tracing_subscriber::registry().with(log)))
+    }
+
+    fn take(&self) -> String {
+        String::from_utf8(std::mem::take(&mut *self.0.lock())).expect("text")
+    }
+}
+
+fn status_of(health: &Health) -> Status {
+    let node =
+        NodeReport { name: "one".into(), ready: true, problems: health.current().problems(), ..Default::default() };
+    ClusterReport { node, ..Default::default() }.into()
+}
+
+fn cluster_of(status: Status) -> ClusterStatus {
+    let nodes = vec![ListedNode { node: status.node, answered: true, ..Default::default() }];
+    ClusterStatus { nodes, leader: "0".into(), ..Default::default() }
+}
+
+/// Returns the texts of `/status`, `tailwater status`, `/ui` and the service manager.
+fn views(health: &Health) -> [String; 4] {
+    let cluster = cluster_of(status_of(health));
+    let page = String::from_utf8(crate::ui::Frame::new(&cluster, "one", Duration::ZERO, false).encode().into());
+    let manager = service_manager::status(&health.current());
+    [status::json(&status_of(health)), table::render(&cluster), page.expect("text"), manager]
+}
+
+/// Returns the series of the metric that are 1.
+fn metric(health: &Health) -> Vec<String> {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || health.current().export());
+    recorder.handle().render().lines().filter(|line| line.ends_with(" 1")).map(str::to_owned).collect()
+}
+
+#[test]
+fn each_condition_comes_and_goes_in_every_view() {
+    let (log, _logging) = Log::start();
+    let health = Health::default();
+    let well = views(&health);
+    for condition in Condition::ALL.iter().copied() {
+        let row = condition.row();
+        health.set(condition, true);
+        health.run_round(Instant::now() + LOG_PATIENCE);
+        let [json, table, page, manager] = views(&health);
+        for view in [&json, &table, &page, &manager, &log.take()] {
+            assert!(view.contains(row.summary), "{}: {view}", row.kind);
+        }
+        assert!(table.contains(&see(row.section)) && page.contains(row.section), "{table}{page}");
+        assert_eq!(metric(&health), [format!("tailwater_condition{{kind=\"{}\"}} 1", row.kind)]);
+        let now = health.current();
+        let answers = [now.unhealthy(), now.unready(), now.refusal().map(str::to_owned)];
+        let expected = match row.effect {
+            Effect::Warns => [None; 3],
+            Effect::Unhealthy(reason) => [Some(reason), None, None],
+            Effect::Unready(reason) => [Some(reason), Some(reason), None],
+            Effect::RefusesCalls(reason) => [Some(reason); 3],
+        };
+        assert_eq!(answers.each_ref().map(Option::as_deref), expected);
+
+        health.set(condition, false);
+        assert_eq!((&views(&health), metric(&health), health.current().unhealthy()), (&well, Vec::new(), None));
+        assert_eq!(log.take(), format!("message=a condition has ended condition={:?} ", row.kind));
+    }
+}
+
+#[test]
+fn each_condition_has_its_own_kind_and_a_section_of_the_runbook() {
+    let read =
+        |page| std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).expect("a page");
+    let (runbook, reference) = (read("operating/runbook.md"), read("reference/status.md"));
+    for condition in Condition::ALL.iter().copied() {
+        let row = condition.row();
+        assert_eq!(Condition::of_kind(row.kind), Some(condition));
+        assert!(runbook.contains(&format!("# {}\n", row.section)), "the runbook lacks {:?}", row.section);
+        let effect = match row.effect {
+            Effect::Warns => "| none |",
+            Effect::Unhealthy(_) => "| `/health` fails |",
+            Effect::Unready(_) => "| `/readyz` fails too |",
+            Effect::RefusesCalls(_) => "| calls are refused too |",
+        };
+        let line = reference.lines().find(|line| line.starts_with(effect)).expect("a line for each effect");
+        assert!(line.contains(&format!("`{}`", row.kind)), "the reference lacks {} in {effect}", row.kind);
+    }
+}
+
+#[test]
+fn details_are_hidden_from_callers_without_rights() {
+    let health = Health::default();
+    health.report(Condition::KeptData, Some(Specifics::default().detail("/secret/path")));
+    let [json, table, page, manager] = views(&health);
+    assert!(json.contains("/secret") && table.contains("/secret"));
+    let hidden = table::render(&cluster_of(status_of(&health).without_keys()));
+    for view in [&page, &manager, &hidden] {
+        assert!(!view.contains("/secret"), "{view}");
+    }
+    assert!(hidden.contains("look for kept-*") && page.contains("look for kept-*"));
+}
+
+#[test]
+fn a_short_election_is_not_logged_and_progress_only_once() {
+    let (log, _logging) = Log::start();
+    let health = Health::default();
+    health.set(Condition::NoLeader, true);
+    health.run_round(Instant::now());
+    health.set(Condition::NoLeader, false);
+    assert_eq!(log.take(), "");
+    for percent in 0..3 {
+        health.report(Condition::Transfer, Some(Specifics::default().summary(format!("{percent}%"))));
+        health.run_round(Instant::now() + ERROR_INTERVAL);
+    }
+    assert_eq!(log.take(), "message=0% condition=\"transfer\" ");
+}
+
+#[test]
+fn a_name_cannot_add_an_assignment_for_the_service_manager() {
+    let health = Health::default();
+    health.report(Condition::NoSpace, Some(Specifics::default().summary("a\nMAINPID=1")));
+    assert_eq!(service_manager::status(&health.current()), "STATUS=a\\u000aMAINPID=1");
+}
+
+#[tokio::test]
+async fn a_panic_in_a_check_is_noticed() {
+    let health = Health::default();
+    let monitor = Monitor::start(&health, &tokio::runtime::Handle::current());
+    health.check(|_| panic!("on purpose"));
+    assert!(monitor.failed().await.to_string().starts_with("internal error"));
+}

@@ -1,0 +1,59 @@
+//! The observers and checks that give each kind of node its conditions; see [`crate::health`]. This file has those that
+//! several kinds share.
+
+pub(super) mod loading;
+pub(super) mod member;
+pub(super) mod store;
+pub(super) mod tail;
+
+use std::time::Duration;
+
+use tailwater_fanout::Fanout;
+use tailwater_gateway::Cells;
+use tailwater_model::{Alarm, AlarmKind, CellTable, Member};
+
+use crate::health::{Condition, Health, Specifics};
+use crate::shared::Shared;
+
+/// How often a member or fanout checks itself while all is well.
+const USUAL_PERIOD: Duration = Duration::from_secs(1);
+
+/// Observes what a node with a read plane refuses although its data is fresh.
+pub(super) fn observe_read_plane(shared: &Shared, fanout: Fanout) {
+    let audit = shared.audit.clone();
+    shared.health.observe(move |health| {
+        health.report(Condition::Detached, fanout.peek().cells.as_deref().and_then(detached));
+        health.set(Condition::AuditRefuses, audit.as_ref().is_some_and(|audit| audit.refuses_calls()));
+    });
+}
+
+/// Observes the advertised URLs that lead elsewhere. `found_at_start` describes one that the node has worked around.
+/// Everyone can see such URLs in `/status`, so the summary may name them.
+pub(super) fn observe_addresses(health: &Health, cells: Cells, found_at_start: Option<String>) {
+    health.observe(move |health| {
+        let all: Vec<_> = found_at_start.iter().cloned().chain(cells.wrong_addresses()).collect();
+        health.report(Condition::WrongAddress, (!all.is_empty()).then(|| Specifics::default().summary(all.join("; "))));
+    });
+}
+
+/// Describes the cell if it is detached.
+pub(crate) fn detached(table: &CellTable) -> Option<Specifics> {
+    let refusal = table.message().detached().refusal()?;
+    let summary = format!("the cell {} is detached", table.message().part);
+    let detail = refusal.replacen("tailwater: a cell is detached and", "it", 1);
+    Some(Specifics::default().summary(summary).detail(detail).answer(refusal))
+}
+
+fn report_alarms(health: &Health, alarms: &[Alarm], members: &[Member]) {
+    let name = |alarm: &Alarm| match members.iter().find(|member| member.id == alarm.member) {
+        Some(member) if !member.name.is_empty() => member.name.clone(),
+        _ => format!("{:x}", alarm.member.0),
+    };
+    for (kind, condition, word) in
+        [(AlarmKind::NoSpace, Condition::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, Condition::Corrupt, "CORRUPT")]
+    {
+        let names: Vec<_> = alarms.iter().filter(|alarm| alarm.kind == kind).map(name).collect();
+        let summary = || format!("{word} is raised for {}, so writes are refused", names.join(", "));
+        health.report(condition, (!names.is_empty()).then(|| Specifics::default().summary(summary())));
+    }
+}
