@@ -254,7 +254,7 @@ conditions! {
         effect: Warns,
         logged: Warning,
         summary: "this member's store is near its quota",
-        remedy: "writes stop at the quota. Delete keys and compact, or raise --quota-backend-bytes",
+        remedy: "writes stop at the quota. Delete keys and compact, or raise --quota-backend-bytes on all members",
         section: "A store is near its quota",
     }
     QuotaAllowance {

@@ -42,10 +42,11 @@ function slowest(members, earlier, number, micros) {
 // `earlier` has the nodes of the last frame, by ID.
 function showStores(frame, earlier) {
   const members = frame.nodes.filter((node) => node.store);
-  const share = ({ store }) => store.bytes / store.quota_bytes;
+  const share = ({ store }) => (store.quota_bytes ? store.bytes / store.quota_bytes : 0);
   const fullest = members.sort((a, b) => share(b) - share(a))[0];
   if (fullest) {
-    const note = `${Math.round(100 * share(fullest))} % of the quota of ${bytes(fullest.store.quota_bytes)}, at ${fullest.name}`;
+    const quota = fullest.store.quota_bytes;
+    const note = quota ? `${Math.round(100 * share(fullest))} % of the quota of ${bytes(quota)}, at ${fullest.name}` : 'without a quota';
     showTile('size', fullest.store.bytes, (_, now) => bytes(now), note);
   } else {
     showTile('size', null, () => '–', 'no member reports it');

@@ -95,6 +95,14 @@ async fn alarms_show_at_every_node() {
 }
 
 #[test]
+fn a_store_without_a_quota_is_never_near_it() {
+    let member = Server::start(&["--quota-backend-bytes=-1"]);
+    // The same check sets this metric.
+    wait_until("the store is checked", || member.find_metric("tailwater_writes_throttled").is_some());
+    await_own(&member, "quota-nearly-full", false);
+}
+
+#[test]
 fn a_lost_quorum_shows_at_every_node() {
     let mut cluster = Cluster::new();
     let [mut first, mut survivor, mut third] = [0, 1, 2].map(|at| cluster.start(at, &[]));

@@ -52,8 +52,9 @@ fn check_size(health: &Health, consensus: &Consensus) {
     let store = consensus.store_load();
     let was_near = health.last_seen().has(Condition::QuotaNearlyFull);
     let percent = if was_near { NEARLY_FULL_PERCENT.1 } else { NEARLY_FULL_PERCENT.0 };
-    let is_near = store.bytes >= store.quota_bytes / 100 * percent;
+    let is_near = store.quota_bytes > 0 && store.bytes >= store.quota_bytes / 100 * percent;
+    let how = if store.bytes < store.quota_bytes { "near" } else { "over" };
     let summary =
-        || format!("this member's store is near its quota: {} of {}", binary(store.bytes), binary(store.quota_bytes));
+        || format!("this member's store is {how} its quota: {} of {}", binary(store.bytes), binary(store.quota_bytes));
     health.report(Condition::QuotaNearlyFull, is_near.then(|| Specifics::default().summary(summary())));
 }
