@@ -5,6 +5,8 @@
 use self::Effect::{RefusesCalls, Unhealthy, Unready, Warns};
 use self::Logged::{Error, Info, Warning, WarningIfItLasts};
 
+const RUNBOOK: &str = "docs/operating/runbook.md";
+
 /// What a condition does to calls and probes. Each effect includes those before it, and has the reason that they give.
 /// No condition fails `/livez`.
 ///
@@ -50,7 +52,7 @@ impl Row {
 
 /// Refers to a heading of the runbook.
 pub(crate) fn see(section: &str) -> String {
-    format!("See \"{section}\" in docs/operating/runbook.md")
+    format!("See \"{section}\" in {RUNBOOK}")
 }
 
 impl Condition {
