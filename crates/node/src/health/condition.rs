@@ -168,7 +168,7 @@ conditions! {
         effect: Unready("tailwater: no known replica answers reads"),
         logged: WarningIfItLasts,
         summary: "no known replica answers this gateway's reads",
-        remedy: "its /readyz says why. It must reach the client URLs of the members or fanouts",
+        remedy: "it must reach the client URLs of the members or fanouts",
         section: "A gateway that is not ready",
     }
     NoUpstream {

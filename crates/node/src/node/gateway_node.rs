@@ -178,7 +178,10 @@ fn no_replica(forwarder: &Forwarder, health: &Health) -> Option<Specifics> {
     if forwarder.is_ready() || health.last_seen().has(Condition::Stopping) {
         return None;
     }
-    let explained =
-        |problem: String| Specifics::default().detail(problem.trim_start_matches("tailwater: ")).answer(problem);
+    // The summary may have the error, because probes and refused calls show it to anyone.
+    let explained = |problem: String| {
+        let summary = format!("{}: {}", Condition::NoReplica.row().summary, problem.trim_start_matches("tailwater: "));
+        Specifics::default().summary(summary).answer(problem)
+    };
     Some(forwarder.connection_problem().map(explained).unwrap_or_default())
 }
