@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+
 	"tailwater/tests/metrics/prometheus"
 )
 
@@ -99,5 +101,14 @@ func TestAlertsAndRunbookLinkToEachOther(t *testing.T) {
 	}
 	if len(listed) > 0 {
 		t.Errorf("the runbook lists alerts that don't exist: %v", listed)
+	}
+}
+
+func TestChartLinksAlertsToThePublishedRunbook(t *testing.T) {
+	const url = "https://wiki.example.com/runbook?title=\"a\""
+	values := valuesOf(t, "relays-and-scopes", "monitoring: {prometheusRule: {runbookUrl: '"+url+"'}}")
+	alert := of[*monitoring.PrometheusRule](installed(t, values))[0].Spec.Groups[0].Rules[0]
+	if link := alert.Annotations["runbook_url"]; link != url+"#no-leader" {
+		t.Errorf("%s links to %q", alert.Alert, link)
 	}
 }
