@@ -1,5 +1,6 @@
 //! Decides what a removed member does next. If it was removed on purpose, it exits. If it is running on its old disk
-//! after being replaced, or `--members-file` lists it again, it restarts with an empty data directory.
+//! after being replaced, or was added again by hand or by `--members-file`, it restarts with an empty data
+//! directory.
 
 use std::time::Duration;
 
@@ -51,13 +52,15 @@ pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
     Ok(Ending::Own)
 }
 
-/// Whether `--members-file` or the cell has another member with the same name and peer URLs as this one.
+/// Whether `--members-file` or the cell has another member with the same name and peer URLs as this one. A member
+/// that was added by hand has no name until it starts.
 async fn is_wanted(config: &Config, data_dir: &DataDir) -> bool {
     let identity = data_dir.identity;
     let link = config.link();
     let is_successor = |member: &Member| {
         let has_urls = config.peer_urls.iter().all(|url| member.peer_urls.contains(url));
-        member.id.0 != identity.member_id && member.name == config.name && has_urls
+        let has_name = member.name == config.name || member.name.is_empty();
+        member.id.0 != identity.member_id && has_name && has_urls
     };
     if config.healing.wanted_members().await.is_ok_and(|wanted| wanted.iter().any(is_successor)) {
         return true;

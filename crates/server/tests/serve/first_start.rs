@@ -138,3 +138,26 @@ fn removed_member_exits_successfully_on_every_start() {
         removed = cluster.start(2, &[]);
     }
 }
+
+/// etcd's runbooks delete the folder `member` in between, which deletes nothing here.
+#[test]
+fn removed_member_that_is_added_again_joins_unless_replacing_is_off() {
+    let mut cluster = Cluster::new();
+    let mut members: Vec<Server> = (0..3).map(|at| cluster.start(at, &[])).collect();
+    members.iter_mut().for_each(Server::wait_ready);
+    members[0].command("put key value").unwrap();
+    let status: serde_json::Value = serde_json::from_str(&get(members[2].port, "/status").body).unwrap();
+    let (id, peer) = (status["node"]["id"].as_str().unwrap(), &cluster.peer_urls[2][0]);
+    let endpoints = format!("--endpoints=http://127.0.0.1:{}", members[0].port);
+    kill(&mut members[2]);
+    run_commands(&format!(
+        "`etcdctl member remove {id} {endpoints}` `etcdctl member add m2 --peer-urls={peer} {endpoints}`"
+    ));
+
+    let mut refused = cluster.start(2, &["--initial-cluster-state=existing", "--replace-lost-members=false"]);
+    assert_eq!(refused.wait().code(), Some(0), "{}", refused.log());
+    let mut joined = cluster.start(2, &["--initial-cluster-state=existing"]);
+    joined.wait_for("moving its old data aside");
+    joined.wait_ready();
+    assert_eq!(joined.command("get key").unwrap(), "key\nvalue\n");
+}
