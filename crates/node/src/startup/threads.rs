@@ -11,6 +11,8 @@ use crate::config::roles::Roles;
 
 /// Stack size of the trial threads, which do nothing but wait.
 const STACK_BYTES: usize = 64 << 10;
+/// The limit to ask for. Lists, snapshots and lookups start more threads while they last.
+const LIMIT_ADVISED: usize = 1024;
 /// An estimate: a leader's links take about three times the CPU of its one apply thread.
 const LINK_WORKERS_MAX: usize = 4;
 
@@ -24,10 +26,10 @@ pub(crate) fn link_workers() -> usize {
 /// # Errors
 /// Fails if the thread limit is too low.
 pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
-    // The number of threads that each role needs, in addition to one client thread per CPU.
+    // The number of threads that each role needs to start, in addition to one client thread per CPU.
     let own = match config.roles {
-        Roles::All => 15 + link_workers(),
-        Roles::Consensus => 9 + link_workers(),
+        Roles::All => 19 + link_workers(),
+        Roles::Consensus => 13 + link_workers(),
         Roles::Fanout if config.is_relay() => 8 + link_workers(),
         Roles::Fanout => 8,
         Roles::Gateway => 1,
@@ -36,8 +38,8 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     let started = start(needed);
     ensure!(
         started == needed,
-        "this process may start only {started} threads, and a server needs {needed}; raise the limit (systemd: TasksMax, \
-         containers: --pids-limit, shells: ulimit -u)"
+        "this process may start only {started} threads, and an idle server needs {needed}; raise the limit to \
+         {LIMIT_ADVISED} or more (systemd: TasksMax, containers: --pids-limit, shells: ulimit -u)"
     );
     Ok(())
 }
