@@ -14,6 +14,11 @@ SETTINGS = {
     "deploy/systemd/tailwater.env": "etc/tailwater/tailwater.env",
     "deploy/systemd/fanout.env": "etc/tailwater/fanout.env",
 }
+# Other files that the units need, by where they come from.
+HELPERS = {
+    "deploy/systemd/adopt-data.sh": "usr/lib/tailwater/adopt-data.sh",
+    "deploy/systemd/tailwater.preset": "usr/lib/systemd/system-preset/90-tailwater.preset",
+}
 
 
 def unit(entry: Entry) -> Entry:
@@ -50,8 +55,8 @@ def package(
         files.append(replace(entry, path=f"{DOCUMENTS}/{name}"))
         if entry.path.endswith(".service"):
             files.append(unit(entry))
-        if entry.path in SETTINGS:
-            files.append(replace(entry, path=SETTINGS[entry.path]))
+        if path := (SETTINGS | HELPERS).get(entry.path):
+            files.append(replace(entry, path=path))
     files = [compressed(entry) for entry in files]
 
     size = sum(len(entry.content or b"") for entry in files) // 1024

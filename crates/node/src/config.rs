@@ -87,6 +87,8 @@ pub struct Config {
     pub(crate) progress_on_close: Option<ProgressOnClose>,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub founding: Option<Founding>,
+    /// A warning for each of the unit's settings that has no effect.
+    pub ignored_settings: Vec<String>,
     pub log: LogConfig,
     pub(crate) audit: Option<AuditConfig>,
     /// `None` if tracing is off.
@@ -233,6 +235,7 @@ impl Config {
             progress_on_close: progress_on_close(roles, flags),
             peer_urls,
             founding,
+            ignored_settings: Vec::new(),
             log: LogConfig::from_flags(flags)?,
             audit: AuditConfig::from_flags(roles, flags)?,
             traces: TraceConfig::from_flags(&flags.traces)?,

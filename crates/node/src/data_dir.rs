@@ -24,6 +24,7 @@ use tailwater_model::{Member, MemberId};
 use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
+pub(crate) mod choice;
 pub(crate) mod etcd_folder;
 pub(crate) mod kept;
 pub mod lock_file;
@@ -369,7 +370,7 @@ fn is_segment(name: &str) -> bool {
 
 /// Whether the directory contains raft log segments. A subdirectory named `raft` isn't sufficient evidence, because it
 /// could belong to another program.
-fn has_raft_log(path: &Path) -> bool {
+pub(crate) fn has_raft_log(path: &Path) -> bool {
     let files = fs::read_dir(path.join("raft")).into_iter().flatten().flatten();
     files.into_iter().any(|file| file.file_name().to_str().is_some_and(is_segment))
 }

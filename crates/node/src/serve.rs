@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::config::roles::Roles;
 use crate::data_dir::{self, DataDir, Locked, etcd_folder, log_label};
+use crate::health::{Condition, Specifics};
 use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
 use crate::node::host::Ending;
@@ -22,6 +23,10 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
     config.tls.prepare()?;
     config.warn();
     let shared = Shared::new(&config);
+    if !config.ignored_settings.is_empty() {
+        let specifics = Specifics::default().detail(config.ignored_settings.join(". "));
+        shared.health.report(Condition::IgnoredSetting, Some(specifics));
+    }
     let _audit = shared.audit.as_ref().map(|audit| audit.start(shared.health.clone())).transpose()?;
     if config.roles.is_member() {
         serve_member(&config, &shared)

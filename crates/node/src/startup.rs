@@ -8,5 +8,6 @@ pub mod open_files;
 pub mod prefixes;
 pub(crate) mod removed;
 pub(crate) mod threads;
+pub mod unit;
 pub(crate) mod welcome;
 pub(crate) mod wrong_disk;

@@ -18,6 +18,7 @@ use tailwater_node::telemetry::{self, LogConfig};
 use self::environment::Environment;
 use crate::commands::archive::flags::ArchiveFlags;
 use crate::commands::bench::BenchFlags;
+use crate::commands::bundle::BundleCommand;
 use crate::commands::cells::flags::CellsFlags;
 use crate::commands::chart_scale;
 use crate::commands::dev::DevFlags;
@@ -62,6 +63,9 @@ pub(crate) enum Command {
     /// Move the writes of a mirrored etcd to this cluster without a stop, or back. --endpoints names this cluster, not the etcd.
     #[command(args_override_self = true)]
     Move(Box<MoveFlags>),
+    /// Prepare a cluster with TLS for machines with systemd, and install each node.
+    #[command(subcommand)]
+    Bundle(BundleCommand),
     /// Run three members and two fanouts on this machine, for trying things out.
     #[command(args_override_self = true)]
     Dev(DevFlags),
@@ -216,6 +220,12 @@ fn read(
         }
     })?;
     Ok(Cli::from_arg_matches(&matches)?.command)
+}
+
+/// Checks that `tailwater serve` can parse these variables.
+pub(crate) fn check_variables(environment: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+    let first_line = |text: String| text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
+    read(vec!["serve".into()], &[], environment).map(drop).map_err(|error| first_line(error.to_string()))
 }
 
 /// Returns the parser for the whole command line.

@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod bench;
 mod bump;
+pub(crate) mod bundle;
 pub(crate) mod cells;
 pub(crate) mod chart_scale;
 pub(crate) mod completion;

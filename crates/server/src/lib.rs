@@ -17,7 +17,8 @@ use tailwater_node::{etcd_name, telemetry};
 
 use crate::command_line::Command;
 use crate::commands::{
-    archive, bench, cells, chart_scale, completion, dev, history, moving, restore, serve, snapshot, status, tenants,
+    archive, bench, bundle, cells, chart_scale, completion, dev, history, moving, restore, serve, snapshot, status,
+    tenants,
 };
 
 /// Runs the command selected by the arguments and the environment, and returns its exit code.
@@ -37,6 +38,7 @@ pub fn run() -> ExitCode {
         Command::Status(flags) => status::run(&flags),
         Command::Cells(flags) => cells::run(&flags),
         Command::Tenants(command) => tenants::run(&command),
+        Command::Bundle(command) => bundle::run(&command),
         Command::Dev(flags) => dev::run(&flags),
         Command::Move(flags) => moving::run(&flags),
         Command::History(flags) => history::run(&flags),

@@ -33,7 +33,8 @@ mount_files() {
   mount -t tmpfs -o mode=755 var /var
   mount -t tmpfs tmp /tmp
   mkdir -p /var/{tmp,log,lib/dpkg/{info,updates}} /run/dev/{pts,shm}
-  for device in null zero random urandom; do cp -a /dev/$device /run/dev/; done
+  for device in null zero full random urandom tty; do cp -a /dev/$device /run/dev/; done
+  ln -s pts/ptmx /run/dev/ptmx
   touch /run/dev/console
   mount --bind /run/dev /dev
   mount --bind -o ro /proc/sys /proc/sys

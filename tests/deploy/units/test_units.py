@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 import unittest
+from dataclasses import replace
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -38,7 +39,7 @@ def package(sources, version, change_unit=lambda text: text):
     os.chdir(sources)
     papers = []
     for path in sorted(Path("deploy/systemd").iterdir()):
-        papers.append(archives.Entry(str(path), change_unit(path.read_bytes())))
+        papers.append(replace(archives.read(path, str(path)), content=change_unit(path.read_bytes())))
     program = archives.Entry("tailwater", link="/run/program", mode=0o777)
     return debian.package(program, [], [], papers, version, "all", 0)
 
@@ -56,6 +57,7 @@ def setUpModule():
             shutil.copytree(ROOT / folder, FILES / release / folder)
     for path in (HERE / "0.3.0").iterdir():
         shutil.copy(path, FILES / "old/deploy" / ("systemd" if path.suffix == ".service" else "debian"))
+    (FILES / "old/deploy/systemd/tailwater.preset").unlink()
     (FILES / "old.deb").write_bytes(package(FILES / "old", "0.3.0", with_packaged_user))
     (FILES / "new.deb").write_bytes(package(FILES / "new", "99"))
     os.chdir(ROOT)
@@ -116,6 +118,7 @@ class Machine(unittest.TestCase):
     def copy_unit(self, release, unit=MEMBER):
         self.sh(f"""ln -sf /run/program /usr/bin/tailwater
             cp /run/files/{release}/deploy/systemd/{unit}.service /etc/systemd/system/
+            install -D -t /usr/lib/tailwater /run/files/new/deploy/systemd/adopt-data.sh
             systemctl daemon-reload""")
 
     def show(self, unit, name):
@@ -184,6 +187,98 @@ class NewInstall(Machine):
             self.wait_for(f"systemctl show --property=NRestarts {unit} | grep =1; systemctl is-active {unit}")
         self.assert_has_the_key()
 
+    def test_member_with_a_wal_dir_is_emptied_and_restored_by_the_manual(self):
+        self.install("new")
+        self.sh("echo TAILWATER_WAL_DIR=/var/lib/tailwater/wal >>/etc/tailwater/tailwater.env")
+        self.start_with_a_key()
+        self.sh("tailwater snapshot save /tmp/saved.db; tailwater put greeting later")
+        self.sh(manual("installing.md", "tailwater.old"))
+        self.sh("tailwater snapshot export /var/lib/tailwater.old.* /tmp/old.db")
+        self.sh("tailwater snapshot restore /tmp/saved.db --data-dir=/var/lib/tailwater; systemctl start tailwater")
+        self.assert_has_the_key()
+
+    def test_moved_data_is_found_and_etcds_directory_is_not(self):
+        self.install("new")
+        self.sh("echo ETCD_DATA_DIR=/var/lib/etcd >>/etc/tailwater/tailwater.env")
+        self.start_with_a_key()
+        self.sh(manual("installing.md", "data.conf").replace("/mnt/", "/var/"))
+        self.assert_has_the_key()
+        self.sh("sed -i /^TAILWATER_DATA_DIR/d /etc/tailwater/tailwater.env; systemctl restart tailwater")
+        self.assert_has_the_key()
+        self.assertIn("has run in /var/data", self.sh("tailwater status"))
+
+    def test_daemon_args_stop_a_new_move_but_not_a_member_that_has_run(self):
+        self.install("new")
+        self.start_with_a_key()
+        self.sh("""tailwater snapshot save /tmp/saved.db
+            echo 'DAEMON_ARGS="--client-cert-auth"' >>/etc/tailwater/tailwater.env
+            systemctl restart tailwater""")
+        self.assertIn("ETCD_CLIENT_CERT_AUTH for --client-cert-auth", self.sh("tailwater status"))
+        self.sh(manual("installing.md", "tailwater.old"))
+        self.sh("tailwater snapshot restore /tmp/saved.db --data-dir=/var/lib/tailwater; : >/run/units.log")
+        self.sh("systemctl start --no-block tailwater")
+        self.wait_for("grep 'error: .*DAEMON_ARGS' /run/units.log")
+        self.sh(
+            "sed -i /^DAEMON_ARGS/d /etc/tailwater/tailwater.env; systemctl reset-failed; systemctl start tailwater"
+        )
+        self.assert_has_the_key()
+
+    def test_root_may_not_write_into_the_archive_of_a_node(self):
+        self.sh("install -d -o nobody /var/backup/lives")
+        refused = self.attempt("/run/program archive base --archive=file:///var/backup")
+        self.assertIn("sudo -u '#65534'", refused.stderr)
+
+
+class Bundle(Machine):
+    def setUp(self):
+        super().setUp()
+        self.install("new")
+        self.sh("tailwater bundle create /var/cluster m1=127.0.0.1")
+
+    def test_renewal_keeps_the_settings_and_the_process(self):
+        self.assertIn("m1 serves.", self.sh("umask 077; tailwater bundle install - </var/cluster/m1.bundle"))
+        self.assertEqual(self.enabled(), [MEMBER])
+        self.assertEqual(self.sh("stat -c %a:%u /etc/tailwater/pki/*.key").split(), ["600:2379"] * 2)
+        self.assertEqual(self.sh("tail -n 1 /etc/tailwater/tailwater.env"), "TAILWATER_INITIAL_CLUSTER_STATE=existing")
+        process, certificate = self.show(MEMBER, "MainPID"), self.sh("cat /etc/tailwater/pki/server.crt")
+        printed = self.sh("""sed -i s/8GiB/9GiB/ /etc/tailwater/tailwater.env
+            cp /var/cluster/m1.bundle /var/first.bundle; sleep 1
+            tailwater bundle renew /var/cluster
+            tailwater bundle install /var/cluster/m1.bundle
+            source /var/cluster/client.env
+            tailwater put greeting hello
+            grep 9GiB /etc/tailwater/tailwater.env""")
+        self.assertIn("differs in TAILWATER_QUOTA_BACKEND_BYTES.", printed)
+        self.assertEqual(self.show(MEMBER, "MainPID"), process)
+        self.assertNotEqual(self.sh("cat /etc/tailwater/pki/server.crt"), certificate)
+        self.assertIn("newer certificates", self.attempt("tailwater bundle install /var/first.bundle").stderr)
+
+    def test_corrected_bundle_repairs_a_node_that_has_never_served(self):
+        self.sh("sed '/^TAILWATER_NAME=/a TAILWATER_WAL_DIR=/usr/wal' /var/cluster/m1.bundle >/var/wrong.bundle")
+        for _ in range(2):
+            self.assertIn("failed to start", self.attempt("tailwater bundle install /var/wrong.bundle").stderr)
+        self.assertIn("m1 serves.", self.sh("tailwater bundle install /var/cluster/m1.bundle"))
+
+    def test_member_that_has_served_founds_nothing_with_its_first_bundle(self):
+        self.sh("tailwater bundle install /var/cluster/m1.bundle")
+        self.sh(manual("installing.md", "tailwater.old") + "rm /etc/tailwater/tailwater.env")
+        self.attempt("timeout 2 tailwater bundle install /var/cluster/m1.bundle")
+        self.sh("grep STATE=existing /etc/tailwater/tailwater.env; test ! -e /var/lib/tailwater/IDENTITY")
+
+    def test_bundle_of_another_node_or_cluster_changes_nothing(self):
+        self.sh("""tailwater bundle install /var/cluster/m1.bundle
+            tailwater bundle create /var/cluster m2=127.0.0.2 --fanout f1=127.0.0.3 m1=127.0.0.4
+            tailwater bundle create /var/other m1=127.0.0.1
+            cp -a /etc/tailwater /var/before""")
+        for bundle, reason in {
+            "other/m1": "belongs to another cluster",
+            "cluster/m1": "To change the address",
+            "cluster/m2": 'this machine is "m1"',
+            "cluster/f1": "the settings of a member",
+        }.items():
+            self.assertIn(reason, self.attempt(f"tailwater bundle install /var/{bundle}.bundle").stderr)
+        self.sh("diff -r /var/before /etc/tailwater")
+
 
 class PackageUpgrade(Machine):
     def upgrade(self):
@@ -211,6 +306,19 @@ class PackageUpgrade(Machine):
         self.assertEqual(self.enabled(), [FANOUT])
         self.assertEqual(self.show(MEMBER, "ActiveState"), "inactive")
         self.assert_fanout_uses_its_files()
+
+    def test_member_without_settings_or_data_is_disabled_but_can_be_started(self):
+        self.install("old")
+        self.assertEqual(self.enabled(), [MEMBER])
+        self.upgrade()
+        self.assertEqual(self.enabled(), [])
+        self.start_with_a_key()
+
+    def test_member_whose_disk_may_be_missing_stays_enabled(self):
+        self.install("old")
+        self.sh(f"mkdir -p {OLD}")
+        self.upgrade()
+        self.assertEqual(self.enabled(), [MEMBER])
 
     def upgrade_with_two_users(self, key_group, archive_owner):
         self.install("old")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/operating/installing.md for three members and a fanout, and prints what they print.
+# Runs the commands of docs/operating/installing.md for three members and a fanout without bundles, and prints what they print.
 # Each machine is one bash with its own network, /etc, /var/lib and home.
 # The comment that begins a block says where it runs.
 # Usage, in an empty directory: unshare -rnmpf --kill-child --mount-proc installing.sh PROJECT PROGRAM

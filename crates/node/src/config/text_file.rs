@@ -1,6 +1,6 @@
 //! Reads small text files whose paths are given in flags.
 
-use std::io::Read as _;
+use std::io::Read;
 use std::path::Path;
 
 /// Maximum file size.
@@ -11,14 +11,21 @@ const BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// Fails if the file can't be read, is too large, or isn't UTF-8. The message names `flag`.
 pub fn read(flag: &str, path: &Path) -> Result<String, String> {
-    let wrong = |reason: &dyn std::fmt::Display| format!("--{flag}: {}: {reason}", path.display());
+    let text = std::fs::File::open(path).map_err(|error| error.to_string()).and_then(read_from);
+    text.map_err(|reason| format!("--{flag}: {}: {reason}", path.display()))
+}
+
+/// Like [`read`], for a file that is open. The message has only the reason.
+///
+/// # Errors
+/// See [`read`].
+pub fn read_from(file: impl Read) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| wrong(&error))? as u64 > BYTES_MAX {
-        return Err(wrong(&"the file is larger than 1 MiB"));
+    if file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())? as u64 > BYTES_MAX {
+        return Err("the file is larger than 1 MiB".into());
     }
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| wrong(&"the file isn't UTF-8 text; save it as UTF-8"))?;
+    let text = text.ok_or("the file isn't UTF-8 text; save it as UTF-8")?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

@@ -59,7 +59,7 @@ fn owner(log: &Path) -> Option<PathBuf> {
 }
 
 /// Whether both paths refer to the same directory, even through different mounts.
-fn is_same(one: &Path, other: &Path) -> bool {
+pub(super) fn is_same(one: &Path, other: &Path) -> bool {
     let id = |path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     id(one).is_some_and(|one| Some(one) == id(other))
 }

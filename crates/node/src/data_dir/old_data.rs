@@ -28,6 +28,11 @@ pub(crate) fn begin(path: &Path) -> Result<()> {
     finish(path)
 }
 
+/// Whether an entry of the data directory has data that was moved aside, and isn't settled yet.
+pub(super) fn is_set_aside(name: &str) -> bool {
+    name == UNFINISHED || name.starts_with(PREFIX)
+}
+
 /// Completes a move that is in progress, if there is one.
 pub(super) fn finish(path: &Path) -> Result<()> {
     let old = path.join(UNFINISHED);

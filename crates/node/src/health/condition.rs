@@ -339,6 +339,14 @@ conditions! {
         remedy: "give all members the same value, and start fanouts and gateways without the flag",
         section: "Settings differ",
     }
+    IgnoredSetting {
+        kind: "ignored-setting",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member ignores a setting of its unit",
+        remedy: "its log names the variable, and says what to change",
+        section: "A setting is ignored",
+    }
     TableLost {
         kind: "table-lost",
         effect: Warns,

@@ -217,6 +217,7 @@ impl Starting<'_> {
                 let joins = self.joins || !refusal.is_empty();
                 tell(&waits, joins);
                 self.health.report(Condition::Starting, Some(Specifics::default().summary(summary(&waits, joins))));
+                self.health.wake();
                 self.asker.lock().start = Start::Waits;
             }
             // Wake up regularly, because elapsed time alone can change the decision.

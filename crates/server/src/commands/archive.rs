@@ -31,8 +31,17 @@ pub(crate) fn run(flags: &ArchiveFlags) -> ExitCode {
     telemetry::start_log(&LogConfig::warnings());
     keep_new_files_private();
     let is_restore = matches!(flags.command, ArchiveCommand::Restore(_));
+    let writes = match &flags.command {
+        ArchiveCommand::Prune(prune) => !prune.dry_run,
+        command => matches!(command, ArchiveCommand::Base | ArchiveCommand::HandOver { .. }),
+    };
     let work = async |chosen: &Chosen<'_>| dispatch(chosen, &flags.command).await;
-    super::block_on(Box::pin(with_archive(&flags.store, flags.cell.as_deref(), is_restore, work)))
+    super::block_on(Box::pin(async {
+        if writes {
+            maintain::check_user(&flags.store.archive)?;
+        }
+        with_archive(&flags.store, flags.cell.as_deref(), is_restore, work).await
+    }))
 }
 
 /// Runs `tailwater restore --archive`.

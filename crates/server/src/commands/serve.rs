@@ -7,15 +7,14 @@ use tailwater_node::config::Config;
 use tailwater_node::etcd_name::{self, Note};
 use tailwater_node::flags::Flags;
 use tailwater_node::node::host::{self, Ending};
-use tailwater_node::startup::{bootstrap, prefixes};
+use tailwater_node::startup::{bootstrap, prefixes, unit};
 use tailwater_node::{data_dir, serve, telemetry};
 
 use super::print::refuse;
 
 /// Runs a node, and exits the process when the node stops. Returns only if the flags are invalid.
 pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
-    let found = etcd_name::check_founding(&flags, notes).and_then(|()| bootstrap::find(&mut flags));
-    let config = match found.and_then(|()| Config::from_flags(&flags)) {
+    let config = match configure(&mut flags, notes, as_etcd) {
         Ok(config) => config,
         Err(reason) if as_etcd => return etcd_name::refuse(&reason),
         Err(reason) => return refuse(&reason),
@@ -43,4 +42,14 @@ pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
             host::end_at_once(1)
         }
     }
+}
+
+fn configure(flags: &mut Flags, notes: &[Note], as_etcd: bool) -> Result<Config, String> {
+    // Under the name `etcd`, the unit is etcd's own.
+    let ignored_settings = if as_etcd { Vec::new() } else { unit::apply(flags)? };
+    etcd_name::check_founding(flags, notes)?;
+    bootstrap::find(flags)?;
+    let mut config = Config::from_flags(flags)?;
+    config.ignored_settings = ignored_settings;
+    Ok(config)
 }

@@ -6,6 +6,7 @@
 mod addresses;
 mod alone;
 mod archive;
+mod bundle;
 mod cells;
 mod checks;
 mod chores;

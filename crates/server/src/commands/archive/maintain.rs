@@ -1,8 +1,9 @@
 //! `tailwater archive base|prune|hand-over`: the commands that write to the object store.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use tailwater_archive::{Archive, Retention};
 use tailwater_model::Revision;
 use tailwater_text::size;
@@ -13,6 +14,20 @@ use crate::commands::archive::flags::PruneFlags;
 
 const NOTHING: &str =
     "Nothing to delete. Only history before a complete base can be deleted; `tailwater archive base` makes a new one.";
+
+/// Refuses root in a directory that another user's nodes write. They couldn't read what root leaves there.
+pub(super) fn check_user(url: &str) -> anyhow::Result<()> {
+    let directory = url.strip_prefix("file://").filter(|_| rustix::process::geteuid().is_root());
+    let entries = directory.and_then(|directory| std::fs::read_dir(directory).ok()).into_iter().flatten().flatten();
+    let mut folders = entries.filter_map(|entry| entry.metadata().ok()).filter(std::fs::Metadata::is_dir);
+    if let Some(owner) = folders.find_map(|folder| Some(folder.uid()).filter(|owner| *owner != 0)) {
+        bail!(
+            "{url} belongs to the user with the ID {owner}, and the nodes can't read what root writes there; run this \
+             command as that user, with `sudo -u '#{owner}'`"
+        );
+    }
+    Ok(())
+}
 
 pub(super) async fn base(archive: &Archive) -> anyhow::Result<()> {
     remark("Asking the cluster for a base. The cluster continues even if you stop this command.");
