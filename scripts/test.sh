@@ -134,6 +134,7 @@ run_rest() {
       env GATEWAY=1 cargo nextest run --profile acceptance --workspace --ignore-default-filter differential::
     check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
     check 'test: Kubernetes, through a gateway' 0 env GATEWAY=1 FULL= tests/kubernetes/run.sh
+    check 'test: machines' 0 tests/machines/run.sh
     check 'test: chart' 0 tests/chart/run.sh
     check 'test: integrations' 0 tests/integrations/run.sh
   else
