@@ -1,7 +1,7 @@
 //! `tailwater bundle`: prepares a cluster with mutual TLS, without a network, and installs each node under systemd.
 //!
-//! `create` keeps a directory with the [list of nodes](node), two [authorities](authority) and a [bundle](file) for each
-//! node. `install` takes one bundle to its machine.
+//! `create` keeps a directory with the [list of nodes](node), two [authorities](authority) and a [bundle](mod@file)
+//! for each node. `install` takes one bundle to its machine.
 //!
 //! Invariants:
 //! - An authority is never replaced, and its key is in no bundle.
