@@ -242,7 +242,11 @@ class Bundle(Machine):
         self.assertEqual(self.sh("tail -n 1 /etc/tailwater/tailwater.env"), "TAILWATER_INITIAL_CLUSTER_STATE=existing")
         process, certificate = self.show(MEMBER, "MainPID"), self.sh("cat /etc/tailwater/pki/server.crt")
         printed = self.sh("""sed -i s/8GiB/9GiB/ /etc/tailwater/tailwater.env
-            cp /var/cluster/m1.bundle /var/first.bundle; sleep 1
+            cp /var/cluster/m1.bundle /var/first.bundle
+            # Certificates have their dates in whole seconds.
+            made() { openssl x509 -noout -startdate -in /var/cluster/root.crt; }
+            first=$(made)
+            until [ "$(made)" != "$first" ]; do tailwater bundle renew /var/cluster; done
             tailwater bundle renew /var/cluster
             tailwater bundle install /var/cluster/m1.bundle
             source /var/cluster/client.env
