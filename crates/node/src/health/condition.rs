@@ -121,6 +121,17 @@ conditions! {
         remedy: "`tailwater move --status` shows the progress",
         section: "A mirror has a problem",
     }
+    OtherCluster {
+        kind: "other-cluster",
+        effect: RefusesCalls(
+            "tailwater: this node's --upstream now leads to another cluster; stop one of the clusters, or restart this node",
+        ),
+        logged: Error,
+        summary: "--upstream now leads to another cluster, although this node's own had a leader in the last minute, \
+                  so it refuses calls",
+        remedy: "to keep its cluster, stop the other one, or correct --upstream. To follow the other one, restart this node",
+        section: "An upstream belongs to another cluster",
+    }
     Stuck {
         kind: "stuck",
         effect: RefusesCalls("tailwater: this node is stuck behind the leader; use another one"),
@@ -194,6 +205,14 @@ conditions! {
         summary: "there is no leader, so writes and linearizable reads fail",
         remedy: "a majority of the members must be running and able to reach each other",
         section: "No leader",
+    }
+    NoRoute {
+        kind: "no-route",
+        effect: Unready("tailwater: this fanout's calls don't reach the leader"),
+        logged: Warning,
+        summary: "this fanout's calls don't reach the leader, so its writes, renewals and linearizable reads fail",
+        remedy: "let it, or the relay that it follows, connect to the peer URL of every member. Its watches go on",
+        section: "A fanout can't reach the leader",
     }
     Starting {
         kind: "starting",
