@@ -13,6 +13,8 @@ mod plane;
 #[doc(hidden)]
 pub mod route;
 #[doc(hidden)]
+pub mod route_health;
+#[doc(hidden)]
 pub mod settling;
 mod status;
 mod write_plane;
