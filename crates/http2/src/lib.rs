@@ -32,12 +32,15 @@ mod head;
 mod hpack;
 mod out;
 mod pings;
+mod postpone;
 mod stream;
 mod wake;
 
 pub use body::{Abandoned, Incoming};
 pub use connection::{Config, Connection, ConnectionError};
 pub use frame::Reason;
+#[doc(hidden)]
+pub use postpone::postpone;
 pub use stream::{Call, Service};
 
 /// The connection preface, which every client sends first.

@@ -1,6 +1,7 @@
 //! Accepts connections on the client ports and passes their requests to the gateway.
 
 mod addresses;
+pub(crate) mod admission;
 mod arrivals;
 pub(crate) mod connection;
 pub(crate) mod front;

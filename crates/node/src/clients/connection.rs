@@ -104,8 +104,13 @@ pub(super) async fn serve(
         Ok(Err(error)) => return tracing::debug!(%error, "connection failed before its protocol was detected"),
         Err(_) => return tracing::debug!("closed a connection that timed out before its first request"),
     };
-    if matches!(protocol, Protocol::Http2) && (front.is_shut() || matches!(surface, Surface::Full)) {
-        return tracing::debug!("rejected a connection: this node isn't serving yet, or is at its connection limit");
+    match (&protocol, surface) {
+        (Protocol::Http2, Surface::Full) => return tracing::debug!("rejected a connection: this node is at its limit"),
+        (Protocol::Http2, _) if !front.admission.is_open() => {
+            // Boxed, so that other connections don't pay for its size.
+            return Box::pin(front.admission.turn_down(stream, peer.ip())).await;
+        }
+        _ => {}
     }
     let open_watches = front.watching.as_ref().and_then(Watching::open_watches);
     let watching = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2));

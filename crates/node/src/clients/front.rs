@@ -2,7 +2,6 @@
 //! explanation.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::clients::addresses::Addresses;
+use crate::clients::admission::Admission;
 use crate::clients::rebalance;
 use crate::clients::watching::Watching;
 use crate::cluster_status::{
@@ -62,8 +62,7 @@ pub(crate) struct Front {
     /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
     plain: Arc<dyn Plain>,
     health: Health,
-    /// Whether new HTTP/2 connections are rejected.
-    is_shut: Arc<AtomicBool>,
+    pub(crate) admission: Admission,
     description: Arc<OnceLock<Describe>>,
     cells: Arc<OnceLock<Cells>>,
     pub(super) inheritance: Arc<Inheritance>,
@@ -134,7 +133,7 @@ impl Front {
             access: Arc::new(config.access.clone()),
             plain,
             health: shared.health.clone(),
-            is_shut: Arc::default(),
+            admission: Admission::new(),
             description,
             cells: Arc::default(),
             inheritance: shared.inheritance.clone(),
@@ -200,16 +199,6 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn show(&self, cells: Cells) {
         assert!(self.cells.set(cells).is_ok(), "the cells are set only once");
-    }
-
-    /// Sets whether new HTTP/2 connections are rejected. A client considers a connection healthy after the HTTP/2
-    /// handshake and sends it a share of its calls. Only a failed connection makes the client use another endpoint.
-    pub(crate) fn shut(&self, is_shut: bool) {
-        self.is_shut.store(is_shut, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_shut(&self) -> bool {
-        self.is_shut.load(Ordering::Relaxed)
     }
 
     /// Starts routing requests to `gateway`.

@@ -14,6 +14,7 @@ use tailwater_transport::{
 };
 use tokio::runtime::{Builder, Runtime};
 
+use crate::clients::admission::Admitting;
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
 use crate::data_dir::Identity;
@@ -85,7 +86,7 @@ impl FanoutNode {
         let workers = config.is_relay().then(start_link_workers).transpose()?;
         let metrics = telemetry::start_metrics(host.control.handle())?;
         let front = Front::new(Arc::new(Waiting), metrics, config, shared, host.control.handle());
-        front.shut(true);
+        front.admission.set(Admitting::No);
         let id = MemberId(rand::random_range(1..=u64::MAX));
         tracing::info!(
             name = config.name,
@@ -134,6 +135,7 @@ impl FanoutNode {
         let found = upstream.find(health).await?;
         health.set(Condition::Transfer, true);
         health.set(Condition::NoUpstream, false);
+        self.front.admission.set(Admitting::AfterCopy);
         let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
         self.front.open(started.gateway.clone());
         let _archiving =
@@ -350,7 +352,7 @@ impl FanoutNode {
             if has_transferred {
                 tls.warn_of_open_peer_urls(snapshot.auth.users.len());
             }
-            front.shut(false);
+            front.admission.set(Admitting::Yes);
             announcer.tell_ready(Some(snapshot.cursor.revision.0));
         });
         while changes.changed().await.is_ok() {

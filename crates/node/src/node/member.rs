@@ -20,6 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::clients::admission::Admitting;
 use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, old_data};
@@ -244,7 +245,7 @@ impl MemberNode {
             self.front.open(gateway.clone());
         }
         self.health.set(Condition::Starting, false);
-        self.front.shut(false);
+        self.front.admission.set(Admitting::Yes);
         self.host.listen(&self.front)
     }
 
@@ -252,7 +253,7 @@ impl MemberNode {
     async fn await_first_copy(&self) -> anyhow::Result<()> {
         let mut copying = pin!(mirroring::await_first_copy(&self.consensus, &self.mirror));
         if tokio::time::timeout(mirroring::QUICK_COPY, &mut copying).await.is_err() {
-            self.front.shut(true);
+            self.front.admission.set(Admitting::AfterCopy);
             self.host.listen(&self.front)?;
             copying.await;
         }
