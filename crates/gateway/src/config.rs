@@ -1,7 +1,7 @@
 //! Gateway settings.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::{AccessControl, AuthConfig};
@@ -78,6 +78,26 @@ impl MessageLimit {
     /// Changes the limit for later calls.
     pub fn set(&self, bytes: usize) {
         self.0.store(bytes, Ordering::Relaxed);
+    }
+}
+
+/// The members' election timeout. Clones share it, as those of [`MessageLimit`] do.
+#[derive(Clone, Debug)]
+pub(crate) struct ElectionTimeout(Arc<AtomicU64>);
+
+impl ElectionTimeout {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        let shared = Self(Arc::default());
+        shared.set(timeout);
+        shared
+    }
+
+    pub(crate) fn get(&self) -> Duration {
+        Duration::from_millis(self.0.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set(&self, timeout: Duration) {
+        self.0.store(timeout.as_millis().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 }
 

@@ -147,6 +147,9 @@ impl Forwarder {
             Ok(method) => method,
             Err(refused) => return *refused,
         };
+        if let Some(fault) = self.unready_fault(method, &head.headers) {
+            return refusal(&fault);
+        }
         if let Some(urls) = self.client_urls()
             && member_list::claim(method, &mut head.headers)
         {

@@ -29,16 +29,17 @@ use prost::Message as _;
 use tailwater_api::grpc;
 use tailwater_api::tenants::{Activity, NodeActivity};
 use tailwater_fanout::SocketShare;
-use tailwater_model::{ForwardingSecret, KeyRange};
+use tailwater_model::{ForwardingSecret, KeyRange, defaults};
 use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
 use crate::Gateway;
-use crate::config::MessageLimit;
+use crate::config::{ElectionTimeout, MessageLimit};
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::service::auth::Credentials;
+use crate::service::unready::Unready;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
 use crate::wire::forwarded::name_client;
@@ -116,6 +117,7 @@ pub struct Forwarder {
 
 struct Shared {
     message_limit: MessageLimit,
+    election_timeout: ElectionTimeout,
     tls: Option<ClientTls>,
     memory: Memory,
     replicas: RwLock<Vec<Arc<Replica>>>,
@@ -141,7 +143,10 @@ struct Shared {
     request_ids: RequestIds,
     /// What discovery has last seen of the log. Without it, writes get no request IDs.
     log: Mutex<Option<KnownLog>>,
+    /// False while the node drains or is unready.
     serving: signal::Sender<bool>,
+    is_draining: AtomicBool,
+    unready: Unready,
     watching_connections: watch::WatchingConnections,
     /// Round-robin counter for choosing among equally loaded replicas.
     turn: AtomicUsize,
@@ -158,10 +163,16 @@ impl Forwarder {
         for outcome in OUTCOME_LABELS {
             counter!(SETTLED_WRITES, "outcome" => outcome).increment(0);
         }
-        Self::with(MessageLimit::new(message_bytes_max), tls, Memory::default(), true)
+        let election_timeout = ElectionTimeout::new(defaults::HEARTBEAT_INTERVAL * defaults::ELECTION_TICKS);
+        Self::with((MessageLimit::new(message_bytes_max), election_timeout), tls, Memory::default(), true)
     }
 
-    fn with(message_limit: MessageLimit, tls: Option<ClientTls>, memory: Memory, is_counted: bool) -> Self {
+    fn with(
+        (message_limit, election_timeout): (MessageLimit, ElectionTimeout),
+        tls: Option<ClientTls>,
+        memory: Memory,
+        is_counted: bool,
+    ) -> Self {
         let shared = Shared {
             cells: OnceLock::new(),
             is_counted,
@@ -169,6 +180,7 @@ impl Forwarder {
                 .map(|outcome| if is_counted { counter!(FORWARDED, "outcome" => outcome) } else { Counter::noop() }),
             is_updated: AtomicBool::new(false),
             message_limit,
+            election_timeout,
             tls,
             memory,
             replicas: RwLock::default(),
@@ -183,6 +195,8 @@ impl Forwarder {
             request_ids: RequestIds::new(rand::random()),
             log: Mutex::default(),
             serving: signal::channel(true).0,
+            is_draining: AtomicBool::new(false),
+            unready: Unready::default(),
             watching_connections: watch::WatchingConnections::default(),
             turn: AtomicUsize::new(0),
         };
@@ -267,6 +281,7 @@ impl Forwarder {
         }
         self.publish(replicas);
         self.shared.vacancy.on_round(self.has_replica());
+        self.check_vacancy();
     }
 
     /// Checks in the background whether the known replicas can still be reached.
@@ -275,6 +290,7 @@ impl Forwarder {
             replica.tell(Health::on_doubt);
             runtime.spawn(Arc::clone(replica).run_probe());
         }
+        self.check_vacancy();
     }
 
     /// Returns the existing replica, or a new one, for each entry of `found` that has a usable URL.
@@ -384,6 +400,12 @@ impl Forwarder {
         &self.shared.message_limit
     }
 
+    /// Sets the members' election timeout, which decides how long watches bear with a lack of replicas.
+    #[doc(hidden)]
+    pub fn set_election_timeout(&self, timeout: Duration) {
+        self.shared.election_timeout.set(timeout);
+    }
+
     pub(crate) fn highest_term(&self) -> &HighestTerm {
         &self.shared.highest_term
     }
@@ -402,7 +424,24 @@ impl Forwarder {
 
     /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
     pub fn drain(&self) {
+        self.shared.is_draining.store(true, Ordering::SeqCst);
         self.shared.serving.send_replace(false);
+    }
+
+    /// Like [`Gateway::set_unready`], and ends the open watch streams.
+    #[doc(hidden)]
+    pub fn set_unready(&self, reason: Option<&'static str>) {
+        self.shared.unready.set(reason);
+        self.shared.serving.send_if_modified(|serving| {
+            let serves = reason.is_none() && !self.shared.is_draining.load(Ordering::SeqCst);
+            std::mem::replace(serving, serves) != serves
+        });
+    }
+
+    /// Returns the error for a client's call, if this node refuses calls.
+    pub(crate) fn unready_fault(&self, method: Method, headers: &HeaderMap) -> Option<Fault> {
+        let Shared { unready, election_timeout, .. } = &*self.shared;
+        Some(unready.fault(unready.reason()?, method, headers, election_timeout.get()))
     }
 
     /// Tells the leader how many connections each address has. See [`Gateway::report_activity`].

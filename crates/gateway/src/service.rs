@@ -28,5 +28,6 @@ pub(crate) mod snapshot;
 pub(crate) mod stall;
 pub(crate) mod tenants;
 pub(crate) mod txn;
+pub(crate) mod unready;
 pub(crate) mod watch;
 pub(crate) mod write_lists;

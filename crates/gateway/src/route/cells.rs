@@ -113,7 +113,8 @@ impl Cells {
     #[must_use]
     pub fn beside(gateway: &Gateway, tls: Option<ClientTls>) -> Self {
         let forwarder = gateway.forwarder().cloned().unwrap_or_else(|| {
-            let forwarder = Forwarder::with(gateway.config().message_limit.clone(), tls, Arc::default(), false);
+            let settings = (gateway.config().message_limit.clone(), gateway.config().election_timeout.clone());
+            let forwarder = Forwarder::with(settings, tls, Arc::default(), false);
             forwarder.prefer(gateway.clone());
             forwarder
         });
@@ -341,7 +342,7 @@ impl Cells {
                 Some((_, known)) => known.clone(),
                 None if cell.cluster_id == *own_id => own.clone(),
                 None => Forwarder::with(
-                    own.message_limit().clone(),
+                    (own.message_limit().clone(), own.shared.election_timeout.clone()),
                     own.shared.tls.clone(),
                     own.shared.memory.clone(),
                     false,

@@ -9,6 +9,7 @@
 //! | silent | it has calls, and a health check brings no byte | a byte arrives, or the check ends |
 //! | last resort | it has lost a call | a probe succeeds |
 //! | last resort | it has refused a call because of its audit log | a probe finds it serving |
+//! | last resort | an answer says that its calls don't reach the leader | a probe's answer no longer says so |
 //! | last resort | a connection has timed out | a minute has passed |
 //!
 //! Invariant: while discovery reports a replica as ready and it is unusable, a probe is due or running.
@@ -52,6 +53,7 @@ pub(super) struct Health {
     is_closed: bool,
     must_connect: bool,
     has_lost_a_call: bool,
+    lacks_route: bool,
     refusal: Option<Refusal>,
     suspect_until: Option<Instant>,
     answered_at: Instant,
@@ -123,6 +125,7 @@ impl Health {
             is_closed: false,
             must_connect: true,
             has_lost_a_call: false,
+            lacks_route: false,
             refusal: None,
             suspect_until: None,
             answered_at: now,
@@ -139,7 +142,7 @@ impl Health {
             Rank::Unusable
         } else if self.check.as_ref().is_some_and(|check| check.is_silent) {
             Rank::Silent
-        } else if self.has_lost_a_call || self.refusal.is_some() || self.is_suspect() {
+        } else if self.has_lost_a_call || self.lacks_route || self.refusal.is_some() || self.is_suspect() {
             Rank::LastResort
         } else {
             Rank::Usable
@@ -168,7 +171,7 @@ impl Health {
     }
 
     pub(super) fn is_probe_due(&self) -> bool {
-        self.must_connect || self.refusal.is_some() || self.now >= self.answered_at + UNUSED_MAX
+        self.must_connect || self.lacks_route || self.refusal.is_some() || self.now >= self.answered_at + UNUSED_MAX
     }
 
     fn is_suspect(&self) -> bool {
@@ -204,6 +207,11 @@ impl Health {
 
     pub(super) fn on_refusal(&mut self, refusal: Refusal) {
         self.refusal = self.refusal.max(Some(refusal));
+    }
+
+    /// The replica has said whether its calls reach the leader. Returns whether they have just stopped doing so.
+    pub(super) fn on_route(&mut self, lacks_route: bool) -> bool {
+        !std::mem::replace(&mut self.lacks_route, lacks_route) && lacks_route
     }
 
     /// The connection may just have been stale, or a proxy may have timed out a single call.

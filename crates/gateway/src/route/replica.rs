@@ -33,12 +33,13 @@ use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, timeout};
 use crate::wire::call_notes::TAKES_NOTES;
 use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
+use crate::wire::headers;
 use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
 use crate::wire::node_header;
 use crate::wire::origin::Origin;
 use crate::wire::request_id::TakesIds;
-use crate::wire::verdict::Verdict;
+use crate::wire::verdict::{NO_ROUTE, Verdict};
 
 /// What a gateway knows about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -398,6 +399,7 @@ impl Replica {
         if !response.status().is_success() {
             return Err(format!("a proxy answered with HTTP {}", response.status()));
         }
+        self.note_route(headers::has(response.headers(), &NO_ROUTE));
         let takes_ids = TakesIds::told(response.headers());
         let takes_notes = response.headers().contains_key(TAKES_NOTES);
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
@@ -408,6 +410,14 @@ impl Replica {
             probe.on_answer();
         }
         Ok(health.status() == ServingStatus::Serving)
+    }
+
+    /// Renewals need the leader, so they leave a replica that has lost its route. Watches stay.
+    fn note_route(&self, lacks_route: bool) {
+        if self.probe.as_ref().is_some_and(|probe| probe.with(|health| health.on_route(lacks_route))) {
+            tracing::warn!(url = self.url(), "a replica can't reach the leader; preferring other replicas");
+            self.move_renewals();
+        }
     }
 
     /// Spawns a background task for this replica.
@@ -528,6 +538,9 @@ impl Replica {
             verdict => Ok(Call { response, verdict, guard }),
         });
         let Some(probe) = &self.probe else { return call };
+        if call.as_ref().is_ok_and(|call| headers::has(call.response.headers(), &NO_ROUTE)) {
+            self.note_route(true);
+        }
         match &call {
             Ok(call) if call.verdict == Verdict::Unready => probe.with(|it| it.on_refusal(Refusal::Unready)),
             Ok(call) if call.verdict == Verdict::AuditFails => probe.with(|it| it.on_refusal(Refusal::AuditFails)),

@@ -11,7 +11,7 @@ use prost::Message;
 
 use crate::Gateway;
 use crate::wire::answers::Answers;
-use crate::wire::call::{Answering, HAS_LEADER, TIMEOUT, call_of, with_prefix};
+use crate::wire::call::{Answering, TIMEOUT, call_of, requires_leader, with_prefix};
 use crate::wire::methods::Method;
 use crate::wire::position::POSITION_MIN;
 use crate::wire::routing_header;
@@ -52,7 +52,7 @@ impl Caller {
 
     /// Whether the client would rather get an error than wait without a leader.
     pub(crate) fn requires_leader(&self) -> bool {
-        self.headers.get(HAS_LEADER).is_some_and(|value| value == "true")
+        requires_leader(&self.headers)
     }
 
     /// Makes a unary call and waits for the response.

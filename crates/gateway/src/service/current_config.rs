@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
-use crate::config::MessageLimit;
+use crate::config::{ElectionTimeout, MessageLimit};
 use crate::service::auth::{DelegatedJwts, Passwords, Tokens, millis};
 use crate::{AccessControl, GatewayConfig};
 
@@ -20,12 +20,12 @@ pub struct CurrentConfig {
     pub(crate) access: AccessControl,
     pub(crate) json_gateway: bool,
     pub(crate) message_limit: MessageLimit,
+    pub(crate) election_timeout: ElectionTimeout,
     pub(crate) tokens: ArcSwap<Tokens>,
     pub(crate) passwords: Passwords,
     request_bytes_max: AtomicUsize,
     txn_ops_max: AtomicUsize,
     request_timeout_ms: AtomicU64,
-    election_timeout_ms: AtomicU64,
     reported_version: ArcSwap<String>,
 }
 
@@ -45,7 +45,7 @@ impl CurrentConfig {
             request_bytes_max: config.request_bytes_max.into(),
             txn_ops_max: config.txn_ops_max.into(),
             request_timeout_ms: millis(config.request_timeout).into(),
-            election_timeout_ms: millis(config.election_timeout).into(),
+            election_timeout: ElectionTimeout::new(config.election_timeout),
             reported_version: ArcSwap::from_pointee(config.reported_version),
             access: config.access,
         }
@@ -61,7 +61,7 @@ impl CurrentConfig {
         self.request_bytes_max.store(config.request_bytes_max, Ordering::Relaxed);
         self.txn_ops_max.store(config.txn_ops_max, Ordering::Relaxed);
         self.request_timeout_ms.store(millis(config.request_timeout), Ordering::Relaxed);
-        self.election_timeout_ms.store(millis(config.election_timeout), Ordering::Relaxed);
+        self.election_timeout.set(config.election_timeout);
         self.reported_version.store(Arc::new(config.reported_version.clone()));
         self.passwords.set_cost(config.auth.cost());
         let wanted = jwts.map_or_else(|| tokens_of(config), Tokens::Delegated);
@@ -87,7 +87,7 @@ impl CurrentConfig {
     }
 
     pub(crate) fn election_timeout(&self) -> Duration {
-        Duration::from_millis(self.election_timeout_ms.load(Ordering::Relaxed))
+        self.election_timeout.get()
     }
 
     pub(crate) fn reported_version(&self) -> String {

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use arc_swap::{ArcSwap, Guard};
 use http::HeaderMap;
-use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::{Caller, command::Command};
@@ -28,8 +27,10 @@ use crate::service::member_tasks::MemberAsker;
 use crate::service::snapshot::{SnapshotPieces, Snapshots};
 use crate::service::stall::Stall;
 use crate::service::tenants::Tenants;
+use crate::service::unready::Unready;
 use crate::wire::forwarded::NameKey;
 use crate::wire::headers;
+use crate::wire::methods::Method;
 use crate::wire::position::{MAY_REFUSE, Place};
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
@@ -89,8 +90,9 @@ struct Shared {
     /// Whether this node's position was ahead of the leader's when the leader last confirmed a linearizable read.
     is_ahead: AtomicBool,
     serving: watch::Sender<bool>,
-    /// The reason for rejecting calls, or `None` if the node is ready.
-    unready: RwLock<Option<&'static str>>,
+    unready: Unready,
+    /// Whether this fanout's calls don't reach the leader.
+    lacks_route: AtomicBool,
     draining: AtomicBool,
     stall: Stall,
     calls: Calls,
@@ -138,7 +140,8 @@ impl Gateway {
                 answered: Answered::default(),
                 is_ahead: AtomicBool::new(false),
                 serving,
-                unready: RwLock::default(),
+                unready: Unready::default(),
+                lacks_route: AtomicBool::new(false),
                 draining: AtomicBool::new(false),
                 stall: Stall::default(),
                 calls,
@@ -231,9 +234,10 @@ impl Gateway {
 
     /// Starts rejecting calls with UNAVAILABLE and the given reason, or resumes serving if `reason` is `None`. Health
     /// checks report the same state. A node that isn't receiving current changes must not serve stale data, so its
-    /// clients have to use another node. Use [`Fanout::end_streams`] to end open streams.
+    /// clients have to use another node. Use [`Fanout::end_streams`] to end open streams. After twelve election timeouts,
+    /// a watch that requires a leader is rejected with "no leader" instead.
     pub fn set_unready(&self, reason: Option<&'static str>) {
-        *self.shared.unready.write() = reason;
+        self.shared.unready.set(reason);
         self.shared.serving.send_replace(reason.is_none() && !self.is_draining());
     }
 
@@ -249,7 +253,22 @@ impl Gateway {
 
     /// Returns the reason for rejecting calls, or `None` if the node is ready.
     pub(crate) fn unready(&self) -> Option<&'static str> {
-        *self.shared.unready.read()
+        self.shared.unready.reason()
+    }
+
+    /// Returns the error for a call that is rejected for `reason`.
+    pub(crate) fn unready_fault(&self, reason: &str, method: Method, headers: &HeaderMap) -> Fault {
+        self.shared.unready.fault(reason, method, headers, self.config().election_timeout())
+    }
+
+    /// Sets whether this fanout's calls don't reach the leader. Gateways then prefer any other replica.
+    #[doc(hidden)]
+    pub fn set_lacks_route(&self, lacks_route: bool) {
+        self.shared.lacks_route.store(lacks_route, Ordering::Relaxed);
+    }
+
+    pub(crate) fn lacks_route(&self) -> bool {
+        self.shared.lacks_route.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the serving status, which is true while the node is ready and not draining.

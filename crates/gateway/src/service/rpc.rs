@@ -25,16 +25,17 @@ use crate::service::stall::{Interrupted, for_stream};
 use crate::service::tenants::{Observation, Traced};
 use crate::service::watch::WatchCall;
 use crate::wire::call;
-use crate::wire::call::{CLIENT_VERSION, Decoded, HAS_LEADER, Input, decode, mark_as_grpc, refusal};
+use crate::wire::call::{CLIENT_VERSION, Decoded, Input, decode, mark_as_grpc, refusal};
 use crate::wire::headers;
 use crate::wire::marks::KNOWS_FORWARDER;
 use crate::wire::methods::{Kind, Method};
+use crate::wire::node_header::NODE;
 use crate::wire::origin::{JsonCertificate, Origin, Via};
-use crate::wire::position::{POSITION_MIN, Place};
+use crate::wire::position::{MAY_REFUSE, POSITION_MIN, Place};
 use crate::wire::request_id;
 use crate::wire::routing_header;
-use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, UNREADY};
+use crate::wire::status::Fault;
+use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, NO_ROUTE, UNREADY};
 
 impl Gateway {
     /// Serves a call that another node has routed to this one. In a multi-cell cluster, the call has a routing header.
@@ -74,14 +75,14 @@ impl Gateway {
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
             (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),
-            (Ok(()), Some(reason), _) => Err(Fault::Other(Code::Unavailable, reason.into())),
+            (Ok(()), Some(reason), _) => Err(self.unready_fault(reason, method, &head.headers)),
             (Ok(()), None, Some(limit)) if method.kind() == Kind::Unary => {
                 let answer = self.answer(method, head, input, &mut observation);
                 tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
             }
             (Ok(()), None, _) => self.answer(method, head, input, &mut observation).await,
         };
-        match answer {
+        let mut response = match answer {
             Ok(answer) => {
                 let answer = observation.answered(answer);
                 // A unary response is already complete, so don't cut it off. A stream runs until the client's deadline.
@@ -119,7 +120,11 @@ impl Gateway {
                 observation.end(Some(fault));
                 response
             }
+        };
+        if self.lacks_route() && [POSITION_MIN, NODE].iter().any(|name| headers::has(&head.headers, name)) {
+            response.headers_mut().insert(NO_ROUTE, HeaderValue::from_static("true"));
         }
+        response
     }
 
     /// Checks the call's metadata, then runs the method.
@@ -131,7 +136,11 @@ impl Gateway {
         observation: &mut Observation,
     ) -> Result<Answer, Fault> {
         let headers = &head.headers;
-        let requires_leader = headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true");
+        // Gateways of all releases take this refusal as a reason to try another replica first.
+        if self.lacks_route() && headers::has(headers, &MAY_REFUSE) {
+            return Err(Fault::behind());
+        }
+        let requires_leader = call::requires_leader(headers);
         if requires_leader && self.fanout().peek().leader.is_none() {
             Box::pin(self.await_leader()).await?;
         }

@@ -96,6 +96,11 @@ pub(crate) fn mark_as_grpc(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
+/// Whether the client would rather get an error than wait without a leader.
+pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
+    headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true")
+}
+
 /// Builds a trailers-only error response.
 pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
     let (code, text) = fault.status();

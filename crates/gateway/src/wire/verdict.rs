@@ -19,6 +19,8 @@ pub(crate) const FOR_AUDIT: &str = "audit";
 pub(crate) const BEHIND: &str = "behind";
 /// The value of [`UNREADY`] for [`Verdict::NoEffect`].
 pub(crate) const NO_EFFECT: &str = "no-effect";
+/// Response header, for other nodes: this fanout's calls don't reach the leader.
+pub(crate) const NO_ROUTE: HeaderName = HeaderName::from_static("tailwater-no-route");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {

@@ -145,3 +145,16 @@ proptest! {
         prop_assert_eq!(health.rank(), Rank::Usable);
     }
 }
+
+#[test]
+fn a_replica_without_a_route_is_a_last_resort_and_is_probed_until_it_has_one() {
+    let mut health = Health::new(1, Instant::now());
+    health.on_discovery(true);
+    health.begin_probe();
+    health.on_reached(true);
+    assert!(health.on_route(true) && !health.on_route(true));
+    health.on_answer();
+    assert_eq!((health.rank(), health.is_probe_due()), (Rank::LastResort, true));
+    assert!(!health.on_route(false));
+    assert_eq!((health.rank(), health.is_probe_due()), (Rank::Usable, false));
+}

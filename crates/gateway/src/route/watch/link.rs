@@ -88,7 +88,8 @@ impl From<RequestUnion> for Request {
 impl Link {
     /// Opens a stream to a replica that covers `range`.
     pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, range: KeyRange) -> Result<Self, Fault> {
-        forwarder.open_stream(&[range], |replica| Self::open_at(forwarder, replica, Purpose::Streams, headers)).await
+        let open_at = |replica| Self::open_at(forwarder, replica, Purpose::Streams, headers);
+        forwarder.open_stream(&[range], open_at).await.map_err(|fault| forwarder.watch_fault(fault, headers))
     }
 
     pub(super) async fn open_at(

@@ -14,7 +14,7 @@ use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::body::{framed, streaming};
 use crate::service::cell::only_for_nodes;
-use crate::wire::call::{HAS_LEADER, decode, refusal};
+use crate::wire::call::{decode, refusal, requires_leader};
 use crate::wire::call_notes::{ADDED_BYTES_MAX, CallEnd, CallNote, Noted};
 use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::{Kind, Method};
@@ -66,7 +66,7 @@ impl NotedCall<'_> {
         if self.request.len() > gateway.config().message_bytes_max() {
             return Err(Fault::RequestTooLarge);
         }
-        if head.headers.get(HAS_LEADER).is_some_and(|value| value == "true") {
+        if requires_leader(&head.headers) {
             gateway.await_leader().await?;
         }
         if let Some(place) = Place::asked(&head.headers) {
