@@ -62,4 +62,6 @@ pub use tail::{Followed, LoginLink, Maintainer, SettingsClient, Sources, Upstrea
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]
 pub use workers::LinkWorkers;
+#[doc(hidden)]
+pub use write::Reach;
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

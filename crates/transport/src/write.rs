@@ -10,11 +10,13 @@ pub(crate) mod fuzzing;
 mod leader_stream;
 mod leader_watch;
 mod permit;
+mod reach;
 mod requests;
 mod router;
 mod service;
 #[cfg(test)]
 mod tests;
 
+pub use self::reach::Reach;
 pub use self::router::{Router, RouterConfig};
 pub use self::service::{WriteService, WriteServiceConfig};

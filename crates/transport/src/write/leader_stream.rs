@@ -8,22 +8,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use futures_util::Stream;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{Stream, StreamExt as _};
 use metrics::counter;
 use parking_lot::Mutex;
 use tailwater_api::origin::accepted;
 use tailwater_api::peer::Hello;
 use tailwater_api::write::write_plane_client::WritePlaneClient;
-use tailwater_api::write::{WriteRequest, WriteRequests, WriteResponse, write_request, write_response};
+use tailwater_api::write::{WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response};
 use tailwater_model::MemberId;
 use tailwater_model::fair::{FairQueue, Flow};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use super::permit::Permit;
+use super::reach::ReachLog;
 use crate::backoff::Backoff;
 use crate::endpoint::{ConnectError, connect_for_session};
 use crate::hello::RefusalReason;
@@ -53,6 +55,7 @@ pub(super) struct StreamConfig {
     pub(super) greeter: Greeter,
     pub(super) link: LinkConfig,
     pub(super) batch_bytes_max: usize,
+    pub(super) reach: Arc<ReachLog>,
 }
 
 /// The stream to one leader. Closed on drop.
@@ -221,6 +224,7 @@ impl Shared {
     }
 
     fn answered(&self, responses: Vec<WriteResponse>) {
+        self.config.reach.on_answer(self.leader);
         let mut state = self.state.lock();
         for WriteResponse { request_id, response } in responses {
             let Some(sent) = state.sent.remove(&request_id) else { continue };
@@ -327,6 +331,7 @@ async fn run(shared: Arc<Shared>) {
             report(&shared, &broken, was_up);
             if was_up { backoff.reset() } else { attempt = attempt.wrapping_add(1) }
         }
+        shared.config.reach.on_failure(shared.leader);
         if shared.end_session() {
             counter!(ROUTED_BREAKS).increment(1);
         }
@@ -361,17 +366,43 @@ async fn session(shared: &Arc<Shared>, way: Way, is_up: &mut bool) -> Result<Nev
         Way::Open(channel) => (channel, None),
     };
     let outgoing = shared.begin(config.greeter.hello(shared.leader));
-    let mut client = WritePlaneClient::new(channel)
-        .max_encoding_message_size(usize::MAX)
-        // A response can be as large as the requested data.
-        .max_decoding_message_size(usize::MAX);
-    let hello_timeout = config.link.keepalive_interval + config.link.keepalive_timeout;
-    let answer = tokio::time::timeout(hello_timeout, client.exchange(outgoing)).await;
-    let mut answers = accepted(answer.map_err(|_| Broken::Silent)??)?;
+    let mut answers = exchange(channel, outgoing, &config.link).await?;
     *is_up = true;
     shared.open();
     loop {
         let batch = answers.message().await?.ok_or(Broken::Ended)?;
         shared.answered(batch.responses);
     }
+}
+
+/// Opens a stream, and waits until the other node has accepted it.
+async fn exchange(
+    channel: Channel,
+    outgoing: impl Stream<Item = WriteRequests> + Send + 'static,
+    link: &LinkConfig,
+) -> Result<Streaming<WriteResponses>, Broken> {
+    let mut client = WritePlaneClient::new(channel)
+        .max_encoding_message_size(usize::MAX)
+        // A response can be as large as the requested data.
+        .max_decoding_message_size(usize::MAX);
+    let hello_timeout = link.keepalive_interval + link.keepalive_timeout;
+    let answer = tokio::time::timeout(hello_timeout, client.exchange(outgoing)).await;
+    Ok(accepted(answer.map_err(|_| Broken::Silent)??)?)
+}
+
+/// Returns whether `node` accepts a new stream at any of its URLs. No request is sent.
+pub(super) async fn probe(node: MemberId, StreamConfig { greeter, link, .. }: &StreamConfig) -> bool {
+    let open = async |url: String| {
+        let (channel, _cut) = connect_for_session(&url, link, LinkTasks::default()).await?;
+        let hello = WriteRequests { hello: Some(greeter.hello(node)), requests: Vec::new() };
+        exchange(channel, stream::iter([hello]).chain(stream::pending()), link).await.map(drop)
+    };
+    let mut attempts: FuturesUnordered<_> = greeter.directory().peer_urls(node).into_iter().map(open).collect();
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(()) => return true,
+            Err(broken) => tracing::debug!(node = format!("{:x}", node.0), %broken, "a probe of the route has failed"),
+        }
+    }
+    false
 }

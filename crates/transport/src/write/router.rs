@@ -20,9 +20,10 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::barriers::{Barriers, answer_all};
-use super::leader_stream::{LeaderStream, StreamConfig};
+use super::leader_stream::{self, LeaderStream, StreamConfig};
 use super::leader_watch::LeaderWatch;
 use super::permit::Permits;
+use super::reach::{Reach, ReachLog};
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::{Greeter, LinkConfig};
 
@@ -80,6 +81,7 @@ struct Inner {
     leader: LeaderWatch,
     permits: Permits,
     streams: Mutex<HashMap<MemberId, Arc<LeaderStream>>>,
+    reach: Arc<ReachLog>,
     barriers: Barriers,
     /// Round-robin counter that picks a member when no leader is known. Only used without a replica.
     turn: AtomicUsize,
@@ -111,6 +113,7 @@ impl Router {
             greeter,
             config,
             streams: Mutex::default(),
+            reach: Arc::default(),
             barriers: Barriers::default(),
             turn: AtomicUsize::new(0),
             ids: RequestIds::new(rand::random()),
@@ -148,6 +151,20 @@ impl Router {
     #[doc(hidden)]
     pub fn redirect(&self, to: MemberId) {
         self.inner.leader.redirect(to);
+    }
+
+    /// Returns what the streams have found out since the last call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_reach(&self) -> Reach {
+        let streams = self.inner.streams.lock();
+        self.inner.reach.take(streams.iter().filter(|(_, stream)| !stream.is_idle()).map(|(node, _)| *node).collect())
+    }
+
+    /// Returns whether `node` accepts a new stream. This sends it no request, and leaves the open streams alone.
+    #[doc(hidden)]
+    pub async fn probe(&self, node: MemberId) -> bool {
+        leader_stream::probe(node, &self.inner.stream_config()).await
     }
 
     #[cfg(test)]
@@ -298,15 +315,17 @@ impl Inner {
         if streams.len() > 1 {
             streams.retain(|member, stream| *member == leader || !stream.is_idle());
         }
-        let start = || {
-            let config = StreamConfig {
-                greeter: self.greeter.clone(),
-                link: self.config.link.clone(),
-                batch_bytes_max: self.config.batch_bytes_max,
-            };
-            Arc::new(LeaderStream::start(leader, config, &self.handle))
-        };
+        let start = || Arc::new(LeaderStream::start(leader, self.stream_config(), &self.handle));
         streams.entry(leader).or_insert_with(start).clone()
+    }
+
+    fn stream_config(&self) -> StreamConfig {
+        StreamConfig {
+            greeter: self.greeter.clone(),
+            link: self.config.link.clone(),
+            batch_bytes_max: self.config.batch_bytes_max,
+            reach: self.reach.clone(),
+        }
     }
 }
 
