@@ -58,7 +58,7 @@ pub use tail::{
     fetch_hash, fetch_hash_kv, fetch_report, fetch_snapshot,
 };
 #[doc(hidden)]
-pub use tail::{Followed, LoginLink, Maintainer, SettingsClient, Sources, UpstreamPolicy, ask_maintenance};
+pub use tail::{Followed, LoginLink, Maintainer, Neighbors, SettingsClient, Sources, UpstreamPolicy, ask_maintenance};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]
 pub use workers::LinkWorkers;

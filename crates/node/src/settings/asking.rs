@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tailwater_api::tail::CellSettings;
-use tailwater_transport::{LinkConfig, SettingsClient};
+use tailwater_transport::{LinkConfig, Neighbors, SettingsClient};
 
 use super::heard::Heard;
 use crate::peers::upstream::LocalUrls;

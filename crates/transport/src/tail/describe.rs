@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use super::codec::PROTOCOL_VERSION;
 use super::description::ClusterReport;
 use super::level::announcing_level;
+use super::neighbors::{NeighborOffers, Neighbors};
 use super::uplink;
 use crate::endpoint::{CONNECTION_AGE_MAX, Received, connect_counting};
 use crate::{ConnectError, LinkConfig};
@@ -49,9 +50,7 @@ pub async fn fetch_report(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<ClusterReport, DescribeFailed> {
-    DescribeClient { link: link.clone(), last: Arc::default(), settings_only: false }
-        .report(url, cluster_id, timeout)
-        .await
+    DescribeClient { link: link.clone(), last: Arc::default(), neighbors: None }.report(url, cluster_id, timeout).await
 }
 
 /// If a request failed because the node at `url` rejected our certificate, returns an error that explains this.
@@ -79,7 +78,8 @@ pub struct DescribeClient {
     link: LinkConfig,
     /// For each URL, either the last connection that worked and when it was opened, or the time of the last failure.
     last: Arc<Mutex<HashMap<String, (Last, Instant)>>>,
-    settings_only: bool,
+    /// Set if the client asks for the members' settings in place of the description.
+    neighbors: Option<Arc<NeighborOffers>>,
 }
 
 type Fetched = Result<wire::DescribeResponse, DescribeFailed>;
@@ -96,11 +96,11 @@ impl DescribeClient {
     pub fn new(link: &LinkConfig) -> Self {
         // Each request has a timeout, so pings would only add work.
         let link = LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() };
-        Self { link, last: Arc::default(), settings_only: false }
+        Self { link, last: Arc::default(), neighbors: None }
     }
 
-    pub(super) fn for_settings(link: &LinkConfig) -> Self {
-        Self { settings_only: true, ..Self::new(link) }
+    pub(super) fn for_settings(link: &LinkConfig, neighbors: Neighbors) -> Self {
+        Self { neighbors: Some(Arc::new(NeighborOffers::new(neighbors))), ..Self::new(link) }
     }
 
     /// Like [`fetch_report`]. After a failure, the next request opens a new connection and returns within `timeout`, so
@@ -182,11 +182,15 @@ impl DescribeClient {
         (channel, received): (Channel, Received),
         opened: Instant,
     ) -> Fetched {
+        let asked = Instant::now().into_std();
+        let neighbors = self.neighbors.as_ref().map(|offers| offers.offer(url, opened.into_std(), asked));
+        let has_offered = neighbors.as_ref().is_some_and(|neighbors| !neighbors.is_empty());
         let request = announcing_level(wire::DescribeRequest {
             protocol_version: PROTOCOL_VERSION,
             cluster_id,
-            settings_only: self.settings_only,
+            settings_only: self.neighbors.is_some(),
             count_readers: false,
+            neighbors: neighbors.unwrap_or_default(),
         });
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
@@ -195,6 +199,10 @@ impl DescribeClient {
             _ => DescribeFailed::Failed(status),
         })?;
         self.last.lock().insert(url.to_owned(), (Last::Answered((channel, received)), opened));
-        Ok(answer.into_inner())
+        let answer = answer.into_inner();
+        if let Some(offers) = &self.neighbors {
+            offers.on_answer(has_offered.then_some(url), &answer.neighbors, asked);
+        }
+        Ok(answer)
     }
 }

@@ -239,6 +239,8 @@ impl ClusterReport {
             settings: None,
             reader_count: 0,
             store: None,
+            lacks_route: false,
+            neighbors: Vec::new(),
         }
     }
 

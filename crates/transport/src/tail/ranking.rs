@@ -8,6 +8,9 @@
 //! * A reader whose source works *looks* now and then at the sources that would rank higher, and moves if one does.
 //! * If the sources are declared equal, a look also compares the number of readers with that of two other sources.
 //!
+//! A fanout's calls take the route of its tail. So a source through which they wouldn't reach the leader ranks last,
+//! and a look never moves there.
+//!
 //! `docs/internals/design/0034-sources.md` gives the reasons.
 
 use std::ops::Range;
@@ -23,7 +26,7 @@ const LOOK_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_secs
 const COMPARE_PAUSE: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(120);
 /// The delay of the first look after an election. All readers learn of it at the same moment.
 const ELECTION_DELAY: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
-/// The pause between looks while a fallback is in use.
+/// The pause between looks while a fallback is in use, or the route is broken.
 const FALLBACK_PAUSE: Duration = Duration::from_secs(2);
 /// How many equal sources a look asks, in addition to the current one.
 const COMPARED_MAX: usize = 2;
@@ -38,6 +41,8 @@ const AVOID_MAX: Duration = Duration::from_secs(3600);
 const PROBATION: Duration = Duration::from_secs(600);
 /// A source counts as busy for this long after it has refused a transfer.
 const BUSY_FOR: Duration = Duration::from_secs(10);
+/// A relay that has said that it lacks a route isn't asked again for this long.
+const NO_ROUTE_FOR: Duration = Duration::from_secs(10);
 
 /// How a reader ranks the sources that it was given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +77,17 @@ pub(super) struct Facts {
     pub(super) is_member: bool,
     pub(super) leads: bool,
     pub(super) readers: usize,
+    /// Whether it is a relay whose calls may not reach the leader.
+    pub(super) lacks_route: bool,
+}
+
+/// What the reader has found out about the route of its own calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Routes {
+    /// The URL of the source through which calls don't reach the leader.
+    pub(super) broken: Option<String>,
+    /// Whether the reader can't reach the leader itself, as it must while it follows a member.
+    pub(super) misses_leader: bool,
 }
 
 /// The result of asking a source.
@@ -90,6 +106,8 @@ impl Rating {
 pub(super) enum Departure {
     /// The source ended a stream that had worked, as it does when it stops.
     Ended,
+    /// The connection broke while the stream worked, as it does in a crash.
+    Crashed,
     /// The source fell behind, sent invalid data, or never began to serve.
     Failed,
     Silent,
@@ -113,6 +131,7 @@ enum Kind {
 /// Lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    lacks_route: bool,
     is_fallback: bool,
     kind: Kind,
     /// Among sources that had trouble, the one that was left longest ago comes first.
@@ -128,6 +147,8 @@ struct Source {
     /// A source that was never asked is presumed to be fresh.
     condition: Condition,
     facts: Facts,
+    /// When the source last said that it lacks a route, unless it has taken that back.
+    lacked_route_at: Option<Instant>,
     left: Option<(Departure, Instant)>,
     /// When the source last failed, and for how long it is avoided after that.
     failed: Option<(Instant, Duration)>,
@@ -136,7 +157,7 @@ struct Source {
 impl Source {
     fn new(url: String, is_member: bool) -> Self {
         let facts = Facts { is_member, ..Facts::default() };
-        Self { url, condition: Condition::Fresh, facts, left: None, failed: None }
+        Self { url, condition: Condition::Fresh, facts, lacked_route_at: None, left: None, failed: None }
     }
 
     fn has_left(&self, departure: Departure, within: Duration, now: Instant) -> bool {
@@ -154,6 +175,7 @@ pub(super) struct Ranking {
     /// The sources to use while none of the configured ones answers.
     fallbacks: Vec<usize>,
     current: Option<usize>,
+    routes: Routes,
     has_connected: bool,
     /// When the reader moved to the current source, if the one before was working.
     moved_at: Option<Instant>,
@@ -171,6 +193,7 @@ impl Ranking {
             sources: urls.into_iter().map(|url| Source::new(url, false)).collect(),
             fallbacks: Vec::new(),
             current: None,
+            routes: Routes::default(),
             has_connected: false,
             moved_at: None,
             lighter: None,
@@ -203,10 +226,29 @@ impl Ranking {
             (self.configured..self.sources.len()).filter(|at| urls.contains(&self.sources[*at].url)).collect();
     }
 
-    pub(super) fn on_rating(&mut self, at: usize, rating: Rating) {
+    /// Whether calls don't reach the leader through the current source.
+    pub(super) fn has_broken_route(&self) -> bool {
+        self.current.is_some_and(|current| self.routes.broken.as_deref() == Some(self.url(current)))
+    }
+
+    pub(super) fn on_rating(&mut self, at: usize, rating: Rating, now: Instant) {
         let source = &mut self.sources[at];
         source.condition = rating.condition;
         source.facts = rating.facts.unwrap_or(source.facts);
+        source.lacked_route_at = rating.facts.is_some_and(|facts| facts.lacks_route).then_some(now);
+    }
+
+    /// A broken route makes a look due at once.
+    pub(super) fn on_routes(&mut self, routes: Routes, now: Instant) {
+        if std::mem::replace(&mut self.routes, routes) != self.routes && self.has_broken_route() {
+            self.look_at = now;
+        }
+    }
+
+    /// Records that the reader leaves its source for a better route. A member isn't to blame for that.
+    pub(super) fn on_left_for_route(&mut self, now: Instant) {
+        let is_member = self.current.is_some_and(|current| self.sources[current].facts.is_member);
+        self.on_left(if is_member { Departure::Ended } else { Departure::Failed }, now);
     }
 
     /// Records the leader that the tail names. This overrides what the sources have said, which may be outdated.
@@ -233,15 +275,19 @@ impl Ranking {
     pub(super) fn on_left(&mut self, departure: Departure, now: Instant) {
         let Some(at) = self.current.take() else { return };
         let source = &mut self.sources[at];
+        let had_crashed = source.left.is_some_and(|(left, _)| left == Departure::Crashed);
         source.left = Some((departure, now));
+        let is_on_probation = self.moved_at.is_some_and(|moved_at| now - moved_at < PROBATION);
+        let before = source.failed.filter(|_| is_on_probation).map_or(Duration::ZERO, |(_, time)| time);
+        let mut avoid = |before: Duration| source.failed = Some((now, (2 * before).clamp(AVOID_MIN, AVOID_MAX)));
         match departure {
             Departure::Refused => {}
-            Departure::Ended => source.condition = Condition::Unreachable,
-            Departure::Failed | Departure::Silent => {
-                let is_on_probation = self.moved_at.is_some_and(|moved_at| now - moved_at < PROBATION);
-                let before = source.failed.filter(|_| is_on_probation).map_or(Duration::ZERO, |(_, time)| time);
-                source.failed = Some((now, (2 * before).clamp(AVOID_MIN, AVOID_MAX)));
+            // Each crash of a relay fails the writes that it carries. The first crash counts as its first failure.
+            Departure::Crashed if had_crashed && is_on_probation && !source.facts.is_member => {
+                avoid(before.max(AVOID_MIN));
             }
+            Departure::Ended | Departure::Crashed => source.condition = Condition::Unreachable,
+            Departure::Failed | Departure::Silent => avoid(before),
         }
     }
 
@@ -270,7 +316,7 @@ impl Ranking {
     pub(super) fn has_found(&self, answered: &[usize], next: Option<usize>, now: Instant) -> bool {
         self.best_fresh(answered, now).map(|best| self.rank(best, now)).is_some_and(|best| match next {
             Some(next) => best <= self.promise(next, now),
-            None => best.kind <= Kind::Ordinary,
+            None => !best.lacks_route && best.kind <= Kind::Ordinary,
         })
     }
 
@@ -291,7 +337,7 @@ impl Ranking {
         // An avoided source counts, because it will be tried again.
         let rank = |at| self.rank(at, now + AVOID_MAX);
         let own = rank(current);
-        let best = self.others(current).map(rank).min()?;
+        let best = self.others(current).map(rank).filter(|rank| !rank.lacks_route).min()?;
         if best < own {
             Some(self.look_at)
         } else {
@@ -304,6 +350,7 @@ impl Ranking {
         let Some(current) = self.current else { return Vec::new() };
         let own = self.rank(current, now);
         let mut others: Vec<(usize, Rank)> = self.others(current).map(|at| (at, self.rank(at, now))).collect();
+        others.retain(|(_, rank)| !rank.lacks_route);
         others.shuffle(random);
         others.sort_by_key(|(at, _)| Some(*at) != self.lighter);
         let better = others.iter().filter(|(_, rank)| *rank < own);
@@ -325,7 +372,7 @@ impl Ranking {
             self.lighter = None;
             self.compare_at = now + random.random_range(COMPARE_PAUSE);
         }
-        let best = self.best_fresh(answered, now)?;
+        let best = self.best_fresh(answered, now).filter(|best| !self.lacks_route(*best, now))?;
         let [own, other] = [current, best].map(|at| self.rank(at, now));
         if other != own {
             return (other < own).then_some(best);
@@ -341,13 +388,26 @@ impl Ranking {
     }
 
     fn look_pause(&self, random: &mut impl Rng) -> Duration {
-        let uses_fallback = self.current.is_some_and(|current| self.is_fallback(current));
-        if uses_fallback { FALLBACK_PAUSE } else { random.random_range(LOOK_PAUSE) }
+        if self.needs_fallbacks() { FALLBACK_PAUSE } else { random.random_range(LOOK_PAUSE) }
+    }
+
+    fn needs_fallbacks(&self) -> bool {
+        self.has_broken_route() || self.current.is_some_and(|current| self.is_fallback(current))
+    }
+
+    /// Whether calls wouldn't reach the leader while the reader follows this source.
+    fn lacks_route(&self, at: usize, now: Instant) -> bool {
+        let source = &self.sources[at];
+        if self.current == Some(at) {
+            return self.has_broken_route();
+        }
+        (source.facts.is_member && self.routes.misses_leader)
+            || source.lacked_route_at.is_some_and(|said_at| now - said_at < NO_ROUTE_FOR)
     }
 
     /// Returns the sources that could replace `current`.
     fn others(&self, current: usize) -> impl Iterator<Item = usize> {
-        let fallbacks = self.fallbacks.iter().copied().filter(move |_| self.is_fallback(current));
+        let fallbacks = self.fallbacks.iter().copied().filter(|_| self.needs_fallbacks());
         (0..self.configured).chain(fallbacks).filter(move |at| *at != current)
     }
 
@@ -379,7 +439,8 @@ impl Ranking {
         };
         let is_fallback = self.is_fallback(at);
         let left_at = source.left.map(|(_, left_at)| left_at).filter(|_| matches!(kind, Kind::Busy | Kind::Avoided));
-        Rank { is_fallback, kind, left_at, place: if is_equal || is_fallback { 0 } else { at } }
+        let place = if is_equal || is_fallback { 0 } else { at };
+        Rank { lacks_route: self.lacks_route(at, now), is_fallback, kind, left_at, place }
     }
 
     /// Returns the rank that a source is expected to have, so that a search doesn't begin with one that is down.

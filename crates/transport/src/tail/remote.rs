@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tailwater_consensus::plane::route_health::RouteVerdict;
 use tailwater_model::{
     Cursor, DeleteSummary, Fact, ForwardingSecret, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint,
     KeyRange, LiveChunk, MemberId, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError,
@@ -15,7 +16,8 @@ use tailwater_model::{
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::metrics;
-use super::ranking::UpstreamPolicy;
+use super::neighbors::Neighbors;
+use super::ranking::{Routes, UpstreamPolicy};
 use super::released::NodeDescription;
 use super::server::CoreWord;
 use super::uplink::{Sources, Uplink, Wishes};
@@ -135,6 +137,8 @@ struct Shared {
     config: RemoteSourceConfig,
     forwarding_secret: ForwardingSecret,
     takes_any_order: bool,
+    neighbors: Neighbors,
+    route: Mutex<RouteVerdict>,
     /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
     /// The sources to use for the first transfer. Cleared once that transfer has completed or failed.
@@ -153,6 +157,8 @@ struct Contact {
     /// The cell status from the latest heartbeat.
     word: Option<CoreWord>,
     quota_bytes: Option<u64>,
+    /// The source, if it has said that its route to the leader is broken.
+    broken_relay: Option<MemberId>,
     /// When bytes last arrived. `None` while the reader is applying frames rather than waiting for data.
     heard: Option<Instant>,
 }
@@ -188,6 +194,8 @@ impl RemoteSource {
             config,
             forwarding_secret: ForwardingSecret::default(),
             takes_any_order: false,
+            neighbors: Neighbors::default(),
+            route: Mutex::default(),
             uplink,
             donors: Mutex::default(),
             runtime: OwnRuntime(Some(runtime)),
@@ -222,6 +230,14 @@ impl RemoteSource {
     #[must_use]
     pub fn in_any_order(mut self) -> Self {
         self.shared.takes_any_order = true;
+        self
+    }
+
+    /// Adds the neighbors that heartbeats name to `neighbors`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_neighbors(mut self, neighbors: Neighbors) -> Self {
+        self.shared.neighbors = neighbors;
         self
     }
 
@@ -277,6 +293,29 @@ impl RemoteSource {
     #[doc(hidden)]
     pub fn set_fallbacks(&self, urls: Vec<String>) {
         self.shared.uplink.set_fallbacks(urls);
+    }
+
+    /// Whether the latest heartbeat came from `relay`, and said that its calls don't reach the leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_broken_relay(&self, relay: MemberId) -> bool {
+        self.shared.contact.lock().broken_relay == Some(relay)
+    }
+
+    /// Records how this node's calls fare while it follows `source`. If they don't reach the leader, the reader looks
+    /// for a source through which they do.
+    #[doc(hidden)]
+    pub fn set_route(&self, source: &Followed, verdict: RouteVerdict) {
+        *self.shared.route.lock() = verdict;
+        let broken = verdict.is_broken.then(|| source.url.clone());
+        self.shared.uplink.set_routes(Routes { broken, misses_leader: verdict.misses_leader });
+    }
+
+    /// Returns what [`RemoteSource::set_route`] has last recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn route(&self) -> RouteVerdict {
+        *self.shared.route.lock()
     }
 
     /// Whether the current source is one of the fallbacks.

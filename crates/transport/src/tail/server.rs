@@ -12,6 +12,7 @@ use tailwater_api::errors::NO_DESCRIPTION;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_server::{Tail, TailServer};
+use tailwater_consensus::plane::route_health::RouteVerdict;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
 use tailwater_model::{Background, FreshnessReport, KeyRange, MemberId, Position, Revision, Scope, Source};
@@ -27,6 +28,7 @@ use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::level::CallerLevel;
 use super::metrics;
+use super::neighbors::Neighbors;
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
@@ -151,6 +153,8 @@ struct Inner {
     description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
     settings: OnceLock<Box<dyn Fn() -> wire::CellSettings + Send + Sync>>,
     store: OnceLock<Box<dyn Fn() -> wire::StoreLoad + Send + Sync>>,
+    route: OnceLock<Box<dyn Fn() -> RouteVerdict + Send + Sync>>,
+    neighbors: OnceLock<Neighbors>,
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
     login_checker: OnceLock<LoginChecker>,
@@ -198,6 +202,8 @@ impl TailService {
             description: OnceLock::new(),
             settings: OnceLock::new(),
             store: OnceLock::new(),
+            route: OnceLock::new(),
+            neighbors: OnceLock::new(),
             hashes: OnceLock::new(),
             snapshots: OnceLock::new(),
             login_checker: OnceLock::new(),
@@ -256,6 +262,24 @@ impl TailService {
     #[doc(hidden)]
     pub fn report_settings_with(&self, report: impl Fn() -> wire::CellSettings + Send + Sync + 'static) {
         assert!(self.inner.settings.set(Box::new(report)).is_ok(), "the settings reporter is already set");
+    }
+
+    /// Sets the function that reports whether a relay's calls reach the leader.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn report_route_with(&self, report: impl Fn() -> RouteVerdict + Send + Sync + 'static) {
+        assert!(self.inner.route.set(Box::new(report)).is_ok(), "the route reporter is already set");
+    }
+
+    /// Makes the service exchange `neighbors` with the nodes that ask for settings, and tell its readers of new ones.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn share_neighbors(&self, neighbors: Neighbors) {
+        assert!(self.inner.neighbors.set(neighbors).is_ok(), "the neighbors are already set");
     }
 
     /// Sets the function that reports the load on a member's store.
@@ -541,7 +565,13 @@ impl Tail for TailService {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         if let Some(report) = self.inner.settings.get().filter(|_| request.settings_only) {
-            return Ok(Response::new(wire::DescribeResponse { settings: Some(report()), ..Default::default() }));
+            let neighbors = self.inner.neighbors.get().map(|known| known.exchange(&request.neighbors, Instant::now()));
+            let neighbors = neighbors.unwrap_or_default();
+            return Ok(Response::new(wire::DescribeResponse {
+                settings: Some(report()),
+                neighbors,
+                ..Default::default()
+            }));
         }
         let teller = self.inner.description.get();
         let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
@@ -560,7 +590,8 @@ impl Tail for TailService {
         }
         let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
         let store = self.inner.store.get().map(|report| report());
-        Ok(Response::new(wire::DescribeResponse { reader_count, store, ..description.to_wire() }))
+        let lacks_route = self.inner.route.get().is_some_and(|route| route().is_failing);
+        Ok(Response::new(wire::DescribeResponse { reader_count, store, lacks_route, ..description.to_wire() }))
     }
 
     async fn maintain(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tailwater_api::tail as wire;
 
 use super::describe::{DescribeClient, DescribeFailed};
+use super::neighbors::Neighbors;
 use crate::LinkConfig;
 
 /// A client that reuses its connections.
@@ -13,10 +14,10 @@ use crate::LinkConfig;
 pub struct SettingsClient(DescribeClient);
 
 impl SettingsClient {
-    /// Creates a client with no open connections.
+    /// Creates a client with no open connections. Its questions also exchange `neighbors` with the other nodes.
     #[must_use]
-    pub fn new(link: &LinkConfig) -> Self {
-        Self(DescribeClient::for_settings(link))
+    pub fn new(link: &LinkConfig, neighbors: Neighbors) -> Self {
+        Self(DescribeClient::for_settings(link, neighbors))
     }
 
     /// Asks the node at a peer URL. `timeout` limits how long the node may be silent.

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use super::codec::ANSWER_BYTES_MAX;
 use super::description::ClusterReport;
 use super::metrics;
-use super::ranking::{Departure, Ranking, Rating, UpstreamPolicy};
+use super::ranking::{Departure, Ranking, Rating, Routes, UpstreamPolicy};
 use crate::endpoint::Received;
 use keeper::Keeper;
 pub(super) use rating::{FRESH_AGE_MAX, Wishes};
@@ -41,7 +41,7 @@ impl Sources {
         let rate = |url| self.reports.get(url).map_or(Rating::UNREACHABLE, |it| wishes.rate(it, it.readers.len()));
         let mut ranking = Ranking::new(self.urls.clone(), self.policy, Instant::now());
         for (at, url) in self.urls.iter().enumerate().filter(|_| !self.reports.is_empty()) {
-            ranking.on_rating(at, rate(url));
+            ranking.on_rating(at, rate(url), Instant::now());
         }
         ranking
     }
@@ -125,6 +125,7 @@ pub(super) struct Uplink {
     connected: watch::Sender<Option<Connected>>,
     configured: Vec<String>,
     fallbacks: watch::Sender<Vec<String>>,
+    routes: watch::Sender<Routes>,
     task: AbortHandle,
 }
 
@@ -133,20 +134,26 @@ impl Uplink {
         let configured = sources.urls.clone();
         let connected = watch::Sender::new(None);
         let fallbacks = watch::Sender::new(Vec::new());
+        let routes = watch::Sender::default();
         let keeper = Keeper {
             ranking: sources.ranking(&wishes),
             wishes,
             connected: connected.clone(),
             fallbacks: fallbacks.subscribe(),
+            routes: routes.subscribe(),
             warned: None,
         };
         let task = runtime.spawn(keeper.run()).abort_handle();
-        Self { connected, configured, fallbacks, task }
+        Self { connected, configured, fallbacks, routes, task }
     }
 
-    /// Whether there is a source to switch to: several are configured, or a fallback is in use.
+    /// Whether there is a source to switch to: several are configured, or a fallback is in use or needed.
     pub(super) fn has_others(&self) -> bool {
-        self.configured.len() > 1 || self.uses_fallback()
+        self.configured.len() > 1 || self.uses_fallback() || self.routes.borrow().broken.is_some()
+    }
+
+    pub(super) fn set_routes(&self, routes: Routes) {
+        self.routes.send_if_modified(|known| std::mem::replace(known, routes) != *known);
     }
 
     pub(super) fn uses_fallback(&self) -> bool {
@@ -185,7 +192,8 @@ impl Uplink {
 
     /// Switches to another source, unless this connection is no longer the current one.
     pub(super) fn leave(&self, left: &Connected, departure: Departure, reason: &str) {
-        let departure = if departure == Departure::Ended && !left.is_served() { Departure::Failed } else { departure };
+        let has_ended = matches!(departure, Departure::Ended | Departure::Crashed);
+        let departure = if has_ended && !left.is_served() { Departure::Failed } else { departure };
         if self.connected.send_if_modified(|connected| connected.take_if(|current| current.is(left)).is_some()) {
             left.progress.send_modify(|progress| progress.departure = Some(departure));
             ::metrics::counter!(metrics::SOURCES_LEFT).increment(1);

@@ -4,6 +4,7 @@ use rand::rngs::StdRng;
 use super::*;
 
 mod fleet;
+mod routes;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -13,9 +14,10 @@ struct Node {
     condition: Condition,
     is_member: bool,
     readers: usize,
+    lacks_route: bool,
 }
 
-const MEMBER: Node = Node { condition: Condition::Fresh, is_member: true, readers: 0 };
+const MEMBER: Node = Node { condition: Condition::Fresh, is_member: true, readers: 0, lacks_route: false };
 const RELAY: Node = Node { is_member: false, ..MEMBER };
 
 #[derive(Clone)]
@@ -31,8 +33,8 @@ impl World {
     }
 
     fn rating(&self, at: usize) -> Rating {
-        let Node { condition, is_member, readers } = self.nodes[at];
-        let facts = Facts { id: MemberId(at as u64 + 1), is_member, leads: at == self.leader, readers };
+        let Node { condition, is_member, readers, lacks_route } = self.nodes[at];
+        let facts = Facts { id: MemberId(at as u64 + 1), is_member, leads: at == self.leader, readers, lacks_route };
         Rating { condition, facts: (condition != Condition::Unreachable).then_some(facts) }
     }
 }
@@ -51,7 +53,7 @@ impl Reader {
         let mut ranking = Ranking::new(urls[..configured].to_vec(), policy, world.now);
         ranking.set_fallbacks(&urls[configured..]);
         for at in 0..configured {
-            ranking.on_rating(at, world.rating(at));
+            ranking.on_rating(at, world.rating(at), world.now);
         }
         let mut reader = Self { ranking, random: StdRng::seed_from_u64(seed), asked: Vec::new() };
         reader.search(world);
@@ -68,7 +70,7 @@ impl Reader {
 
     fn ask(&mut self, world: &World, at: usize, answered: &mut Vec<usize>) {
         self.asked.push(at);
-        self.ranking.on_rating(at, world.rating(at));
+        self.ranking.on_rating(at, world.rating(at), world.now);
         answered.extend(world.rating(at).facts.map(|_| at));
     }
 
@@ -108,7 +110,11 @@ impl Reader {
             self.ask(world, at, &mut answered);
         }
         let better = self.ranking.end_look(&answered, world.now, &mut self.random)?;
-        self.ranking.on_connected(better, true, world.now, &mut self.random);
+        let is_move = !self.ranking.has_broken_route();
+        if !is_move {
+            self.ranking.on_left_for_route(world.now);
+        }
+        self.ranking.on_connected(better, is_move, world.now, &mut self.random);
         Some(better)
     }
 

@@ -1,5 +1,6 @@
 //! The frame stream from a remote source. Every wait can be cancelled, and the next call resumes it.
 
+use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -266,7 +267,11 @@ impl Open {
         let message = match tokio::time::timeout_at(silent_at, self.stream.message()).await {
             Ok(Ok(Some(message))) => message,
             Ok(Ok(None)) => return Told::Leave(Departure::Ended, "the stream has ended".into()),
-            Ok(Err(status)) => return Told::Leave(Departure::Ended, status.message().to_owned()),
+            Ok(Err(status)) => {
+                // A status has an underlying error only if the connection broke.
+                let departure = if status.source().is_some() { Departure::Crashed } else { Departure::Ended };
+                return Told::Leave(departure, status.message().to_owned());
+            }
             Err(_) if self.source.received.bytes() - self.received >= PART_BYTES_MIN => {
                 return Told::Frames(Vec::new());
             }
@@ -322,7 +327,9 @@ impl Open {
     /// Processes a heartbeat. Returns a reason if the reader should disconnect from this source.
     fn judge(&mut self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
         let report = self.reports.read(&heartbeat, self.heard);
+        shared.neighbors.merge(&heartbeat.neighbors, self.heard);
         let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, quota_bytes, .. } = heartbeat;
+        let broken_relay = path.last().filter(|_| heartbeat.has_broken_route).map(|id| MemberId(*id));
         let age = Duration::from_millis(core_age_ms);
         let word = CoreWord { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
         if word.path.contains(&shared.config.reader_id.0) {
@@ -331,7 +338,7 @@ impl Open {
         self.is_accepted = true;
         self.publish(shared, &word);
         let is_old = word.age > shared.config.core_age_max;
-        *shared.contact.lock() = Contact { word: Some(word), quota_bytes, heard: Some(self.heard) };
+        *shared.contact.lock() = Contact { word: Some(word), quota_bytes, broken_relay, heard: Some(self.heard) };
         shared.freshness.lock().on_report(report, self.heard);
         if shared.uplink.has_others() {
             self.source.note_standing(self.standing(shared, is_old));

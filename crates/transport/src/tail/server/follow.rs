@@ -233,6 +233,8 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
         store_bytes_in_use: word.store_bytes.1,
         quota_bytes: inner.quota_bytes.get().and_then(|report| report()),
         freshness,
+        has_broken_route: inner.route.get().is_some_and(|route| route().is_broken),
+        neighbors: inner.neighbors.get().map(|known| known.news(Instant::now().into_std())).unwrap_or_default(),
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::rating::{Found, Wishes};
 use super::{Connected, Progress, Standing, client};
 use crate::tail::metrics;
-use crate::tail::ranking::{Departure, Ranking, Rating};
+use crate::tail::ranking::{Departure, Ranking, Rating, Routes};
 use crate::{Backoff, ConnectError};
 
 /// A connection that lasts this long resets the backoff.
@@ -32,6 +32,7 @@ pub(super) struct Keeper {
     pub(super) wishes: Wishes,
     pub(super) connected: watch::Sender<Option<Connected>>,
     pub(super) fallbacks: watch::Receiver<Vec<String>>,
+    pub(super) routes: watch::Receiver<Routes>,
     /// When a warning about an unreachable source was last logged.
     pub(super) warned: Option<Instant>,
 }
@@ -63,6 +64,7 @@ impl Keeper {
         let mut reports = self.give_out(&current, false);
         // After a move, the old connection stays open until the new source has shown that it can serve this reader.
         let mut former: Option<Chosen> = None;
+        let mut routes = self.routes.clone();
         loop {
             let progress = *reports.borrow_and_update();
             if let Some(departure) = progress.departure {
@@ -76,18 +78,23 @@ impl Keeper {
             if let Some(leader) = progress.leader {
                 self.ranking.on_leader(leader, Instant::now(), &mut rng());
             }
+            self.ranking.set_fallbacks(&self.fallbacks.borrow());
+            self.ranking.on_routes(routes.borrow_and_update().clone(), Instant::now());
             let better = tokio::select! {
                 // The channel stays open until the reader has reported its departure.
                 _ = reports.changed() => continue,
+                Ok(()) = routes.changed() => continue,
                 better = self.find_better(&current, progress.standing) => better,
             };
             let Some(better) = better else { continue };
             ::metrics::counter!(metrics::SOURCES_LEFT).increment(1);
             let [from, source] = [current.0, better.0].map(|at| self.ranking.url(at));
             tracing::info!(from, source, "switching to a better source of the tail");
-            let is_move = progress.standing == Standing::CaughtUp;
-            if !is_move {
+            let is_move = progress.standing == Standing::CaughtUp && !self.ranking.has_broken_route();
+            if progress.standing != Standing::CaughtUp {
                 self.ranking.on_left(Departure::Failed, Instant::now());
+            } else if !is_move {
+                self.ranking.on_left_for_route(Instant::now());
             }
             former = Some(std::mem::replace(&mut current, better)).filter(|_| is_move);
             reports = self.give_out(&current, is_move);
@@ -178,7 +185,7 @@ impl Keeper {
             let next = order.next();
             if let Some(at) = next {
                 // This stands if the search ends without its answer.
-                self.ranking.on_rating(at, Rating::UNREACHABLE);
+                self.ranking.on_rating(at, Rating::UNREACHABLE, Instant::now());
                 let url = self.ranking.url(at).to_owned();
                 attempts.push(async move { (at, wishes.connect(&url).await) });
             }
@@ -202,7 +209,7 @@ impl Keeper {
     fn record(&mut self, at: usize, result: Result<Found, ConnectError>, answers: &mut Answers) {
         let rating = result.as_ref().map(|found| found.rating);
         tracing::debug!(source = self.ranking.url(at), ?rating, "asked a candidate source");
-        self.ranking.on_rating(at, rating.unwrap_or(Rating::UNREACHABLE));
+        self.ranking.on_rating(at, rating.unwrap_or(Rating::UNREACHABLE), Instant::now());
         answers.extend(result.map(|found| (at, found)));
     }
 

@@ -61,14 +61,16 @@ impl Wishes {
             cluster_id: self.cluster_id,
             settings_only: false,
             count_readers: true,
+            neighbors: Vec::new(),
         };
         let answer = received.wait(self.answer_max, client(channel.clone()).describe(announcing_level(request))).await;
         let condition = match answer {
             Some(Ok(answer)) => {
                 let answer = answer.into_inner();
-                let counted = answer.reader_count as usize;
+                let (counted, lacks_route) = (answer.reader_count as usize, answer.lacks_route);
                 let source = ClusterReport::from_wire(answer);
-                let rating = self.rate(&source, counted.max(source.readers.len()));
+                let mut rating = self.rate(&source, counted.max(source.readers.len()));
+                rating.facts = rating.facts.map(|facts| Facts { lacks_route, ..facts });
                 return Found {
                     channel,
                     received,
@@ -96,8 +98,8 @@ impl Wishes {
         } else {
             Condition::Stale
         };
-        let is_member = node.is_member();
-        Rating { condition, facts: Some(Facts { id: node.id, is_member, leads: *leader == Some(node.id), readers }) }
+        let (is_member, leads) = (node.is_member(), *leader == Some(node.id));
+        Rating { condition, facts: Some(Facts { id: node.id, is_member, leads, readers, lacks_route: false }) }
     }
 }
 
