@@ -7,4 +7,5 @@ pub(crate) mod connection;
 pub(crate) mod front;
 pub(crate) mod listener;
 pub(crate) mod rebalance;
+pub(crate) mod send_away;
 pub(crate) mod watching;

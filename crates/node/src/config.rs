@@ -106,7 +106,7 @@ pub struct Config {
     heartbeat_interval: Duration,
     election_ticks: usize,
     /// The election timeout that calls allow for. It can be inherited, unlike the one that detects silent nodes.
-    election_wait: Duration,
+    pub(crate) election_wait: Duration,
     request_bytes_max: usize,
     /// The value of `--max-request-bytes` before it is capped.
     requested_bytes_max: usize,

@@ -143,6 +143,12 @@ impl Health {
         self.last_seen()
     }
 
+    /// Returns for how long the oldest of `conditions` has been raised, if any is.
+    pub(crate) fn time_with(&self, conditions: &[Condition]) -> Option<Duration> {
+        let raised = self.0.raised.lock();
+        conditions.iter().filter_map(|condition| Some(raised.get(condition)?.since.elapsed())).max()
+    }
+
     /// Returns the list as it is.
     pub(crate) fn last_seen(&self) -> Conditions {
         Conditions(self.0.raised.lock().iter().map(|(condition, it)| (*condition, it.specifics.clone())).collect())

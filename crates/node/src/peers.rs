@@ -17,6 +17,7 @@ pub(crate) mod pacing;
 pub(crate) mod peer_server;
 pub(crate) mod peer_side;
 pub(crate) mod relay_side;
+pub(crate) mod route_check;
 pub mod snapshots;
 pub(crate) mod upstream;
 pub(crate) mod write_route;

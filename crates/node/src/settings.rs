@@ -12,16 +12,17 @@ mod rule;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::{CellSettings, Settings};
 use tailwater_model::MemberId;
-use tailwater_transport::Directory;
+use tailwater_transport::{Directory, Neighbors};
 use tokio::sync::watch;
 
 use self::asking::Asker;
 use self::heard::Heard;
+use crate::clients::send_away;
 use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::peers::upstream::Found;
@@ -42,6 +43,8 @@ pub(crate) struct Inheritance {
     own: Settings,
     health: Health,
     heard: Mutex<Heard>,
+    /// These travel with the questions for settings.
+    pub(crate) neighbors: Neighbors,
     /// `None` until a first answer has been applied, and always on a member.
     in_use: watch::Sender<Option<InUse>>,
 }
@@ -53,6 +56,7 @@ impl Inheritance {
             own: config.settings(),
             health,
             heard: Mutex::default(),
+            neighbors: send_away::neighbors_of(config),
             in_use: watch::Sender::default(),
         })
     }
@@ -60,6 +64,11 @@ impl Inheritance {
     /// Reads from the settings that are in use.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Settings) -> T) -> T {
         read(self.in_use.borrow().as_ref().map_or(&self.own, |in_use| &in_use.settings))
+    }
+
+    /// Returns the election timeout by which this node tells an outage from an election.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.read(|settings| Duration::from_millis(settings.election_timeout_ms.into()))
     }
 
     /// Waits until [`Inheritance::keep`] has applied the first answer. A node must not turn ready before that.
@@ -86,7 +95,7 @@ impl Inheritance {
         source: impl Fn() -> Option<String>,
         apply: impl Fn(&Config, Option<BTreeSet<u64>>),
     ) {
-        let asker = Asker::new(&self.config.link(), found.cluster_id, &self.heard);
+        let asker = Asker::new(&self.config.link(), found.cluster_id, &self.heard, self.neighbors.clone());
         let mut upstream = found.urls.clone();
         let mut preferred = None;
         loop {
@@ -108,7 +117,7 @@ impl Inheritance {
 
     /// Makes the member `id` learn the other members' settings. Runs until dropped.
     pub(crate) async fn keep_as_member(self: Arc<Self>, id: MemberId, directory: Arc<Directory>) {
-        let asker = Asker::new(&self.config.link(), directory.cluster_id(), &self.heard);
+        let asker = Asker::new(&self.config.link(), directory.cluster_id(), &self.heard, self.neighbors.clone());
         loop {
             let members = directory.members();
             let others = members.iter().filter(|member| member.id != id).flat_map(|member| member.peer_urls.clone());

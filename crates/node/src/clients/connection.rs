@@ -34,6 +34,7 @@ use self::gateway_watches::GatewayWatches;
 use self::unread::Unread;
 use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
+use crate::clients::send_away::SendAway;
 use crate::clients::watching::{Watches, Watching};
 use crate::config::connections::ConnectionLimits;
 use crate::metrics::tenants;
@@ -123,6 +124,7 @@ pub(super) async fn serve(
         limits,
         draining,
         drain_turn: drain_turn.clone(),
+        send_away: front.send_away.clone(),
         chance,
         watches: watches.clone(),
         open_watches: open_watches.clone(),
@@ -310,8 +312,9 @@ where
 struct End<F> {
     limits: ConnectionLimits,
     draining: watch::Receiver<Draining>,
-    /// Cancelled when it is this connection's turn to drain.
+    /// Cancelled when it is this connection's turn to drain, or to leave a node that is cut off.
     drain_turn: CancellationToken,
+    send_away: SendAway,
     of_gateway: Arc<GatewayWatches>,
     /// A random number per connection, used for jitter.
     chance: u64,
@@ -322,9 +325,11 @@ struct End<F> {
 }
 
 impl<F: FnOnce()> End<F> {
-    /// Serves until the client disconnects, the server drains or rebalances, or the connection reaches its maximum age.
+    /// Serves until the client disconnects, the server drains, rebalances or sends its clients away, or the connection
+    /// reaches its maximum age.
     async fn serve<C: Serving>(mut self, mut connection: Pin<&mut C>) {
         let rebalanced = OptionFuture::from(self.watches.as_ref().map(|watches| watches.rebalanced.cancelled()));
+        let chance = self.chance;
         let grace = tokio::select! {
             // No deadline, because some calls, such as snapshots and lock requests, can take arbitrarily long.
             Some(()) = rebalanced => Duration::MAX,
@@ -345,6 +350,10 @@ impl<F: FnOnce()> End<F> {
                 }
                 self.drain_turn.cancel();
                 // Remaining clients are disconnected when the server's own grace period ends.
+                Duration::MAX
+            }
+            () = self.send_away.turn(move |spread| part_of(spread, chance)) => {
+                self.drain_turn.cancel();
                 Duration::MAX
             }
             () = grown_old(self.limits.age_max, self.chance, self.open_watches.as_ref()) => self.limits.age_grace,

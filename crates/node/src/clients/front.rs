@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
 use crate::clients::rebalance;
+use crate::clients::send_away::SendAway;
 use crate::clients::watching::Watching;
 use crate::cluster_status::{
     Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
@@ -63,6 +64,7 @@ pub(crate) struct Front {
     plain: Arc<dyn Plain>,
     health: Health,
     pub(crate) admission: Admission,
+    pub(super) send_away: SendAway,
     description: Arc<OnceLock<Describe>>,
     cells: Arc<OnceLock<Cells>>,
     pub(super) inheritance: Arc<Inheritance>,
@@ -134,6 +136,7 @@ impl Front {
             plain,
             health: shared.health.clone(),
             admission: Admission::new(),
+            send_away: SendAway::default(),
             description,
             cells: Arc::default(),
             inheritance: shared.inheritance.clone(),
@@ -199,6 +202,11 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn show(&self, cells: Cells) {
         assert!(self.cells.set(cells).is_ok(), "the cells are set only once");
+    }
+
+    /// Sends the clients to a ready neighbor whenever this node stays cut off. Runs until dropped.
+    pub(crate) async fn send_away_when_cut_off(&self, config: &Config, shared: &Shared, cluster_id: u64) {
+        self.send_away.run(&self.admission, config, shared, cluster_id).await;
     }
 
     /// Starts routing requests to `gateway`.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{AuthDelegate, Cells, DelegatedJwts, Forwarder, Gateway};
 use tailwater_model::{MemberId, Revision};
@@ -27,9 +28,9 @@ use crate::peers::discovery;
 use crate::peers::logins::TokenKind;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::relay_side::{self, Describer};
-use crate::peers::upstream::{Contact, Found, Upstream};
+use crate::peers::upstream::{Contact, Found, OwnCluster, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
-use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, snapshots};
+use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, route_check, snapshots};
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
 use crate::shared::Shared;
@@ -140,23 +141,37 @@ impl FanoutNode {
         self.front.open(started.gateway.clone());
         let _archiving =
             archiving::start(&self.config, health, Arc::new(routes.router.clone()), started.fanout.source())?;
-        let contact = || match (started.is_ready.load(Ordering::Relaxed), started.remote.uses_fallback()) {
-            (false, _) => Contact::Lost,
-            (true, true) => Contact::Fallback,
-            (true, false) => Contact::Live,
+        let route = async {
+            self.shared.inheritance.applied().await;
+            let route = RouteHealth::new(self.shared.inheritance.election_timeout(), self.config.is_relay());
+            route_check::run(&routes, route, &started.gateway, health).await;
         };
         tokio::select! {
+            () = route => bail!("internal error: the task that checks the route to the leader stopped unexpectedly"),
+            () = self.front.send_away_when_cut_off(&self.config, &self.shared, found.cluster_id) => bail!("internal error: the task that sends clients away stopped unexpectedly"),
             () = self.inherit(started, &found, &routes) => bail!("internal error: the task that inherits settings stopped unexpectedly"),
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),
             () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
             () = self.front.rebalance(&self.config) => bail!("internal error: the task that rebalances clients stopped unexpectedly"),
             () = self.check_tail(started, &found) => bail!("internal error: the read plane stopped unexpectedly"),
-            moved = upstream.moved(&found, contact) => {
+            moved = upstream.moved(&found, health, || self.own_cluster(started)) => {
                 moved?;
                 Ok(Ending::Again)
             }
         }
+    }
+
+    fn own_cluster(&self, started: &Started) -> OwnCluster {
+        let has_tail =
+            self.shared.health.time_with(&[Condition::Transfer, Condition::NoTail, Condition::Stuck]).is_none();
+        let contact = match (has_tail, started.remote.uses_fallback()) {
+            (false, _) => Contact::Lost,
+            (true, true) => Contact::Fallback,
+            (true, false) => Contact::Live,
+        };
+        let led_ago = started.remote.freshness().report(Instant::now()).age;
+        OwnCluster { contact, led_ago, members: started.fanout.snapshot().members.clone() }
     }
 
     /// Applies the members' settings to the running parts, whenever they change.
@@ -174,6 +189,7 @@ impl FanoutNode {
             routes.clients_router.set_request_timeout(config.request_timeout());
             if let Some(forwarder) = &started.forwarder {
                 forwarder.message_limit().set(config.message_bytes_max());
+                forwarder.set_election_timeout(config.election_wait);
             }
             let jwts = member_keys.map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
             started.gateway.config().update(&config.gateway(identity), jwts);
@@ -200,6 +216,7 @@ impl FanoutNode {
             RemoteSource::with_sources(self.remote_config(found), sources)?
                 .with_stuck_timeout(self.config.stuck_timeout)
                 .with_forwarding_secret(self.config.forwarding_secret.clone())
+                .with_neighbors(self.shared.inheritance.neighbors.clone())
                 .in_any_order()
                 .copying_from_best(donors),
         );

@@ -15,16 +15,15 @@ use crate::node::checks;
 use crate::node::describe::node_load;
 use crate::node::host::{Ending, Host};
 use crate::peers::discovery;
-use crate::peers::upstream::{Contact, Upstream};
-use crate::settings::Inheritance;
+use crate::peers::upstream::{Contact, OwnCluster, Upstream};
+use crate::rounds::SLOW_ROUND;
 use crate::shared::Shared;
 use crate::{peers, telemetry};
 
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
     config: Config,
-    health: Health,
-    inheritance: Arc<Inheritance>,
+    shared: Shared,
     host: Host,
     front: Front,
     forwarder: Forwarder,
@@ -51,6 +50,13 @@ impl GatewayNode {
         forwarder.advertise(config.client_urls.clone());
         let replicas = forwarder.clone();
         shared.health.observe(move |health| health.report(Condition::NoReplica, no_replica(&replicas, health)));
+        let refusing = forwarder.clone();
+        shared.health.check(move |health| {
+            // Calls wait for the first upstream, rather than be refused.
+            let conditions = health.last_seen();
+            refusing.set_unready(conditions.refusal().filter(|_| !conditions.has(Condition::NoUpstream)));
+            SLOW_ROUND
+        });
         shared.health.set(Condition::NoUpstream, true);
         let front = Front::new(Arc::new(Forwarding), metrics, config, shared, host.control.handle());
         front.forward(forwarder.clone(), config.json_access());
@@ -65,8 +71,7 @@ impl GatewayNode {
         let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
         Ok(Self {
             config: config.clone(),
-            health: shared.health.clone(),
-            inheritance: shared.inheritance.clone(),
+            shared: shared.clone(),
             host,
             front,
             forwarder,
@@ -92,10 +97,10 @@ impl GatewayNode {
         self.forwarder.expect_replicas();
         // Answer probes even before any replica is known.
         self.host.listen(&self.front)?;
-        let found = self.upstream.find(&self.health).await?;
-        self.health.set(Condition::NoUpstream, false);
+        let found = self.upstream.find(&self.shared.health).await?;
+        self.shared.health.set(Condition::NoUpstream, false);
         let tell = |is_ready| {
-            self.health.wake();
+            self.shared.health.wake();
             if is_ready {
                 self.host.announcer.tell_ready(None);
             }
@@ -103,41 +108,53 @@ impl GatewayNode {
         let cluster = Arc::new(Mutex::new(None::<ClusterReport>));
         let cells = Cells::over(&self.forwarder, found.cluster_id);
         self.front.show(cells.clone());
-        checks::observe_addresses(&self.health, cells.clone(), found.local_urls.summary());
+        checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
+        let led_at = Mutex::new(None::<Instant>);
         let hear = |described: Option<ClusterReport>| {
             // Discovery has woken this thread anyway, so the monitor's thread can sleep on.
-            self.health.run_round(Instant::now());
+            self.shared.health.run_round(Instant::now());
             let Some(described) = described else {
                 for known in cluster.lock().iter_mut() {
                     known.leader = None;
                 }
                 return;
             };
+            if described.leader.is_some() {
+                *led_at.lock() = Some(Instant::now());
+            }
             let is_lost = !cells.try_follow(described.cells.clone()) && cells.table().is_some();
             let is_cut_off = is_lost && cells.told().iter().flatten().all(|told| told.revision == 0);
             let only = described.cells.as_ref().filter(|_| cells.table().is_none());
-            self.health.report(Condition::Detached, only.and_then(|table| checks::detached(table)));
-            self.health.set(Condition::NoCell, is_cut_off);
-            self.health.set(Condition::TableLost, is_lost);
+            self.shared.health.report(Condition::Detached, only.and_then(|table| checks::detached(table)));
+            self.shared.health.set(Condition::NoCell, is_cut_off);
+            self.shared.health.set(Condition::TableLost, is_lost);
             if cluster.lock().replace(described).is_none() {
                 self.describe_with(cluster.clone());
             }
         };
         let at = (&self.upstream, found.cluster_id);
         let has_leader = || cells.told().iter().flatten().any(|told| told.has_leader);
-        let contact = || if has_leader() { Contact::Live } else { Contact::Lost };
-        let apply = |config: &Config, _| self.forwarder.message_limit().set(config.message_bytes_max());
+        let own_cluster = || OwnCluster {
+            contact: if has_leader() { Contact::Live } else { Contact::Lost },
+            led_ago: led_at.lock().map(|at| at.elapsed()),
+            members: cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default(),
+        };
+        let apply = |config: &Config, _| {
+            self.forwarder.message_limit().set(config.message_bytes_max());
+            self.forwarder.set_election_timeout(config.election_wait);
+        };
         let discover = async {
-            self.inheritance.applied().await;
+            self.shared.inheritance.applied().await;
             discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell).await;
         };
         tokio::select! {
-            () = self.inheritance.keep(&found, || None, apply) => Ok(Ending::Own),
+            () = self.shared.inheritance.keep(&found, || None, apply) => Ok(Ending::Own),
             () = discover => Ok(Ending::Own),
+            () = self.front.send_away_when_cut_off(&self.config, &self.shared, found.cluster_id) => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway has no tail to tell it that the cluster is gone, so it polls the upstreams whenever no cell is
             // serving.
-            moved = self.upstream.moved(&found, contact) => {
+            moved = self.upstream.moved(&found, &self.shared.health, own_cluster) => {
                 moved?;
                 Ok(Ending::Again)
             }
@@ -149,7 +166,7 @@ impl GatewayNode {
     fn describe_with(&self, cluster: Arc<Mutex<Option<ClusterReport>>>) {
         let announced = self.announced.clone();
         let forwarder = self.forwarder.clone();
-        let health = self.health.clone();
+        let health = self.shared.health.clone();
         self.front.describe_with(move || {
             let cluster = cluster.lock().clone().unwrap_or_default();
             let node = NodeReport {
@@ -175,7 +192,8 @@ impl GatewayNode {
 
 /// Describes why no replica is ready, if none is.
 fn no_replica(forwarder: &Forwarder, health: &Health) -> Option<Specifics> {
-    if forwarder.is_ready() || health.last_seen().has(Condition::Stopping) {
+    let conditions = health.last_seen();
+    if forwarder.is_ready() || conditions.has(Condition::Stopping) || conditions.has(Condition::OtherCluster) {
         return None;
     }
     // The summary may have the error, because probes and refused calls show it to anyone.

@@ -205,6 +205,7 @@ impl PeerSide {
         service.report_freshness_with(move || age.for_readers());
         let quota_bytes = self.quota_bytes;
         service.report_quota_with(move || Some(quota_bytes));
+        service.share_neighbors(self.inheritance.neighbors.clone());
         let (inheritance, id, directory) = (self.inheritance.clone(), self.announced.id, self.directory());
         service.report_settings_with(move || inheritance.report_as_member(id, &directory));
         let member = consensus.clone();

@@ -99,6 +99,9 @@ pub(crate) fn serve(
     tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
     let remote = describer.remote.clone();
     tail.report_quota_with(move || remote.quota_bytes());
+    let remote = describer.remote.clone();
+    tail.report_route_with(move || remote.route());
+    tail.share_neighbors(describer.inheritance.neighbors.clone());
     let inheritance = describer.inheritance.clone();
     tail.report_settings_with(move || inheritance.report());
     tail.report_with(move || describer.describe());

@@ -11,10 +11,12 @@ use crate::health::{Condition, Health, Specifics};
 
 mod choice;
 mod local_urls;
+mod moved;
 
 pub(crate) use choice::Found;
 use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};
 pub(crate) use local_urls::LocalUrls;
+pub(crate) use moved::{Contact, OwnCluster};
 
 /// Timeout for a query to an upstream.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,28 +33,6 @@ pub(crate) struct Upstream {
     /// Interval for rechecking which cluster the upstreams belong to. It is longer than the time a relay takes to
     /// notice that its cluster is gone.
     period: Duration,
-}
-
-/// How a node currently reaches its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Contact {
-    /// In a way that leaves no doubt about the upstreams.
-    Live,
-    /// Through another member, because no upstream serves the cluster.
-    Fallback,
-    Lost,
-}
-
-impl Contact {
-    /// Whether to leave for `other`, which the rule of the start has chosen. A node that still serves doesn't leave on a
-    /// tie, because one reused address can decide that.
-    fn leaves_for(self, other: &Found) -> bool {
-        match self {
-            Self::Live => false,
-            Self::Fallback => 2 * other.unknown.len() < other.urls.len(),
-            Self::Lost => true,
-        }
-    }
 }
 
 impl Upstream {
@@ -103,72 +83,6 @@ impl Upstream {
             }
         }
         found.local_urls.replace_in(&mut found.members);
-    }
-
-    /// Returns once the upstreams belong to a different cluster than `found`, for example after a restore with a new
-    /// `--initial-cluster-token`. This process must restart to follow the new cluster.
-    ///
-    /// Once all upstreams have responded, polling pauses for as long as the contact is live.
-    ///
-    /// # Errors
-    /// Fails if two different clusters respond in two consecutive checks.
-    pub(crate) async fn moved(&self, found: &Found, contact: impl Fn() -> Contact) -> Result<(), TwoClusters> {
-        let mut is_complete = found.is_complete;
-        let mut is_refused = false;
-        let mut is_told = false;
-        let mut stranger = None;
-        loop {
-            tokio::time::sleep(self.period).await;
-            if is_complete && contact() == Contact::Live {
-                continue;
-            }
-            let needs_names = |verdict: &Verdict| match verdict {
-                Verdict::Silent => false,
-                Verdict::Doubtful(_) => true,
-                Verdict::Clear(now) => !now.unknown.is_empty() && (!is_told || now.cluster_id != found.cluster_id),
-            };
-            let verdict = self.judge(&self.ask().await, needs_names).await;
-            if verdict.is_err() && is_complete && contact() != Contact::Lost {
-                // The flag was right at the start, so an address has been reused since.
-                continue;
-            }
-            let was_refused = std::mem::replace(&mut is_refused, verdict.is_err());
-            if is_refused && !was_refused {
-                // A relay may not have noticed yet that its cluster was replaced.
-                continue;
-            }
-            match verdict? {
-                Verdict::Clear(now) if now.cluster_id == found.cluster_id => {
-                    is_complete |= now.is_complete;
-                    if !now.unknown.is_empty() && !std::mem::replace(&mut is_told, true) {
-                        tracing::warn!(
-                            addresses = now.unknown.join(","),
-                            "these addresses in --upstream are not responding and are unknown to the cluster. Remove \
-                             them unless their nodes will come back: this node can start only if more than half of \
-                             the addresses respond"
-                        );
-                    }
-                }
-                Verdict::Clear(now) if contact().leaves_for(&now) => {
-                    tracing::warn!(
-                        before = format!("{:x}", found.cluster_id),
-                        now = format!("{:x}", now.cluster_id),
-                        "the upstreams belong to another cluster now; restarting to follow that cluster"
-                    );
-                    return Ok(());
-                }
-                Verdict::Clear(now) | Verdict::Doubtful(now) if now.cluster_id != found.cluster_id => {
-                    if stranger.replace(now.cluster_id) != Some(now.cluster_id) {
-                        tracing::warn!(
-                            other = format!("{:x}", now.cluster_id),
-                            "another cluster answers at some addresses in --upstream. This node stays with its own; \
-                             correct the flag before its next start"
-                        );
-                    }
-                }
-                Verdict::Clear(_) | Verdict::Doubtful(_) | Verdict::Silent => {}
-            }
-        }
     }
 
     /// Evaluates the responses. If `needs_names` returns true for the verdict, resolves all host names and evaluates

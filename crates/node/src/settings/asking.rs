@@ -26,8 +26,8 @@ pub(super) struct Asker<'a> {
 }
 
 impl<'a> Asker<'a> {
-    pub(super) fn new(link: &LinkConfig, cluster_id: u64, heard: &'a Mutex<Heard>) -> Self {
-        Self { client: SettingsClient::new(link), cluster_id, timeout: link.connect_timeout, heard }
+    pub(super) fn new(link: &LinkConfig, cluster_id: u64, heard: &'a Mutex<Heard>, neighbors: Neighbors) -> Self {
+        Self { client: SettingsClient::new(link, neighbors), cluster_id, timeout: link.connect_timeout, heard }
     }
 
     /// Asks the first upstream, so that relays spare the members these questions. If its report won't do, asks all

@@ -35,6 +35,8 @@ pub(in crate::node) struct Tail {
 /// What the check remembers from one round to the next.
 struct Seen {
     unready: Option<Condition>,
+    /// The reason with which calls are refused. Another task's condition may give it too.
+    refusal: Option<&'static str>,
     /// The history that clients were last served from.
     history: Option<HistoryId>,
     leaderless_until: Instant,
@@ -50,7 +52,8 @@ impl Tail {
             // Without a live tail, this node can't know.
             health.set(Condition::NoLeader, snapshot.leader.is_none() && is_ready.load(Ordering::Relaxed));
         });
-        let mut seen = Seen { unready: Some(Transfer), history: None, leaderless_until: Instant::now() };
+        let refusal = health.last_seen().refusal();
+        let mut seen = Seen { unready: Some(Transfer), refusal, history: None, leaderless_until: Instant::now() };
         health.check(move |health| {
             // A draining node must neither turn ready nor end its streams early.
             if health.last_seen().has(Condition::Stopping) {
@@ -65,8 +68,8 @@ impl Tail {
             if seen.unready.is_none() {
                 seen.history = Some(snapshot.cursor.history);
             }
-            if seen.unready != before {
-                let refusal = health.last_seen().refusal();
+            let refusal = health.last_seen().refusal();
+            if std::mem::replace(&mut seen.refusal, refusal) != refusal {
                 self.gateway.set_unready(refusal);
                 self.is_ready.store(refusal.is_none(), Ordering::Relaxed);
                 match refusal {
