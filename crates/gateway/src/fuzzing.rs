@@ -30,7 +30,7 @@ pub fn header(data: &[u8]) -> bool {
     }
     if let Ok(text) = std::str::from_utf8(data) {
         known |= maintenance::major_minor(text).is_some();
-        known |= crate::service::http::Query::parse(text) != crate::service::http::Query::default();
+        known |= crate::service::probe::Query::parse(text) != crate::service::probe::Query::default();
         known |= crate::wire::methods::Method::find(text).is_ok();
     }
     known

@@ -64,8 +64,10 @@ pub use service::compactor::auto_compact;
 pub use service::current_config::CurrentConfig;
 pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
 #[doc(hidden)]
-pub use service::http::{probe_without_store, version_without_store};
+pub use service::http::version_without_store;
 pub use service::member_tasks::{MemberAsker, maintain};
+#[doc(hidden)]
+pub use service::probe::{ProbeFailure, answer_probe, probe_without_store};
 pub use service::snapshot::{
     Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore, unconfirmed,
 };

@@ -20,6 +20,7 @@ mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod member_tasks;
 mod members;
+pub(crate) mod probe;
 pub(crate) mod queue;
 pub(crate) mod range;
 mod request_ids;

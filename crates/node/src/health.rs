@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::Problem;
+use tailwater_gateway::ProbeFailure;
+use tailwater_model::AlarmKind;
 use tokio::sync::Notify;
 
 use self::condition::Logged;
@@ -79,6 +81,15 @@ impl Specifics {
     /// Sets the reason that failing probes give.
     pub(crate) fn answer(self, text: impl Into<String>) -> Self {
         Self { answer: Some(text.into()), ..self }
+    }
+
+    fn unready(&self, condition: Condition) -> Option<String> {
+        match condition.row().effect {
+            Effect::Unready(reason) | Effect::RefusesCalls(reason) => {
+                Some(self.answer.as_deref().unwrap_or(reason).to_owned())
+            }
+            Effect::Warns | Effect::Unhealthy => None,
+        }
     }
 
     pub(crate) fn problem(&self, condition: Condition) -> Problem {
@@ -185,31 +196,24 @@ impl Conditions {
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         self.0.iter().find_map(|(condition, _)| match condition.row().effect {
             Effect::RefusesCalls(reason) => Some(reason),
-            Effect::Warns | Effect::Unhealthy(_) | Effect::Unready(_) => None,
+            Effect::Warns | Effect::Unhealthy | Effect::Unready(_) => None,
         })
     }
 
     /// Returns the reason for which `/readyz` fails, if any.
     pub(crate) fn unready(&self) -> Option<String> {
-        self.first_answer(|effect| match effect {
-            Effect::Unready(reason) | Effect::RefusesCalls(reason) => Some(reason),
-            Effect::Warns | Effect::Unhealthy(_) => None,
-        })
+        self.0.iter().find_map(|(condition, specifics)| specifics.unready(*condition))
     }
 
-    /// Returns the reason for which `/health` fails, if any.
-    pub(crate) fn unhealthy(&self) -> Option<String> {
-        self.first_answer(|effect| match effect {
-            Effect::Unhealthy(reason) | Effect::Unready(reason) | Effect::RefusesCalls(reason) => Some(reason),
-            Effect::Warns => None,
-        })
-    }
-
-    fn first_answer(&self, reason_of: impl Fn(Effect) -> Option<&'static str>) -> Option<String> {
-        self.0.iter().find_map(|(condition, specifics)| {
-            let reason = reason_of(condition.row().effect)?;
-            Some(specifics.answer.as_deref().unwrap_or(reason).to_owned())
-        })
+    /// Returns what can fail a probe. A probe's parameters may exclude the alarms and the missing leader.
+    pub(crate) fn probe_failures(&self) -> Vec<ProbeFailure> {
+        let failure = |(condition, specifics): &(Condition, Specifics)| match condition {
+            Condition::Corrupt => Some(ProbeFailure::Alarm(AlarmKind::Corrupt)),
+            Condition::NoSpace => Some(ProbeFailure::Alarm(AlarmKind::NoSpace)),
+            Condition::NoLeader => Some(ProbeFailure::NoLeader),
+            _ => specifics.unready(*condition).map(ProbeFailure::Unready),
+        };
+        self.0.iter().filter_map(failure).collect()
     }
 
     /// Returns the list as other nodes and `/status` get it.

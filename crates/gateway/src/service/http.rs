@@ -15,6 +15,7 @@ use crate::config::storage_version;
 use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};
 use crate::service::auth::Credentials;
 use crate::service::caller;
+use crate::service::probe::{Check, Kind, Probe, ProbeFailure};
 use crate::wire::identity::PeerIdentity;
 use crate::wire::status::Fault;
 use crate::wire::{clean_path, json};
@@ -25,30 +26,8 @@ const DRAINED_BYTES_MAX: usize = 64 << 10;
 const DRAINED_WAIT: Duration = Duration::from_secs(1);
 /// A JSON client sends this header to indicate that it doesn't expect certificate authentication.
 const IGNORE_CERTIFICATE: HeaderName = HeaderName::from_static("tailwater-ignore-certificate");
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
-const LIVE_CHECKS: &[Check] = &[Check::SerializableRead];
-const READY_CHECKS: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Check {
-    DataCorruption,
-    SerializableRead,
-    LinearizableRead,
-    NonLearner,
-}
-
-impl Check {
-    fn name(self) -> &'static str {
-        match self {
-            Self::DataCorruption => "data_corruption",
-            Self::SerializableRead => "serializable_read",
-            Self::LinearizableRead => "linearizable_read",
-            Self::NonLearner => "non_learner",
-        }
-    }
-}
 
 impl AccessControl {
     /// Applies the rules that all non-gRPC requests on a client port must follow: allowed hosts, CORS, websocket
@@ -167,24 +146,11 @@ pub(crate) async fn serve_metrics(gateway: &Gateway, method: &Method, uri: &Uri)
         refresh_gauges(gateway);
         return response(StatusCode::OK, METRICS, gateway.render_metrics());
     }
-    let query = Query::parse(uri.query().unwrap_or_default());
-    let probe = match path {
-        "/health" => {
-            return match only_get(method) {
-                Some(refused) => refused,
-                None => health(gateway, &query).await,
-            };
-        }
-        "/livez" => ("livez", LIVE_CHECKS),
-        "/readyz" => ("readyz", READY_CHECKS),
-        _ => match sub_check(path) {
-            Some(found) => found,
-            None => return plain(StatusCode::NOT_FOUND, "404 page not found\n".into()),
-        },
-    };
-    match only_get(method) {
-        Some(refused) => refused,
-        None => run_checks(gateway, path, probe, &query).await,
+    let Some(probe) = Probe::parse(path, uri.query().unwrap_or_default()) else { return not_found() };
+    match (only_get(method), probe.kind) {
+        (Some(refused), _) => refused,
+        (None, Kind::Health) => health(gateway, &probe).await,
+        (None, Kind::Live | Kind::Ready) => run_checks(gateway, path, &probe).await,
     }
 }
 
@@ -198,90 +164,31 @@ fn only_get(method: &Method) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Parses a path like `/readyz/linearizable_read` into a probe and a single check.
-fn sub_check(path: &str) -> Option<(&'static str, &'static [Check])> {
-    let (probe, checks, name) = if let Some(name) = path.strip_prefix("/livez/") {
-        ("livez", LIVE_CHECKS, name)
-    } else {
-        ("readyz", READY_CHECKS, path.strip_prefix("/readyz/")?)
-    };
-    let at = checks.iter().position(|check| check.name() == name)?;
-    Some((probe, &checks[at..=at]))
-}
-
-/// The query parameters of the health endpoints.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Query {
-    excluded: Vec<String>,
-    serializable: bool,
-    verbose: bool,
-}
-
-impl Query {
-    pub(crate) fn parse(text: &str) -> Self {
-        let mut query = Self::default();
-        for pair in text.split('&') {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            match name {
-                "exclude" => query.excluded.push(value.to_owned()),
-                "serializable" => query.serializable = value == "true",
-                "verbose" => query.verbose = true,
-                _ => {}
-            }
-        }
-        query
-    }
-
-    fn excludes(&self, name: &str) -> bool {
-        self.excluded.iter().any(|excluded| excluded == name)
-    }
-}
-
-#[derive(Serialize)]
-struct Health {
-    health: &'static str,
-    reason: String,
-}
-
-async fn health(gateway: &Gateway, query: &Query) -> Response<Body> {
-    let reason = unhealthy(gateway, query).await;
+async fn health(gateway: &Gateway, probe: &Probe) -> Response<Body> {
+    let reason = unhealthy(gateway, probe).await;
     if let Some(reason) = &reason {
         tracing::warn!(%reason, "serving /health false");
     }
     counter!(if reason.is_none() { HEALTH_SUCCESS } else { HEALTH_FAILURES }).increment(1);
-    health_response(reason)
-}
-
-fn health_response(reason: Option<String>) -> Response<Body> {
-    let (status, health) = match reason {
-        None => (StatusCode::OK, "true"),
-        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "false"),
-    };
-    let body = Health { health, reason: reason.unwrap_or_default() };
-    response(status, TEXT, serde_json::to_string(&body).expect("two strings are JSON"))
+    probe.answer(&[], reason)
 }
 
 /// Returns the reason why the node is unhealthy, if it is. The checks run in the same order as in etcd: alarms, the
 /// leader, then a read.
-async fn unhealthy(gateway: &Gateway, query: &Query) -> Option<String> {
-    if let Some(reason) = gateway.unfit() {
-        return Some(reason.into());
-    }
+async fn unhealthy(gateway: &Gateway, probe: &Probe) -> Option<String> {
     let snapshot = gateway.fanout().snapshot();
-    for alarm in &snapshot.alarms {
-        let name = match alarm.kind {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-        };
-        if !query.excludes(name) {
-            return Some(format!("ALARM {name}"));
-        }
+    let mut failures = Vec::from_iter(unfit(gateway));
+    failures.extend(snapshot.alarms.iter().map(|alarm| ProbeFailure::Alarm(alarm.kind)));
+    failures.extend(snapshot.leader.is_none().then_some(ProbeFailure::NoLeader));
+    if let Some(reason) = probe.first_reason(failures) {
+        return Some(reason);
     }
-    if !query.serializable && snapshot.leader.is_none() {
-        return Some("RAFT NO LEADER".into());
-    }
-    let read = read_one(gateway, query.serializable).await;
+    let read = read_one(gateway, probe.query.serializable).await;
     read.err().map(|fault| format!("RANGE ERROR:{}", fault.status().1))
+}
+
+fn unfit(gateway: &Gateway) -> Option<ProbeFailure> {
+    gateway.unfit().map(|reason| ProbeFailure::Unready(reason.into()))
 }
 
 /// Tests whether reads work by reading one local key without its value.
@@ -311,53 +218,35 @@ pub(crate) fn one_key(count_only: bool) -> RangeQuery {
 
 /// Registers the health check counters, so that they are exported from startup.
 pub(crate) fn register_checks() {
-    for (probe, checks) in [("livez", LIVE_CHECKS), ("readyz", READY_CHECKS)] {
-        for (check, status) in checks.iter().flat_map(|check| [(check, "success"), (check, "error")]) {
-            counter!(HEALTHCHECKS, "type" => probe, "name" => check.name(), "status" => status).increment(0);
+    for kind in [Kind::Live, Kind::Ready] {
+        for (check, status) in kind.checks().iter().flat_map(|check| [(check, "success"), (check, "error")]) {
+            counter!(HEALTHCHECKS, "type" => kind.name(), "name" => check.name(), "status" => status).increment(0);
         }
     }
 }
 
-/// Runs all checks of a probe (`livez` or `readyz`), or the single check that `path` names.
-async fn run_checks(
-    gateway: &Gateway,
-    path: &str,
-    (probe, checks): (&'static str, &[Check]),
-    query: &Query,
-) -> Response<Body> {
-    if let Some(reason) = gateway.unfit() {
+/// Runs the named checks of `/livez` or `/readyz`.
+async fn run_checks(gateway: &Gateway, path: &str, probe: &Probe) -> Response<Body> {
+    if let Some(failure) = unfit(gateway) {
         // The node is alive but not ready. Skip the checks, whose reads would wait for missing data.
-        return match probe {
-            "livez" => plain(StatusCode::OK, "ok\n".into()),
-            _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("[-]serving failed: {reason}\n")),
-        };
+        return probe.answer(&[], probe.first_reason([failure]));
     }
-    let mut lines = String::new();
-    let mut is_well = true;
-    for check in checks.iter().filter(|check| !query.excludes(check.name())) {
-        let name = check.name();
-        let outcome = run(gateway, *check).await;
+    let mut outcomes = Vec::new();
+    for check in probe.checks() {
+        let (kind, name) = (probe.kind.name(), check.name());
+        let outcome = run(gateway, check).await;
         let status = if outcome.is_ok() { "success" } else { "error" };
-        gauge!(HEALTHCHECK, "type" => probe, "name" => name).set(f64::from(u8::from(outcome.is_ok())));
-        counter!(HEALTHCHECKS, "type" => probe, "name" => name, "status" => status).increment(1);
-        match outcome {
-            Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
-            Err(reason) => {
-                is_well = false;
-                lines.push_str(&format!("[-]{name} failed: {reason}\n"));
-            }
-        }
+        gauge!(HEALTHCHECK, "type" => kind, "name" => name).set(f64::from(u8::from(outcome.is_ok())));
+        counter!(HEALTHCHECKS, "type" => kind, "name" => name, "status" => status).increment(1);
+        outcomes.push((check, outcome));
     }
     // A draining server should get no new work. This response signals that to kubelets and load balancers.
-    if path == "/readyz" && !*gateway.serving().borrow() {
-        is_well = false;
-        lines.push_str("[-]serving failed: server stopping\n");
-    }
-    if !is_well {
+    let is_stopping = probe.kind == Kind::Ready && probe.only.is_none() && !*gateway.serving().borrow();
+    let answer = probe.answer(&outcomes, is_stopping.then(|| "server stopping".into()));
+    if answer.status() != StatusCode::OK {
         tracing::warn!(path, "health check failed");
-        return plain(StatusCode::SERVICE_UNAVAILABLE, lines);
     }
-    plain(StatusCode::OK, if query.verbose { lines + "ok\n" } else { "ok\n".into() })
+    answer
 }
 
 async fn run(gateway: &Gateway, check: Check) -> Result<(), String> {
@@ -404,54 +293,19 @@ pub fn version_without_store(version: &str) -> String {
     serde_json::to_string(&version).expect("two strings are JSON")
 }
 
-/// Responds to a probe on a node without a store. If the node is unready or unhealthy, the callbacks return the reason.
-#[doc(hidden)]
-pub fn probe_without_store(
-    path: &str,
-    unready: impl FnOnce() -> Option<String>,
-    unhealthy: impl FnOnce() -> Option<String>,
-) -> Response<Body> {
-    match path {
-        "/livez" => response(StatusCode::OK, TEXT, "ok\n".into()),
-        "/readyz" => match unready() {
-            None => response(StatusCode::OK, TEXT, "ok\n".into()),
-            Some(reason) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("[-]serving failed: {reason}\n")),
-        },
-        "/health" => health_response(unhealthy()),
-        _ => plain(StatusCode::NOT_FOUND, "404 page not found\n".into()),
-    }
+pub(super) fn not_found() -> Response<Body> {
+    plain(StatusCode::NOT_FOUND, "404 page not found\n".into())
 }
 
-fn plain(status: StatusCode, body: String) -> Response<Body> {
+pub(super) fn plain(status: StatusCode, body: String) -> Response<Body> {
     let mut response = response(status, TEXT, body);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
+pub(super) fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parameters_are_read_as_etcd_reads_them() {
-        let query = Query::parse("exclude=NOSPACE&exclude=x&serializable=true&verbose");
-        let excluded = vec!["NOSPACE".to_owned(), "x".to_owned()];
-        assert_eq!(query, Query { excluded, serializable: true, verbose: true });
-        assert!(!Query::parse("serializable=1").serializable);
-    }
-
-    #[test]
-    fn a_sub_path_names_a_check_of_its_own_probe() {
-        assert_eq!(sub_check("/readyz/non_learner"), Some(("readyz", &[Check::NonLearner][..])));
-        assert_eq!(sub_check("/livez/non_learner"), None);
-        assert_eq!(sub_check("/readyz/"), None);
-        assert_eq!(sub_check("/health/x"), None);
-    }
 }

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
 use tailwater_fanout::SocketShare;
 use tailwater_gateway::{
-    AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, probe_without_store, serve_batch, tell_whether_ready,
+    AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, answer_probe, serve_batch, tell_whether_ready,
     version_without_store,
 };
 use tailwater_http2::Call;
@@ -377,7 +377,7 @@ impl Front {
                 tell_whether_ready(self.health.current().unready().is_none());
                 response(StatusCode::OK, TEXT, (self.render_metrics())())
             }
-            path => probe_without_store(path, || self.health.current().unready(), || self.health.current().unhealthy()),
+            _ => answer_probe(request.uri(), || self.health.current().probe_failures()),
         }
     }
 

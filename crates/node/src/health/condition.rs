@@ -14,8 +14,8 @@ const RUNBOOK: &str = "docs/operating/runbook.md";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     Warns,
-    /// `/health` fails.
-    Unhealthy(&'static str),
+    /// `/health` fails. This is the effect of NOSPACE alone, whose reason the probe knows.
+    Unhealthy,
     /// `/readyz` fails.
     Unready(&'static str),
     /// Calls get UNAVAILABLE, and streams end.
@@ -98,7 +98,7 @@ conditions! {
     }
     NoSpace {
         kind: "nospace",
-        effect: Unhealthy("ALARM NOSPACE"),
+        effect: Unhealthy,
         logged: Warning,
         summary: "NOSPACE is raised, so writes are refused",
         remedy: "delete keys and compact, or raise --quota-backend-bytes. A member that is down can't end its own alarm",

@@ -1,5 +1,7 @@
 use std::io::Write;
 
+use futures_util::FutureExt as _;
+use http_body_util::BodyExt as _;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tailwater_transport::{ClusterReport, NodeReport};
 use tracing::field::{Field, Visit};
@@ -62,6 +64,36 @@ fn metric(health: &Health) -> Vec<String> {
     recorder.handle().render().lines().filter(|line| line.ends_with(" 1")).map(str::to_owned).collect()
 }
 
+/// Returns the reason for which a probe fails on a node without a store.
+fn probe(health: &Health, uri: &'static str) -> Option<String> {
+    let answer = tailwater_gateway::answer_probe(&http::Uri::from_static(uri), || health.current().probe_failures());
+    let is_failed = !answer.status().is_success();
+    let body = answer.into_body().collect().now_or_never().expect("in memory").expect("a body").to_bytes();
+    let text = String::from_utf8_lossy(&body);
+    let reason = match serde_json::from_str::<serde_json::Value>(&text) {
+        Ok(json) => json["reason"].as_str().expect("a reason").to_owned(),
+        Err(_) => text.trim_start_matches("[-]serving failed: ").trim_end().to_owned(),
+    };
+    is_failed.then_some(reason)
+}
+
+#[test]
+fn a_probe_skips_only_what_its_parameters_exclude() {
+    for (condition, failing, passing) in [
+        (Condition::NoSpace, "/health?exclude=CORRUPT&serializable=true", "/health?exclude=NOSPACE"),
+        (Condition::Corrupt, "/health?exclude=NOSPACE", "/health?exclude=CORRUPT"),
+        (Condition::Corrupt, "/readyz?exclude=linearizable_read", "/readyz?exclude=data_corruption"),
+        (Condition::NoLeader, "/health?exclude=NOSPACE", "/health?serializable=true"),
+        (Condition::NoLeader, "/readyz?exclude=data_corruption", "/readyz?exclude=linearizable_read"),
+    ] {
+        let health = Health::default();
+        health.set(condition, true);
+        assert!(probe(&health, failing).is_some() && probe(&health, passing).is_none(), "{failing} {passing}");
+        health.set(Condition::Stopping, true);
+        assert_eq!(probe(&health, passing).as_deref(), Some("server stopping"));
+    }
+}
+
 #[test]
 fn each_condition_comes_and_goes_in_every_view() {
     let (log, _logging) = Log::start();
@@ -78,17 +110,18 @@ fn each_condition_comes_and_goes_in_every_view() {
         assert!(table.contains(&see(row.section)) && page.contains(row.section), "{table}{page}");
         assert_eq!(metric(&health), [format!("tailwater_condition{{kind=\"{}\"}} 1", row.kind)]);
         let now = health.current();
-        let answers = [now.unhealthy(), now.unready(), now.refusal().map(str::to_owned)];
+        let answers = [probe(&health, "/health"), probe(&health, "/readyz"), now.refusal().map(str::to_owned)];
+        assert_eq!((&answers[1], probe(&health, "/livez")), (&now.unready(), None));
         let expected = match row.effect {
             Effect::Warns => [None; 3],
-            Effect::Unhealthy(reason) => [Some(reason), None, None],
+            Effect::Unhealthy => [Some("ALARM NOSPACE"), None, None],
             Effect::Unready(reason) => [Some(reason), Some(reason), None],
             Effect::RefusesCalls(reason) => [Some(reason); 3],
         };
         assert_eq!(answers.each_ref().map(Option::as_deref), expected);
 
         health.set(condition, false);
-        assert_eq!((&views(&health), metric(&health), health.current().unhealthy()), (&well, Vec::new(), None));
+        assert_eq!((&views(&health), metric(&health), probe(&health, "/health")), (&well, Vec::new(), None));
         assert_eq!(log.take(), format!("message=a condition has ended condition={:?} ", row.kind));
     }
 }
@@ -104,7 +137,7 @@ fn each_condition_has_its_own_kind_and_a_section_of_the_runbook() {
         assert!(runbook.contains(&format!("# {}\n", row.section)), "the runbook lacks {:?}", row.section);
         let effect = match row.effect {
             Effect::Warns => "| none |",
-            Effect::Unhealthy(_) => "| `/health` fails |",
+            Effect::Unhealthy => "| `/health` fails |",
             Effect::Unready(_) => "| `/readyz` fails too |",
             Effect::RefusesCalls(_) => "| calls are refused too |",
         };
