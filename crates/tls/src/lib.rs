@@ -31,6 +31,7 @@ mod names;
 mod overlap;
 mod own;
 mod pem;
+mod presented;
 mod probe;
 mod reading;
 mod rejection;
@@ -54,6 +55,8 @@ pub use inspect::{Inspected, Validity};
 pub use keys::{private_key, public_key};
 #[doc(hidden)]
 pub use overlap::shared_authority;
+#[doc(hidden)]
+pub use presented::Presented;
 pub use rejection::Rejected;
 pub use self_signed::self_signed;
 pub use server::ServerTls;

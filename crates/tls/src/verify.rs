@@ -57,7 +57,7 @@ impl Names {
         Ok(Self { cns, hostnames })
     }
 
-    fn check(&self, certificate: &Certificate) -> Result<(), Invalid> {
+    pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), Invalid> {
         let read = PeerCertificate::of(certificate);
         let allowed = if self.cns.is_empty() { &self.hostnames } else { &self.cns };
         let is_named =
