@@ -7,11 +7,15 @@
 //! - An *observer* derives it from what is in memory. Observers run whenever the list is read, so no view is out of
 //!   date. See [`Health::observe`].
 //! - A *check* needs to remember, read files or act. Checks run only in the [`Monitor`]'s rounds. See [`Health::check`].
+//!   One of them reads the node's own metrics. See [`alerts`].
 //! - The code that meets the trouble reports it. See [`Health::report`].
 
+pub(crate) mod alerts;
 pub(crate) mod certificates;
 mod condition;
+mod lasting;
 mod monitor;
+pub(crate) mod rejected_certificates;
 pub(crate) mod service_manager;
 
 use std::collections::BTreeMap;
@@ -26,6 +30,7 @@ use tokio::sync::Notify;
 
 use self::condition::Logged;
 pub(crate) use self::condition::{Condition, Effect, see};
+pub(crate) use self::lasting::Lasting;
 pub(crate) use self::monitor::Monitor;
 
 /// How long a condition must last for [`Logged::WarningIfItLasts`]. Also the least time between two lines about one

@@ -125,6 +125,7 @@ impl Front {
         let ui =
             Ui::new(config.name.clone(), status_source(config, &description, &shared.health), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
+        crate::health::alerts::check(&shared.health, metrics.clone());
         let front = Self {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),
@@ -146,7 +147,7 @@ impl Front {
             sample: Arc::default(),
             watching: shared.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),
-            tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, control)),
+            tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, &shared.health, control)),
         };
         control.spawn(front.report_activity());
         front

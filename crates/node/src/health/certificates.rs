@@ -14,9 +14,9 @@ const EXPIRY: &str = "tailwater_certificate_expiry_timestamp_seconds";
 /// A certificate is near its end in the last tenth of its life, but not before this many seconds are left.
 const NOTICE_SECONDS_MAX: i64 = 90 * 86_400;
 /// A renewal replaces the certificate and the key one after the other, so they may not match for this long.
-const RENEWAL_MAX: Duration = Duration::from_secs(2);
+pub(super) const RENEWAL_MAX: Duration = Duration::from_secs(2);
 /// The files are looked at no more often than this, however often the monitor runs.
-const LOOK_INTERVAL: Duration = Duration::from_millis(900);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(900);
 
 /// The files of one flag, and of the flag for their key.
 struct Watched {

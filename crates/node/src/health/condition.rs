@@ -61,9 +61,19 @@ impl Condition {
         Self::ALL.iter().copied().find(|condition| condition.row().kind == kind)
     }
 
-    /// Whether all nodes of a cell share the condition, so that it says nothing against the one that reports it.
+    /// Whether the condition is about the cluster, so that it says nothing against the node that reports it.
     pub(crate) fn is_shared(self) -> bool {
-        matches!(self, Self::Corrupt | Self::NoSpace | Self::NoLeader)
+        matches!(
+            self,
+            Self::Corrupt
+                | Self::NoSpace
+                | Self::NoLeader
+                | Self::MemberAway
+                | Self::HealingSlow
+                | Self::LeaderChanges
+                | Self::CellAway
+                | Self::TenantQuota
+        )
     }
 }
 
@@ -381,5 +391,173 @@ conditions! {
         summary: "an advertised URL doesn't lead to its node",
         remedy: "advertise a URL that leads to that node from all machines",
         section: "An address leads elsewhere",
+    }
+    DiskNearlyFull {
+        kind: "disk-nearly-full",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's disk is nearly full",
+        remedy: "free or add space. A full disk stops the member",
+        section: "Disk full",
+    }
+    StorageErrors {
+        kind: "storage-errors",
+        effect: Warns,
+        logged: Warning,
+        summary: "RocksDB has failed to write or merge files",
+        remedy: "check the disk's free space. The file state/LOG has the cause",
+        section: "Disk full",
+    }
+    SlowDisk {
+        kind: "slow-disk",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member's syncs have been slow for ten minutes",
+        remedy: "move other work off that disk, or move the member",
+        section: "A slow disk",
+    }
+    CleanupBehind {
+        kind: "cleanup-behind",
+        effect: Warns,
+        logged: Warning,
+        summary: "compacted history hasn't been cleaned up for two hours",
+        remedy: "look for a long copy or hash, or give this member a faster disk",
+        section: "Writes are slowed down",
+    }
+    TenantQuota {
+        kind: "tenant-quota",
+        effect: Warns,
+        logged: Warning,
+        summary: "a prefix or user has used nine tenths of its quota",
+        remedy: "`tailwater quota list` shows which. Delete its keys, or raise its quota",
+        section: "A prefix or user fills its quota",
+    }
+    CertificateRejected {
+        kind: "certificate-rejected",
+        effect: Warns,
+        logged: Warning,
+        summary: "new connections will reject a certificate of this node",
+        remedy: "its log and `tailwater status` say why. Replace it before any node restarts",
+        section: "A certificate will be rejected",
+    }
+    Lagging {
+        kind: "lagging",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node stays behind the leader",
+        remedy: "its events are late, and its linearizable reads wait. Check its CPU, its bandwidth, and the node above it",
+        section: "A lagging fanout",
+    }
+    SourceChanges {
+        kind: "source-changes",
+        effect: Warns,
+        logged: Warning,
+        summary: "this fanout keeps leaving its sources",
+        remedy: "search its log for `leaving the source of the tail`",
+        section: "A fanout that is not ready",
+    }
+    LastReplica {
+        kind: "last-replica",
+        effect: Warns,
+        logged: Warning,
+        summary: "only one of the replicas that this node forwards calls to is ready",
+        remedy: "mend the others, or the network to their client URLs",
+        section: "A gateway that is not ready",
+    }
+    MemberAway {
+        kind: "member-away",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member has had no connection to another member for a minute",
+        remedy: "start that member, or check the network to it. The log names it",
+        section: "A member is away",
+    }
+    HealingSlow {
+        kind: "healing-slow",
+        effect: Warns,
+        logged: Warning,
+        summary: "a new member hasn't caught up for 15 minutes, so it doesn't vote",
+        remedy: "check its disk and network",
+        section: "Let a member replace itself",
+    }
+    MembersFile {
+        kind: "members-file",
+        effect: Warns,
+        logged: Warning,
+        summary: "--members-file can't be used, so it adds and removes no members",
+        remedy: "correct the file. The log says what is wrong",
+        section: "The members file can't be used",
+    }
+    LeaderChanges {
+        kind: "leader-changes",
+        effect: Warns,
+        logged: Warning,
+        summary: "the leader keeps changing",
+        remedy: "check the members' CPU, disks and network, or raise --election-timeout",
+        section: "No leader",
+    }
+    CellAway {
+        kind: "cell-away",
+        effect: Warns,
+        logged: Warning,
+        summary: "a cell has no leader, or this node can't reach it",
+        remedy: "calls for its keys fail. `tailwater cells show` names it",
+        section: "A cell is detached or away",
+    }
+    SlowApply {
+        kind: "slow-apply",
+        effect: Warns,
+        logged: Warning,
+        summary: "this member has applied writes slowly for ten minutes",
+        remedy: "look for large txns or deletes, or a lack of CPU",
+        section: "Slow or failing calls",
+    }
+    SlowPeers {
+        kind: "slow-peers",
+        effect: Warns,
+        logged: Warning,
+        summary: "round trips to other members have been slow for ten minutes",
+        remedy: "check the network between the members, and their CPU",
+        section: "Slow or failing calls",
+    }
+    CallsFail {
+        kind: "calls-fail",
+        effect: Warns,
+        logged: Warning,
+        summary: "more than one call in twenty has failed for ten minutes",
+        remedy: "the metric grpc_server_handled_total has the methods and codes",
+        section: "Slow or failing calls",
+    }
+    SlowWatchers {
+        kind: "slow-watchers",
+        effect: Warns,
+        logged: Warning,
+        summary: "watchers on this node have been behind for ten minutes",
+        remedy: "add fanouts, or find the clients that don't read",
+        section: "Slow watchers",
+    }
+    ListsRefused {
+        kind: "lists-refused",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node keeps refusing lists for lack of memory",
+        remedy: "add fanouts, or raise --list-memory-bytes",
+        section: "Refused lists",
+    }
+    OpenFiles {
+        kind: "open-files",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node refuses connections, because it has too few file descriptors",
+        remedy: "raise its limit on open files, or add fanouts",
+        section: "Too few open files",
+    }
+    SpansDropped {
+        kind: "spans-dropped",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node can't send its traces, and drops them",
+        remedy: "check --distributed-tracing-address. The log has the error",
+        section: "Traces are dropped",
     }
 }

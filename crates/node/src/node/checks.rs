@@ -1,6 +1,8 @@
 //! The observers and checks that give each kind of node its conditions; see [`crate::health`]. This file has those that
 //! several kinds share.
 
+pub(super) mod disk_space;
+pub(super) mod lag;
 pub(super) mod loading;
 pub(super) mod member;
 pub(super) mod store;

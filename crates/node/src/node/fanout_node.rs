@@ -282,6 +282,9 @@ impl FanoutNode {
         self.front.show(cells.clone());
         checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
         checks::observe_read_plane(&self.shared, fanout.clone());
+        let source = remote.clone();
+        let freshness = move || source.freshness().report(Instant::now());
+        checks::lag::check(&self.shared.health, self.config.election_timeout(), freshness);
         let started = Started { remote, fanout, gateway, forwarder, cells, relay, is_ready };
         assert!(self.started.set(started).is_ok(), "a node is started only once");
         Ok((self.started.get().expect("just set"), routes))

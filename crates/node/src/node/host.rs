@@ -22,7 +22,7 @@ use crate::clients::front::Front;
 use crate::clients::listener::{Connections, bind};
 use crate::config::connections::ConnectionLimits;
 use crate::config::{Config, Listen, PEER_FLAG, explain};
-use crate::health::{Health, Monitor, certificates, service_manager};
+use crate::health::{Health, Monitor, certificates, rejected_certificates, service_manager};
 use crate::startup::welcome;
 
 /// Average delay between draining one connection and the next on shutdown.
@@ -60,6 +60,7 @@ impl Host {
     pub(crate) fn bind(config: &Config, health: &Health) -> anyhow::Result<Self> {
         let control = Builder::new_multi_thread().worker_threads(1).thread_name("control").enable_all().build()?;
         certificates::check(health, config);
+        rejected_certificates::check(health, config);
         Ok(Self {
             client_listeners: bind_all(&config.client_listens, &config.tls.client)?,
             http_listeners: bind_all(&config.http_listens, &config.tls.client)?,

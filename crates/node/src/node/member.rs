@@ -213,7 +213,7 @@ impl MemberNode {
         }
         let directory = self.peer.directory();
         let timeout = self.config.election_timeout();
-        healing::retire(&self.consensus, &self.config.healing, &directory, timeout).await;
+        healing::retire(&self.consensus, &self.config.healing, &directory, timeout, &self.health).await;
     }
 
     /// Maintains this member's connections to the other cells, once the cluster has more than one.

@@ -11,6 +11,7 @@ use tailwater_model::{Member, MemberId};
 use tailwater_transport::{Directory, HealingService, LinkConfig, Standing, ask_standing};
 
 use crate::config::Healing;
+use crate::health::{Condition, Health};
 
 /// Timeout for contacting the requesting member at its address.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +70,13 @@ async fn standing_at(urls: Vec<String>, link: &LinkConfig) -> Result<Standing, S
 
 /// Removes the members that are no longer listed in `--members-file`, once they have been unresponsive for a long time.
 /// Runs until dropped.
-pub(crate) async fn retire(consensus: &Consensus, healing: &Healing, directory: &Directory, timeout: Duration) {
+pub(crate) async fn retire(
+    consensus: &Consensus,
+    healing: &Healing,
+    directory: &Directory,
+    timeout: Duration,
+    health: &Health,
+) {
     if healing.members_file.is_none() {
         return std::future::pending().await;
     }
@@ -82,6 +89,7 @@ pub(crate) async fn retire(consensus: &Consensus, healing: &Healing, directory: 
         {
             tracing::warn!(reason, "can't use --members-file; no members will be added or removed based on it");
         }
+        health.set(Condition::MembersFile, wanted.is_err() && told.is_some());
         told = wanted.as_ref().err().cloned();
         let silent = consensus.silent_members(timeout * RETIRED_TIMEOUTS);
         let members = directory.members();

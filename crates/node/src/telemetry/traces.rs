@@ -25,6 +25,7 @@ use tonic::transport::Endpoint;
 
 use self::context::TraceContext;
 use crate::flags::TraceFlags;
+use crate::health::Health;
 
 const MILLION: u32 = 1_000_000;
 /// Maximum number of spans queued for the collector.
@@ -95,9 +96,9 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Starts the task that exports spans on `runtime`. The task ends after the last tracer is dropped.
-    pub(crate) fn start(config: &TraceConfig, runtime: &Handle) -> Self {
+    pub(crate) fn start(config: &TraceConfig, health: &Health, runtime: &Handle) -> Self {
         let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
-        runtime.spawn(otlp::export(config.clone(), spans));
+        runtime.spawn(otlp::export(config.clone(), spans, health.clone()));
         Self { queue, has_keys: config.has_keys, samples_per_million: config.samples_per_million }
     }
 

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 
+use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use serde_json::Value;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction, maintenance_client::MaintenanceClient};
 use tailwater_testkit::{PATIENCE, Process, free_port, wait_until};
@@ -166,6 +167,59 @@ fn a_failed_reload_and_a_near_end_only_warn() {
     await_views(&all, "a certificate in --cert-file expires at", true);
     own.become_like(&authority.sign("new", &NODE));
     await_views(&all, "a certificate in", false);
+}
+
+#[test]
+fn a_renewal_that_is_only_for_servers_warns() {
+    let home = tempfile::tempdir().unwrap();
+    let authority = Authority::new(home.path(), "ca");
+    let own = authority.sign("node", &NODE);
+    let flags = [("cert", &own.cert), ("key", &own.key)]
+        .map(|(name, file)| format!("--peer-client-{name}-file={}", file.display()));
+    let member = Server::start(&flags.each_ref().map(String::as_str));
+    await_own(&member, "certificate-rejected", false);
+    own.become_like(&authority.sign("server", &Wanted { usages: &[ServerAuth], ..NODE }));
+    await_own(&member, "certificate-rejected", true);
+    await_views(&[&member], "will reject the certificate in --peer-client-cert-file", true);
+    assert_eq!(get(member.port, "/health").status, 200);
+    own.become_like(&authority.sign("both", &NODE));
+    await_own(&member, "certificate-rejected", false);
+}
+
+#[test]
+fn a_broken_members_file_and_a_missing_collector_warn() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("members");
+    replace(&file, b"other=http://127.0.0.1:1");
+    let member = Server::start(&[
+        &format!("--members-file={}", file.display()),
+        "--enable-distributed-tracing",
+        "--distributed-tracing-sampling-rate=1000000",
+        &format!("--distributed-tracing-address=127.0.0.1:{}", free_port()),
+    ]);
+    std::fs::remove_file(&file).unwrap();
+    await_own(&member, "members-file", true);
+    replace(&file, b"other=http://127.0.0.1:1");
+    await_own(&member, "members-file", false);
+    wait_until("spans are dropped", || {
+        member.command("put a b").unwrap();
+        get(member.port, "/status").body.contains("spans-dropped")
+    });
+}
+
+#[tokio::test]
+async fn a_member_without_clients_reads_the_parameters_of_a_probe() {
+    let member = Server::start(&["--roles=consensus"]);
+    let status: Value = serde_json::from_str(&get(member.metrics_port, "/status").body).unwrap();
+    let upstream = format!("--upstream={}", status["node"]["peer_urls"][0].as_str().unwrap());
+    let fanout = Server::start_bare(&["--roles=fanout", &upstream]);
+    let (action, alarm) = (AlarmAction::Activate as i32, pb::AlarmType::Nospace as i32);
+    let mut maintenance = MaintenanceClient::new(fanout.channel().await);
+    maintenance.alarm(pb::AlarmRequest { action, member_id: 0xab, alarm }).await.unwrap();
+    for node in [&member, &fanout] {
+        wait_until("the alarm", || get(node.metrics_port, "/health").body.contains("ALARM NOSPACE"));
+        assert_eq!(get(node.metrics_port, "/health?exclude=NOSPACE&serializable=true").status, 200);
+    }
 }
 
 #[test]

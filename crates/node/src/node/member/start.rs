@@ -86,6 +86,7 @@ impl MemberNode {
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
         peer.serve(&consensus, &own_plane, peer_listeners)?;
         checks::store::check(health, &consensus);
+        checks::disk_space::check(health, config);
         checks::member::observe_replica(health, consensus.clone(), peer.peers().clone(), mirror.clone());
         kept::check(health, config.data_dir.clone());
         let mut tasks = vec![AbortOnDropHandle::new(host.control.spawn(peer.watch_rejected(&consensus)))];
@@ -135,6 +136,8 @@ impl MemberNode {
         let (told, is_quarantined) = watch::channel(false);
         checks::member::observe_alarms(health, source.clone(), peer.directory());
         checks::member::observe_serving(health, consensus.clone(), peer.age(&consensus));
+        let age = peer.age(&consensus);
+        checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
         checks::member::enforce(health, tail, read.clone(), told);
         let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
         if let Some((fanout, gateway)) = &read {

@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use super::{CallSpan, TraceConfig};
+use crate::health::{Condition, Health};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ const SERVER_ERRORS: [Code; 6] =
     [Code::Unknown, Code::DeadlineExceeded, Code::Unimplemented, Code::Internal, Code::Unavailable, Code::DataLoss];
 
 /// Exports batches until the queue closes. A batch that fails is dropped; each outage is logged once.
-pub(super) async fn export(config: TraceConfig, mut queue: mpsc::Receiver<Span>) {
+pub(super) async fn export(config: TraceConfig, mut queue: mpsc::Receiver<Span>, health: Health) {
     let connector = tower::service_fn(move |_| {
         let target = config.target.clone();
         let tls = config.tls.clone();
@@ -52,6 +53,7 @@ pub(super) async fn export(config: TraceConfig, mut queue: mpsc::Receiver<Span>)
         if let (Err(error), false) = (&sent, is_failing) {
             tracing::warn!(reason = format!("{error:#}"), "dropping spans; check --distributed-tracing-address");
         }
+        health.set(Condition::SpansDropped, is_failing && sent.is_err());
         is_failing = sent.is_err();
         if !is_full {
             tokio::time::sleep(BATCH_PAUSE).await;

@@ -195,6 +195,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: writes are slowed down or refused until the disk has caught up."
       runbook_url: "docs/operating/runbook.md#writes-are-slowed-down"
+  - alert: TailwaterDiskNearlyFull
+    expr: tailwater_condition{job="tailwater-members",kind="disk-nearly-full"} == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }}: less than a tenth of its disk is free. A full disk stops the member."
+      runbook_url: "docs/operating/runbook.md#disk-full"
   - alert: TailwaterStorageErrors
     expr: increase(tailwater_eventlog_background_errors_total{job="tailwater-members"}[15m]) > 0
     labels: {severity: warning}
@@ -237,6 +244,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: a certificate or authority is near its end; `tailwater status` says which."
       runbook_url: "docs/operating/runbook.md#a-certificate-is-near-its-end"
+  - alert: TailwaterCertificateRejected
+    expr: tailwater_condition{job="tailwater-members",kind="certificate-rejected"} == 1 or tailwater_condition{job="tailwater-fanouts",kind="certificate-rejected"} == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }}: new connections will reject its certificate; `tailwater status` says why."
+      runbook_url: "docs/operating/runbook.md#a-certificate-will-be-rejected"
   - alert: TailwaterReloadFailed
     expr: tailwater_condition{job="tailwater-members",kind="reload-failed"} == 1 or tailwater_condition{job="tailwater-fanouts",kind="reload-failed"} == 1
     for: 1m
