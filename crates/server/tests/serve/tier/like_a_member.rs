@@ -45,23 +45,45 @@ fn a_fanout_follows_another_member_until_its_upstream_is_back() {
     wait_until("it returns", || source() == upstream);
 }
 
+fn is_undecided(node: &Server) -> bool {
+    node.command("put refused 1").is_err_and(|error| error.contains("--upstream now leads to another cluster"))
+}
+
 #[test]
-fn a_fanout_that_has_fallen_back_leaves_only_if_most_upstreams_name_another_cluster() {
+fn a_node_whose_upstreams_name_another_cluster_refuses_calls_while_its_own_runs() {
     let mut members = Members::start(5);
     let two_upstreams = format!("{},{}", members.url(0), members.url(1));
     let mut staying = fanout(members.home.path(), "staying", &two_upstreams, &[]);
-    let mut leaving = fanout(members.home.path(), "leaving", &members.url(1), &[]);
-    staying.wait_ready();
-    leaving.wait_ready();
+    let [mut undecided, mut restarted] =
+        ["undecided", "restarted"].map(|name| fanout(members.home.path(), name, &members.url(1), &[]));
+    [&mut staying, &mut undecided, &mut restarted].into_iter().for_each(Server::wait_ready);
+    let gateway =
+        Server::start_bare(&["--roles=gateway", &format!("--upstream={}", members.url(1)), TIMES[0], TIMES[1]]);
     members.kill(0);
     members.kill(1);
-    for node in [&staying, &leaving] {
+    for node in [&staying, &undecided, &restarted] {
         wait_until("it falls back", || node.log().contains("no upstream answers") && node.command("put old 1").is_ok());
     }
+    let has_old_key = |node: &Server| node.command("get old").is_ok_and(|found| found == "old\n1\n");
     let other =
         Members { home: tempfile::tempdir().unwrap(), peer_ports: vec![members.peer_ports[1]], servers: Vec::new() };
-    let _other = other.spawn(0, &[]);
-    wait_until("it follows the other cluster", || leaving.command("get old").is_ok_and(|found| found.is_empty()));
+    let other_member = other.spawn(0, &[]);
+    for node in [&undecided, &restarted, &gateway] {
+        wait_until("it refuses calls", || is_undecided(node));
+        assert_eq!(get(node.port, "/readyz").status, 503);
+        assert!(get(node.port, "/status").body.contains("other-cluster"));
+    }
+    // One of two addresses doesn't decide anything.
     staying.wait_for("another cluster answers at some");
-    wait_until("it serves its own cluster", || staying.command("get old").is_ok_and(|found| found == "old\n1\n"));
+    wait_until("it serves its own cluster", || has_old_key(&staying));
+
+    restarted.signal("TERM");
+    restarted.wait();
+    let restarted = restarted.again(members.home.path().join("again.log"));
+    wait_until("a restart follows --upstream", || restarted.command("get old").is_ok_and(|found| found.is_empty()));
+    assert_eq!(restarted.command("get refused").unwrap(), "");
+    drop((restarted, other_member));
+    for node in [&undecided, &gateway] {
+        wait_until("it serves its own cluster again", || has_old_key(node));
+    }
 }
