@@ -247,6 +247,10 @@ impl Source for LocalSource {
         self.log.current().has_jumps()
     }
 
+    fn leader(&self, history: HistoryId) -> Option<Fact> {
+        self.tail.leader(history)
+    }
+
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         Ok(self.snapshot())
     }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, DeleteSummary, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange,
-    LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail, TailError,
+    Cursor, DeleteSummary, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint,
+    KeyRange, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail, TailError,
 };
 
 use crate::WatchFilter;
@@ -244,6 +244,10 @@ impl Source for RelaySource {
 
     fn has_jumps(&self) -> bool {
         self.hub.published.load().snapshot.cells.is_some()
+    }
+
+    fn leader(&self, history: HistoryId) -> Option<Fact> {
+        self.ring()?.leader(history)
     }
 
     /// Starts at the end of the ring, which is never ahead of the published state.

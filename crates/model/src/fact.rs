@@ -89,6 +89,10 @@ impl LatestFacts {
         self.places.iter().flatten().find_map(alarms).unwrap_or_default()
     }
 
+    pub(crate) fn leader(&self) -> Option<Fact> {
+        self.places.iter().flatten().find(|fact| matches!(fact, Fact::Leader(..))).cloned()
+    }
+
     /// Returns all known facts.
     pub(crate) fn to_vec(&self) -> Vec<Fact> {
         self.places.iter().flatten().cloned().collect()

@@ -29,6 +29,7 @@ pub mod fair;
 mod frame;
 mod freshness;
 mod history;
+mod leader;
 mod load;
 mod lock;
 pub mod metrics;
@@ -57,6 +58,8 @@ pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;
 pub use freshness::{Freshness, FreshnessReport};
 pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
+#[doc(hidden)]
+pub use leader::{HeardLeader, ToldLeader};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
 #[doc(hidden)]
 pub use lock::Lock;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    Cursor, DeleteSummary, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, StoredChunk,
-    TailError, TransferPoint,
+    Cursor, DeleteSummary, Event, Fact, Frame, History, HistoryId, KeyRange, Position, Revision, StorageError,
+    StoredChunk, TailError, TransferPoint,
 };
 
 /// Provides the current state, all later changes, and older history.
@@ -40,6 +40,14 @@ pub trait Source: History {
     /// has reached that position.
     fn is_awaited(&self, position: Position) {
         let _ = position;
+    }
+
+    /// Returns the newest [`Fact::Leader`], unless this source has another history. It must be at least as new as any
+    /// that [`Source::follow`] has returned, so a source whose transfers can begin at an older state overrides this.
+    #[doc(hidden)]
+    fn leader(&self, history: HistoryId) -> Option<Fact> {
+        let (_, facts) = self.transfer_begin().ok().filter(|(at, _)| at.history == history)?;
+        facts.into_iter().find(|fact| matches!(fact, Fact::Leader(..)))
     }
 
     /// Starts a transfer. Returns the cursor to follow from afterwards, and the facts at that cursor.

@@ -24,7 +24,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::fact::LatestFacts;
 use crate::terms::Terms;
-use crate::{Alarm, Cursor, Fact, Frame, Position, Revision, Term};
+use crate::{Alarm, Cursor, Fact, Frame, HistoryId, Position, Revision, Term};
 
 mod demand;
 
@@ -226,6 +226,14 @@ impl Tail {
     #[must_use]
     pub fn alarms(&self) -> Vec<Alarm> {
         self.shared.hot.lock().facts.alarms()
+    }
+
+    /// Returns the newest [`Fact::Leader`], unless this tail has another history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader(&self, history: HistoryId) -> Option<Fact> {
+        let hot = self.shared.hot.lock();
+        hot.facts.leader().filter(|_| hot.end.history == history)
     }
 
     /// Returns about `bytes_max` bytes of frames after `cursor`, and at least one frame if any exists. A cursor ahead

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_model::{
-    Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
-    Position, Revision, Source, SourceError, StateChunk, StateQuery, StoredChunk, TailError, TransferPoint,
+    Cursor, DeleteSummary, Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange,
+    LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, StoredChunk, TailError, TransferPoint,
 };
 
 use crate::Fanout;
@@ -47,6 +47,11 @@ impl Source for MemberSource {
 
     fn is_awaited(&self, position: Position) {
         self.log.is_awaited(position);
+    }
+
+    /// Asks the log, because the member's fanout may be behind the frames that the reader has received.
+    fn leader(&self, history: HistoryId) -> Option<Fact> {
+        self.log.leader(history)
     }
 
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {

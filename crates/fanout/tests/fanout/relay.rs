@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, ReadError};
+use tailwater_fanout::{Fanout, FanoutConfig, MemberSource, RangeQuery, ReadError};
 use tailwater_model::{
-    Cursor, EventKind, Fact, Frame, HistoryError, HistoryPoint, KeyRange, MemberId, Position, Revision, TailError, Term,
+    Cursor, EventKind, Fact, Frame, HistoryError, HistoryPoint, KeyRange, MemberId, Position, Revision, Source,
+    TailError, Term,
 };
 use tailwater_testkit::{number, wait_until};
 
@@ -140,6 +141,22 @@ fn follow(relay: &Fanout, cursor: Cursor) -> Vec<Arc<Frame>> {
         }
     }
     panic!("nothing comes from {cursor:?} on");
+}
+
+/// Frames come from the log. If the fanout's older view followed them, a reader would forget the leader.
+#[test]
+fn a_member_names_the_leader_of_its_log_while_its_fanout_is_behind() {
+    let (gone, leader) = (Fact::Leader(None, Term(5)), Fact::Leader(Some(MemberId(3)), Term(5)));
+    let (earlier, log) = (World::new(), World::new());
+    earlier.tell(vec![gone.clone()]);
+    log.tell(vec![gone.clone()]);
+    log.tell(vec![leader.clone()]);
+    let fanout = Stops(start(&earlier, config()));
+    let history = begin(&fanout.0).history;
+    wait_until("the fanout passes the fact on", || fanout.0.source().leader(history).as_ref() == Some(&gone));
+    let member = MemberSource::new(Arc::into_inner(log).unwrap(), Some(fanout.0.clone()));
+    assert!(member.transfer_begin().unwrap().1.contains(&gone));
+    assert_eq!(member.leader(history), Some(leader));
 }
 
 #[test]

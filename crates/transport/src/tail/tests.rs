@@ -18,6 +18,7 @@ mod choosing;
 mod copying;
 mod describing;
 mod following;
+mod leader;
 mod pieces;
 
 const HISTORY: HistoryId = HistoryId(77);

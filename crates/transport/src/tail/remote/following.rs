@@ -9,7 +9,7 @@ use tailwater_api::grpc::counted;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_api::tail::tail_client::TailClient;
-use tailwater_model::{Cursor, Fact, Frame, MemberId, Position, TailError, Term};
+use tailwater_model::{Cursor, Fact, Frame, HeardLeader, MemberId, Position, TailError, Term};
 use tokio::task::JoinHandle;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
@@ -41,6 +41,7 @@ pub(super) struct Following {
     stage: Stage,
     /// The highest term that any source has reported.
     term: Term,
+    leader: HeardLeader,
     /// The reader's cursor, and the largest number of bytes of the next frame received on any single stream. Receiving
     /// the same bytes again doesn't count as progress.
     furthest: (Cursor, u64),
@@ -130,10 +131,22 @@ impl Following {
         }
     }
 
+    /// Ends the stream if what the reader has heard about the leader can't be true. The next stream names the leader.
+    fn check_leader(&mut self, shared: &Shared, cursor: Cursor) {
+        let now = Instant::now();
+        let own = shared.freshness.lock().report(now);
+        if matches!(self.stage, Stage::Open(_)) && self.leader.must_ask_again(cursor, &own, now) {
+            tracing::info!("asking the source of the tail again who the leader is");
+            self.term = cursor.term;
+            self.stage = Stage::Idle;
+        }
+    }
+
     /// Waits for frames after `cursor`.
     pub(super) async fn frames(&mut self, shared: &Shared, cursor: Cursor) -> Result<Vec<Arc<Frame>>, TailError> {
         loop {
             self.note_progress(shared, cursor);
+            self.check_leader(shared, cursor);
             match &mut self.stage {
                 // A better source was found in the meantime.
                 Stage::Open(open) if !shared.uplink.is_current(&open.source) => self.stage = Stage::Idle,
@@ -144,6 +157,7 @@ impl Following {
                         Told::Frames(frames) if frames.is_empty() => {}
                         Told::Frames(frames) => {
                             shared.contact.lock().heard = None;
+                            self.leader.on_received(&frames);
                             return Ok(frames);
                         }
                         // A move must not cost a transfer, so the reader returns to the source that it had.

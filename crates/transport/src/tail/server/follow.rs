@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, Fact, Frame, KeyRange, Position, Source, TailError};
+use tailwater_model::{Cursor, Frame, KeyRange, Position, Source, TailError, ToldLeader};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
@@ -53,6 +53,7 @@ pub(super) struct Follower {
     /// Whether this source is behind the reader, which can happen while a restarted member replays its log. The reader
     /// misses everything that the source publishes until the source has overtaken it.
     is_behind: bool,
+    told: ToldLeader,
     /// Fires when the next heartbeat is due.
     heartbeat: Pin<Box<Sleep>>,
     sent_bytes: ::metrics::Counter,
@@ -69,6 +70,7 @@ impl Follower {
             hold: inner.holds.take(reader.id(), wanted.cursor),
             newest: Position(0),
             is_behind: false,
+            told: ToldLeader::default(),
             heartbeat: Box::pin(tokio::time::sleep(wanted.heartbeat_interval)),
             sent_bytes: ::metrics::counter!(metrics::SENT_BYTES, "kind" => "follow"),
             inner,
@@ -147,9 +149,7 @@ impl Follower {
             self.heartbeat.as_mut().reset(now + heartbeat_interval);
         }
         if frames.is_empty() {
-            let heartbeat = Some(word(&self.inner, cursor));
-            self.sink.room().await?.send(Ok(wire::FollowResponse { heartbeat, ..Default::default() }));
-            return Ok(());
+            return self.send_heartbeat().await;
         }
         let frames = self.inner.frames_for(needs, frames);
         let may_jump = self.source.has_jumps();
@@ -165,27 +165,46 @@ impl Follower {
         }
         self.wanted.cursor = behind(cursor, &frames);
         self.reader.reached(self.wanted.cursor);
+        self.told.on_sent(&frames);
         if std::mem::take(&mut self.is_behind) {
             self.greet().await?;
+        } else if is_due && let Some(frame) = self.leader_correction() {
+            self.sink.room().await?.send(Ok(wire::FollowResponse { frames: vec![frame], ..Default::default() }));
         }
         Ok(())
     }
 
-    /// Sends the [`greeting`], and returns the source's position.
+    /// Sends a heartbeat. The message also names the leader, unless the reader has been told.
+    async fn send_heartbeat(&mut self) -> Result<(), Gone> {
+        let frames = self.leader_correction().into_iter().collect();
+        let heartbeat = Some(word(&self.inner, self.wanted.cursor));
+        self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None }));
+        Ok(())
+    }
+
+    /// Returns a frame that names the leader, if the reader was last told something else, or nothing yet. The reader's
+    /// view may come from another source, and this one may record a leader at a position that the reader has passed.
+    fn leader_correction(&mut self) -> Option<wire::Frame> {
+        let Frame { position, term, revision, facts, .. } =
+            self.told.take_correction(&*self.source, self.wanted.cursor)?;
+        let facts = facts.iter().map(fact_out).collect();
+        Some(sealed(wire::Frame {
+            position: position.0,
+            term: term.0,
+            revision: revision.0,
+            facts,
+            ..Default::default()
+        }))
+    }
+
+    /// Sends a heartbeat if the reader can be served, and returns the source's position. That is the first message, and
+    /// is repeated once a lagging source has caught up with the reader.
     async fn greet(&mut self) -> Result<Position, Gone> {
-        let room = self.sink.room().await?;
         let begin = self.source.transfer_begin().map_err(|error| Status::unavailable(error.to_string()));
         // A reader that will be refused must get no heartbeat, or it would go on serving what it has.
         match begin.and_then(|begin| self.wanted.level.check_facts(&begin.1).map(|()| begin)) {
-            Ok(begin) => {
-                let position = begin.0.position;
-                room.send(Ok(greeting(&self.inner, begin, self.wanted.cursor)));
-                Ok(position)
-            }
-            Err(status) => {
-                room.send(Err(status));
-                Err(Gone)
-            }
+            Ok((at, _)) => self.send_heartbeat().await.map(|()| at.position),
+            Err(status) => self.end(Err(status)).await.and(Err(Gone)),
         }
     }
 
@@ -199,19 +218,6 @@ impl Follower {
 fn is_small(frames: &[Arc<Frame>]) -> bool {
     let events: usize = frames.iter().map(|frame| frame.events.len()).sum();
     events <= SMALL_EVENTS_MAX && frames.iter().map(|frame| frame.memory_bytes()).sum::<usize>() <= SMALL_BYTES_MAX
-}
-
-/// Builds the first message to a reader, with a heartbeat and the leader known to this source. The message is sent
-/// again once a lagging source has caught up with the reader. It names the leader because the reader might not learn it
-/// otherwise: the reader's view may come from another source, and this source may have recorded the leader at a
-/// position that the reader has already passed.
-fn greeting(inner: &Inner, (at, facts): (Cursor, Vec<Fact>), cursor: Cursor) -> wire::FollowResponse {
-    let facts = if at.history == cursor.history { facts } else { Vec::new() };
-    let facts: Vec<_> = facts.iter().filter(|fact| matches!(fact, Fact::Leader(..))).map(fact_out).collect();
-    let Cursor { position, term, revision, .. } = cursor;
-    let frame = wire::Frame { position: position.0, term: term.0, revision: revision.0, facts, ..Default::default() };
-    let frames = if frame.facts.is_empty() { Vec::new() } else { vec![sealed(frame)] };
-    wire::FollowResponse { frames, heartbeat: Some(word(inner, cursor)), resync: None }
 }
 
 fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
