@@ -5,18 +5,24 @@
 //! request. Frames are delivered by world events: [`Link::feed`] reads them from the source, and [`Link::arrive`]
 //! passes them to the fanout.
 
+mod leader;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, DeleteSummary, Event, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
-    Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term, TransferPoint,
+    Cursor, DeleteSummary, Event, Fact, Frame, FreshnessReport, History, HistoryChunk, HistoryError, HistoryPoint,
+    KeyRange, LiveChunk, Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
+    TransferPoint,
 };
 
 use crate::plan::Bug;
+
+use leader::LeaderNews;
+pub(crate) use leader::Repairs;
 
 /// Size limit for a batch of frames, in bytes.
 const FEED_BYTES: usize = 4 << 10;
@@ -52,6 +58,8 @@ struct State {
     awaited: bool,
     /// How many times a transfer has resumed within a range since the last `take_resumed`.
     resumed: u64,
+    /// `None` if the link only passes frames on.
+    news: Option<LeaderNews>,
 }
 
 struct Transfer {
@@ -71,6 +79,9 @@ impl State {
         self.arrived.clear();
         self.sent = None;
         self.ended = false;
+        if let Some(news) = &mut self.news {
+            news.end_stream();
+        }
     }
 
     fn reached(&self) -> Option<Arc<dyn Source>> {
@@ -79,8 +90,17 @@ impl State {
 }
 
 impl Link {
-    pub(crate) fn new(scope: Scope, rows_bytes: usize, bug: Option<Bug>) -> Self {
-        Self { scope, rows_bytes, bug, state: Arc::default() }
+    pub(crate) fn new(scope: Scope, rows_bytes: usize, bug: Option<Bug>, repairs: Option<Repairs>) -> Self {
+        let state = State { news: repairs.map(LeaderNews::new), ..State::default() };
+        Self { scope, rows_bytes, bug, state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Lets both ends check what the reader believes about the leader. `own` is the reader's report.
+    pub(crate) fn on_heartbeat(&self, own: &FreshnessReport, now: Instant) {
+        let state = &mut *self.state.lock();
+        if state.news.as_mut().zip(state.cursor).is_some_and(|(news, cursor)| news.on_heartbeat(cursor, own, now)) {
+            state.forget();
+        }
     }
 
     /// Connects to another source, or disconnects. Frames in flight are lost.
@@ -122,18 +142,24 @@ impl Link {
             (upstream, state.sent.or(state.cursor.filter(|_| state.arrived.is_empty()))?, state.epoch)
         };
         let term = if self.bug == Some(Bug::CursorWithoutTerm) { Term(0) } else { from.term };
-        let parcel = upstream.follow(Cursor { term, ..from }, FEED_BYTES, Duration::ZERO);
+        if let Some(greeting) = self.state.lock().news.as_mut().and_then(|news| news.greet(&*upstream, from)) {
+            return Some((epoch, Ok(vec![greeting])));
+        }
+        let mut parcel = upstream.follow(Cursor { term, ..from }, FEED_BYTES, Duration::ZERO);
         if matches!(parcel, Err(TailError::Closed)) {
             // The source's process is shutting down.
             return None;
         }
         let mut state = self.state.lock();
-        match &parcel {
+        match &mut parcel {
             Ok(frames) => {
+                let sent = frames.iter().fold(from, |cursor, frame| cursor.after(frame));
+                let correction = state.news.as_mut().and_then(|news| news.after(frames, &*upstream, sent));
+                frames.extend(correction);
                 if frames.is_empty() {
                     return None;
                 }
-                state.sent = Some(frames.iter().fold(from, |cursor, frame| cursor.after(frame)));
+                state.sent = Some(sent);
             }
             Err(_) => state.ended = true,
         }
@@ -282,7 +308,12 @@ impl Source for Link {
             state.forget();
             state.cursor = Some(cursor);
         }
-        let Some(parcel) = state.arrived.pop_front() else { return Ok(Vec::new()) };
+        let Some(mut parcel) = state.arrived.pop_front() else { return Ok(Vec::new()) };
+        match (&mut state.news, &mut parcel) {
+            (Some(news), Ok(frames)) => news.receive(frames),
+            (Some(news), Err(TailError::OtherHistory)) => news.forget_terms(),
+            _ => {}
+        }
         match &parcel {
             Ok(frames) => {
                 state.cursor = Some(frames.iter().fold(cursor, |cursor, frame| cursor.after(frame)));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_model::{Position, Revision, Scope};
 
-use crate::link::Link;
+use crate::link::{Link, Repairs};
 use crate::member::{Clock, Thread};
 use crate::operation::Operation;
 use crate::plan::{Bug, Plan};
@@ -96,7 +96,13 @@ impl Node {
     pub(crate) fn start(&mut self, index: usize, plan: &Plan, bug: Option<Bug>, clock: &Clock) {
         self.run += 1;
         let rows_bytes = if plan.restarts_node && index + 1 == plan.nodes { 1 << 9 } else { self.rows_bytes };
-        let link = Link::new(self.scope.clone(), rows_bytes, bug);
+        let repairs = match (index as u64 + self.run) % 3 {
+            _ if bug == Some(Bug::LeaderToldOnce) => Repairs::Neither,
+            0 => Repairs::Both,
+            1 => Repairs::Source,
+            _ => Repairs::Reader,
+        };
+        let link = Link::new(self.scope.clone(), rows_bytes, bug, plan.tells_leader.then_some(repairs));
         let config = FanoutConfig {
             ranges: self.scope.ranges().to_vec(),
             relay_bytes_max: self.relay_bytes,

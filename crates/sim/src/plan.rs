@@ -79,11 +79,13 @@ pub enum Bug {
     ResumesByKey,
     /// A lease's time is counted as if no tick were ever late.
     LeaseEndsEarly,
+    /// A source greets its readers with the leader that its own fanout knows, and neither end checks that again.
+    LeaderToldOnce,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -112,6 +114,7 @@ impl Bug {
         Self::DeletesForgotten,
         Self::ResumesByKey,
         Self::LeaseEndsEarly,
+        Self::LeaderToldOnce,
     ];
 
     fn is_of_healing(self) -> bool {
@@ -211,6 +214,8 @@ pub(crate) struct Plan {
     pub(crate) loses_disks: bool,
     /// Whether some links lose large messages, work in only one direction, or are very slow.
     pub(crate) bad_links: bool,
+    /// Whether sources greet their readers with the leader, and every standalone fanout must know it in the end.
+    pub(crate) tells_leader: bool,
     /// Whether some ticks run late, as on a busy machine.
     pub(crate) late_ticks: bool,
     /// Whether every third member announces a longer election timeout.
@@ -293,6 +298,7 @@ impl Plan {
             busy: random.chance(500),
             termless: if random.chance(300) { 20 } else { 0 },
             has_distant_members: bug.is_none(),
+            tells_leader: matches!(bug, None | Some(Bug::LeaderToldOnce)),
             late_ticks: matches!(bug, None | Some(Bug::LeaseEndsEarly)),
             bad_links: matches!(bug, None | Some(Bug::LeaderMeansFresh | Bug::HeartbeatMeansFresh)),
         }

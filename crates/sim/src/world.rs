@@ -15,6 +15,9 @@
 //! `Guarantee` lists the checks, and `Bug` lists the planted bugs that they must find. The submodules describe their
 //! own scenarios, such as slow disks in `sick`. No node may stay ready while it is stuck, or understate its age.
 //!
+//! After a restart of all members, each fanout must name the true leader (`BUG=LeaderToldOnce`). On some links only the
+//! source repairs what a fanout believes, and on some only the fanout.
+//!
 //! Some watchers poll for progress, and are away during compactions. Their follow-ups must be exact, and a watch that
 //! resumes must have missed nothing (`BUG=FollowUpAhead`, `BUG=DeletesForgotten`). The same watchers try each key from
 //! just before its last event, which no fanout may skip.
@@ -37,6 +40,7 @@ mod quiet;
 pub(crate) mod quotas;
 mod reads;
 mod replace;
+mod restart;
 mod routes;
 mod setback;
 mod settle;
@@ -125,6 +129,8 @@ enum Event {
     Lift(Lift),
     /// Ends the bad-links scenario.
     EndFaults,
+    /// All members lose power, and start again.
+    RestartAll,
     /// Advances the scenario that rolls back a member's disk.
     Setback,
     Start(usize),
@@ -298,6 +304,8 @@ pub(crate) struct World {
     healing: Healing,
     sick: Sick,
     bad_links: BadLinks,
+    /// Until when the members' fanouts are slow. `None` before the scenario that restarts all members.
+    busy_until: Option<u64>,
     vitals: BTreeMap<Place, Vitals>,
     /// When each commit index was first seen.
     commits: Vec<(u64, Position)>,
@@ -370,6 +378,7 @@ impl World {
             healing: Healing::default(),
             sick: Sick::default(),
             bad_links: BadLinks::default(),
+            busy_until: None,
             vitals: BTreeMap::new(),
             commits: Vec::new(),
             stuck: 0,
@@ -485,6 +494,10 @@ impl World {
             }
             Event::EndFaults => {
                 self.end_faults();
+                Ok(())
+            }
+            Event::RestartAll => {
+                self.restart_all();
                 Ok(())
             }
             Event::Setback => self.go_on_with_setback(),

@@ -121,8 +121,10 @@ impl World {
         } else {
             vitals.freshness.on_report(report, now);
         }
+        let own = vitals.freshness.report(now);
         if let Some(running) = &mut self.nodes[node].running {
             running.heard = self.now;
+            running.link.on_heartbeat(&own, now);
         }
     }
 
@@ -163,7 +165,7 @@ impl World {
         self.check_readiness(place, &report, leader.as_ref())
     }
 
-    fn newest_leader(&self) -> Option<ConsensusStatus> {
+    pub(super) fn newest_leader(&self) -> Option<ConsensusStatus> {
         let running = self.members.iter().filter_map(|member| Some((member.id, member.running.as_ref()?)));
         let statuses = running.map(|(id, running)| (id, running.consensus.status()));
         statuses.filter(|(id, status)| status.leader == *id).map(|(_, status)| status).max_by_key(|status| status.term)

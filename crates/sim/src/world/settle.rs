@@ -63,7 +63,11 @@ impl World {
         }
         self.compare()?;
         self.rested = false;
-        self.done = !self.sicken() && !self.begin_bad_links() && !self.begin_outage()? && !self.undo()?;
+        self.done = !self.sicken()
+            && !self.begin_bad_links()
+            && !self.begin_restart()
+            && !self.begin_outage()?
+            && !self.undo()?;
         Ok(())
     }
 
@@ -145,7 +149,7 @@ impl World {
                 return Err(format!("watcher {index} is behind: {}", watcher.lag(truth)));
             }
         }
-        Ok(())
+        self.nodes_know_leader()
     }
 
     /// Checks that every member's data matches the true history.

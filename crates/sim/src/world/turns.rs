@@ -33,6 +33,7 @@ impl World {
             Thread::Log => self.between(100, 2_000),
             Thread::History => self.between(100, 3_000),
             Thread::Upkeep => 20_000,
+            Thread::Tail if self.has_slow_fanout(at.member) => self.between(1_000, 300_000),
             Thread::Replica | Thread::Apply | Thread::Tail | Thread::Deliver => self.between(10, 400),
         };
         self.wake(at, thread, delay);

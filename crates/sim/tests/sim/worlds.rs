@@ -68,6 +68,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::DeletesForgotten => 44,
         Bug::ResumesByKey => 21,
         Bug::LeaseEndsEarly => 4,
+        Bug::LeaderToldOnce => 1,
     }
 }
 
