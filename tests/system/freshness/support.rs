@@ -1,5 +1,6 @@
 //! Clusters, clients and probes that the tests share.
 
+use futures_util::future::join_all;
 use tailwater_api::etcdserverpb::{self as pb, watch_client::WatchClient};
 use tailwater_testkit::{PATIENCE, async_command, eventually, until};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup, connect, printed};
@@ -82,16 +83,18 @@ impl Watch {
 }
 
 /// Opens a watch at each slot, runs `fault`, and checks that each node ends its watch, is unready, and shows its age.
+/// It looks at all nodes at once, because they may recover after a few seconds.
 pub(super) async fn assert_stuck(cluster: &Cluster, slots: &[usize], fault: impl AsyncFnOnce()) {
     let mut watches = Vec::new();
     for slot in slots {
         watches.push(Watch::open(cluster.url(*slot)).await);
     }
     fault().await;
-    for (slot, watch) in slots.iter().zip(watches) {
+    let checks = slots.iter().zip(watches).map(|(slot, watch)| async move {
         watch.ends().await;
         let url = cluster.url(*slot);
         until("the age grows", async || age(url).await > 6.0).await;
         assert!(!is_ready(url).await, "slot {slot}");
-    }
+    });
+    join_all(checks).await;
 }
