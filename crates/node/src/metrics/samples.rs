@@ -15,14 +15,29 @@ pub(crate) async fn aggregate(recorder: PrometheusHandle) {
 
 #[cfg(test)]
 mod tests {
+    use tailwater_testkit::command;
     use tokio::runtime::Handle;
 
     use super::*;
     use crate::metrics::process::resident_bytes;
     use crate::telemetry::start_metrics;
 
-    #[tokio::test(start_paused = true)]
-    async fn samples_do_not_pile_up_without_scrapes() {
+    const IS_ALONE: &str = "RUNS_ALONE";
+
+    /// The memory and the recorder belong to the whole process, so this test runs itself again in a process of its own.
+    #[test]
+    fn samples_do_not_pile_up_without_scrapes() {
+        if std::env::var_os(IS_ALONE).is_some() {
+            return record_without_scrapes();
+        }
+        let mut again = command(std::env::current_exe().expect("the test has a program"));
+        let output = again.arg("samples_do_not_pile_up").env(IS_ALONE, "1").output().expect("the program starts");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(printed.contains("ok. 1 passed"), "{printed}");
+    }
+
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn record_without_scrapes() {
         let recorder = start_metrics(&Handle::current()).expect("no other test installs a recorder");
         let histogram = metrics::histogram!("unscraped_seconds");
         let before = resident_bytes();
