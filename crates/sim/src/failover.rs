@@ -4,8 +4,14 @@
 //! write may fail. In the storm that follows, faults overlap, requests arrive seconds late, members keep few outcomes,
 //! and the cell may be restored. Then writes may fail, but none may run twice, and a settled answer must equal the old
 //! leader's. `FailoverBug` lists the planted bugs.
+//!
+//! The writes pass through fanouts, which judge their routes (`fleet`). Before the storm, the cell loses its quorum, and
+//! then one route is cut for a long time. In the storm, routes are cut at random.
 
+mod fanout;
 mod faults;
+mod fleet;
+mod links;
 mod router;
 
 use std::cell::{Cell, RefCell};
@@ -14,12 +20,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::{try_join_all, try_join3};
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::settling::RequestIds;
 use tailwater_consensus::{Answer, Applied, Consensus, ProposeError};
-use tailwater_model::{History as _, HistoryPoint, KeyRange};
+use tailwater_model::{History as _, HistoryPoint, KeyRange, MemberId};
 use tokio::time::sleep;
 
 use crate::member::Running;
@@ -34,7 +40,7 @@ const CLIENTS: usize = 6;
 /// No request is delayed for longer.
 const DELAY_MS_MAX: u64 = 3000;
 
-/// Bugs that can be planted in the settling of writes.
+/// Bugs that can be planted in the settling of writes, and in the judging of routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailoverBug {
@@ -48,12 +54,26 @@ pub enum FailoverBug {
     DropsIds,
     /// A restored cell settles the writes of the history before it.
     RestoreUnnoticed,
+    /// A write whose stream has broken counts as unsent.
+    ResentAfterCut,
+    /// A fanout judges its route as if the last leader that it heard of still led.
+    LeaderAssumed,
+    /// A fanout doubts its route only when a connection fails, and not when calls get no answers.
+    SilenceIgnored,
 }
 
 impl FailoverBug {
-    /// All bugs that can be planted.
-    pub const ALL: &[Self] =
-        &[Self::TermUnchecked, Self::SettledEarly, Self::ClaimsComplete, Self::DropsIds, Self::RestoreUnnoticed];
+    /// The bugs that make a write run twice.
+    pub const OF_WRITES: &[Self] = &[
+        Self::TermUnchecked,
+        Self::SettledEarly,
+        Self::ClaimsComplete,
+        Self::DropsIds,
+        Self::RestoreUnnoticed,
+        Self::ResentAfterCut,
+    ];
+    /// The bugs that make a fanout misjudge its route.
+    pub const OF_ROUTES: &[Self] = &[Self::LeaderAssumed, Self::SilenceIgnored];
 }
 
 /// The result of a world that loses its leaders.
@@ -70,11 +90,17 @@ pub struct FailoverReport {
     pub sent_again: u64,
     /// Writes whose outcome stayed unknown.
     pub unknown: u64,
+    /// Cuts between a fanout and the leader or its relay.
+    pub cuts: u64,
+    /// How often a fanout has found its route broken.
+    pub broken_routes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     SingleFaults,
+    /// One fault at a time, but each lasts long enough to fail writes.
+    Outages,
     Storm,
     End,
 }
@@ -85,6 +111,8 @@ struct World {
     bug: Option<FailoverBug>,
     phase: Cell<Phase>,
     ids: RequestIds,
+    fanouts: RefCell<Vec<fanout::Fanout>>,
+    links: links::Links,
     truth: RefCell<Truth>,
     /// By key: the answer of the leader that applied the write, and what the client was told.
     applied: RefCell<BTreeMap<Bytes, Answer>>,
@@ -104,6 +132,8 @@ pub fn run_failover(seed: u64, bug: Option<FailoverBug>, sink: Option<Sink>) -> 
             bug,
             phase: Cell::new(Phase::SingleFaults),
             ids: RequestIds::new(1),
+            fanouts: RefCell::default(),
+            links: links::Links::default(),
             truth: RefCell::default(),
             applied: RefCell::default(),
             told: RefCell::default(),
@@ -137,23 +167,34 @@ impl World {
         self.steady_leader().await?;
         let faults = async {
             self.single_faults().await?;
+            if self.has_fanouts() {
+                self.phase.set(Phase::Outages);
+                self.lose_quorum().await?;
+                self.lasting_cut().await?;
+            }
             self.phase.set(Phase::Storm);
             self.storm().await?;
+            self.links.repair();
             self.phase.set(Phase::End);
             Ok(())
         };
-        try_join(faults, try_join_all((0..CLIENTS).map(|_| self.write()))).await?;
+        try_join3(faults, try_join_all((0..CLIENTS).map(|client| self.write(client))), self.run_fanouts()).await?;
         sleep(Duration::from_millis(DELAY_MS_MAX)).await;
         self.steady_leader().await?;
         self.observe()?;
         self.told.borrow().iter().try_for_each(|(key, told)| self.judge(key, told))
     }
 
-    async fn write(self: &Rc<Self>) -> Checked {
+    /// The bugs that are planted in the members are found sooner without fanouts.
+    fn has_fanouts(&self) -> bool {
+        self.bug.is_none_or(|bug| bug == FailoverBug::ResentAfterCut || FailoverBug::OF_ROUTES.contains(&bug))
+    }
+
+    async fn write(self: &Rc<Self>, client: usize) -> Checked {
         while self.phase.get() != Phase::End {
             self.report.borrow_mut().writes += 1;
             let key = Bytes::from(self.report.borrow().writes.to_string());
-            let told = self.route(&key, self.any_command(key.clone())).await;
+            let told = self.route(client, &key, self.any_command(key.clone())).await;
             check(told.is_ok() || self.phase.get() != Phase::SingleFaults, Guarantee::Live, || {
                 format!("a single fault has failed write {key:?}: {told:?}")
             })?;
@@ -223,4 +264,12 @@ impl World {
             format!("write {key:?} was settled with {answer:?}, but its leader had {:?}", applied[key])
         })
     }
+}
+
+fn id_of(member: usize) -> MemberId {
+    MemberId(member as u64 + 1)
+}
+
+fn index_of(member: MemberId) -> usize {
+    usize::try_from(member.0).expect("a small ID") - 1
 }

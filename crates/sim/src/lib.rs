@@ -29,7 +29,7 @@
 //! endpoint (`CELLS=1`), and [`run_cell_moves`] moves key ranges between them (`CELLS=moves`). [`run_archive`] archives
 //! a cell and restores it (`ARCHIVE=1`). [`run_space`] fills a storage quota and then frees up space (`SPACE=1`).
 //! [`run_tenant`] simulates a tenant that tries to exceed its prefix quota (`TENANT=1`). [`run_failover`] settles the
-//! writes of lost leaders (`FAILOVER=1`).
+//! writes of lost leaders, and cuts the fanouts' routes to the leader (`FAILOVER=1`).
 
 mod archive;
 mod cells;

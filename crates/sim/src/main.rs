@@ -50,6 +50,10 @@ fn cells_bugs() -> impl Iterator<Item = CellsBug> {
     CellsBug::ALL.into_iter().chain(CellsBug::OF_GATEWAYS)
 }
 
+fn failover_bugs() -> impl Iterator<Item = FailoverBug> {
+    FailoverBug::OF_WRITES.iter().chain(FailoverBug::OF_ROUTES).copied()
+}
+
 fn arguments() -> Option<Arguments> {
     let mut all = std::env::args().skip(1);
     let seeds = all.next()?;
@@ -85,7 +89,7 @@ fn arguments() -> Option<Arguments> {
         Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
         Kind::CellMoves => arguments.bug(MovesBug::ALL).is_some(),
         Kind::Tenant => arguments.bug(TenantBug::ALL).is_some(),
-        Kind::Failover => arguments.bug(FailoverBug::ALL).is_some(),
+        Kind::Failover => arguments.bug(failover_bugs()).is_some(),
         Kind::Archive | Kind::ArchiveAccidents | Kind::Space => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
@@ -173,12 +177,14 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }
     if arguments.kind == Kind::Failover {
-        let report = run_failover(seed, arguments.bug(FailoverBug::ALL).copied(), sink)?;
+        let report = run_failover(seed, arguments.bug(failover_bugs()), sink)?;
         let counts = vec![
             (report.writes, "writes"),
             (report.settled, "settled as applied"),
             (report.sent_again, "sent again"),
             (report.unknown, "unknown"),
+            (report.cuts, "cuts"),
+            (report.broken_routes, "broken routes"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }

@@ -31,6 +31,8 @@ pub enum Guarantee {
     Lease,
     /// No node stays ready while it is stuck, or reports its data as fresher than it is.
     Fresh,
+    /// A fanout finds its route to the leader broken if it is cut for long, and only while it is cut.
+    Routed,
     /// The cluster makes progress once the faults end.
     Live,
     /// Healing never removes a member that still has its disk, never lets a member vote without the data, and never

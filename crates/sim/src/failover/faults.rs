@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use tailwater_model::MemberId;
 use tokio::time::{Instant, sleep};
 
-use super::{FailoverBug, World};
+use super::{FailoverBug, World, id_of};
 use crate::member::listed;
 use crate::processes::MEMBERS;
 use crate::violation::{Checked, Guarantee, broken, check};
@@ -14,10 +13,6 @@ const TICK: Duration = Duration::from_millis(100);
 const STORM_FOR: Duration = Duration::from_secs(8);
 /// Room for about five outcomes.
 const FEW_OUTCOMES_BYTES: usize = 256;
-
-fn id_of(member: usize) -> MemberId {
-    MemberId(member as u64 + 1)
-}
 
 impl World {
     /// Waits until all members know the same leader, and that one serves.
@@ -65,6 +60,16 @@ impl World {
         self.steady_leader().await.map(drop)
     }
 
+    /// Keeps two members down, or all three, for longer than it takes to find a route broken.
+    pub(super) async fn lose_quorum(&self) -> Checked {
+        let (first, down_for) = (self.stage.index(MEMBERS), self.stage.millis(3000, 5000));
+        for member in first..first + 2 + self.stage.index(2) {
+            self.crash(member % MEMBERS, down_for).await?;
+        }
+        sleep(down_for).await;
+        Ok(())
+    }
+
     pub(super) async fn storm(&self) -> Checked {
         let keeps_few = self.bug.map_or_else(|| self.stage.chance(500), |bug| bug == FailoverBug::ClaimsComplete);
         let end = Instant::now() + STORM_FOR;
@@ -78,6 +83,10 @@ impl World {
             let leads = |member: &usize| self.replica(*member).is_some_and(|it| it.status().leader == id_of(*member));
             let leader = (0..MEMBERS).find(leads).filter(|_| self.stage.chance(800));
             let member = leader.unwrap_or_else(|| self.stage.index(MEMBERS));
+            if self.has_fanouts() && self.stage.chance(400) {
+                self.cut_route(member, self.stage.millis(50, 6000));
+                continue;
+            }
             match self.stage.index(8) {
                 0 => self.crash(member, self.stage.millis(0, 1000)).await?,
                 1 => self.processes.cut(member, self.stage.millis(100, 2500)),

@@ -13,7 +13,8 @@ use tailwater_model::MemberId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{DELAY_MS_MAX, FailoverBug, World};
+use super::links::{Cut, Hop};
+use super::{DELAY_MS_MAX, FailoverBug, World, index_of};
 use crate::processes::MEMBERS;
 
 const TIMEOUT: Duration = Duration::from_secs(7);
@@ -21,7 +22,12 @@ const LOOK: Duration = Duration::from_millis(50);
 const FAREWELL: Duration = Duration::from_millis(300);
 
 impl World {
-    pub(super) async fn route(self: &Rc<Self>, key: &Bytes, command: Command) -> Result<Applied, ProposeError> {
+    pub(super) async fn route(
+        self: &Rc<Self>,
+        client: usize,
+        key: &Bytes,
+        command: Command,
+    ) -> Result<Applied, ProposeError> {
         let deadline = Instant::now() + TIMEOUT;
         let mut route = Route::new(Repeat::of(&command));
         let mut former = None;
@@ -31,12 +37,15 @@ impl World {
                 continue;
             };
             let step = route.step(|| Some(self.ids.next(leader, log)));
-            let mut answer = self.send(leader, step, key.clone(), command.clone());
+            let hops = self.hops(client, leader);
+            self.links.set_awaited(client, &hops);
+            let mut answer = self.send(leader, hops, step, key.clone(), command.clone());
             let outcome = tokio::select! {
                 biased;
                 outcome = &mut answer => outcome.ok(),
                 _ = timeout_at(deadline, self.lose(leader)) => None,
             };
+            self.links.set_awaited(client, &[]);
             if route.has_effects() {
                 former = Some(answer).filter(|answer| !answer.is_terminated());
             }
@@ -89,27 +98,54 @@ impl World {
     fn send(
         self: &Rc<Self>,
         to: MemberId,
+        hops: Vec<Hop>,
         step: Step,
         key: Bytes,
         command: Command,
     ) -> oneshot::Receiver<Outcome<Applied>> {
-        let member = usize::try_from(to.0).expect("a small ID") - 1;
+        let member = index_of(to);
         let (reply, answer) = oneshot::channel();
-        let Some(replica) = self.replica(member) else {
+        let refused_at = self.links.first_cut(&hops).filter(|(_, cut)| *cut == Cut::Refusing).map(|(at, _)| at);
+        let Some(replica) = self.replica(member).filter(|_| refused_at.is_none()) else {
+            self.links.on_end(&hops, refused_at.unwrap_or(hops.len().saturating_sub(1)));
             drop(reply.send(Outcome::Failed(ProposeError::NoLeader)));
             return answer;
         };
         let world = Rc::clone(self);
         self.processes.spawn(member, async move {
             world.travel(member).await;
+            if !world.cross(&hops).await {
+                return;
+            }
             let outcome = world.take(&replica, step, command).await;
             if let (Step::Send | Step::SendWithId(_), Outcome::Answered(applied)) = (step, &outcome) {
                 world.applied.borrow_mut().insert(key, applied.answer.clone());
             }
             world.travel(member).await;
-            drop(reply.send(outcome));
+            if world.cross(&hops).await {
+                world.links.on_end(&hops, hops.len());
+                drop(reply.send(outcome));
+            } else if world.bug == Some(FailoverBug::ResentAfterCut) {
+                drop(reply.send(Outcome::Failed(ProposeError::NoLeader)));
+            }
         });
         answer
+    }
+
+    /// Returns whether a request or an answer gets over the fanouts' links. A silent cut holds it, and may end its stream.
+    async fn cross(&self, hops: &[Hop]) -> bool {
+        while let Some((at, cut)) = self.links.first_cut(hops) {
+            if cut == Cut::Refusing {
+                self.links.on_end(hops, at);
+                return false;
+            }
+            sleep(LOOK).await;
+            if self.links.first_cut(hops).is_none() && self.stage.chance(500) {
+                self.links.on_end(hops, at);
+                return false;
+            }
+        }
+        true
     }
 
     /// A connection delivers what it holds once a cut has ended.
