@@ -15,7 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use self::agents::{Agents, Behaviour};
 use self::bystander::Bystander;
 use super::Common;
-use super::cluster::{Cluster, FANOUT, resident_bytes};
+use super::cluster::{Cluster, Cpu, FANOUT, Fanout, resident_bytes};
 use super::figures::{Figures, verdict};
 use crate::connection::Connection;
 use crate::server::{Program, Running, usage_of_all};
@@ -140,7 +140,9 @@ async fn start(arguments: &Arguments, program: &Program, row: Row) -> anyhow::Re
     }
     let mut cluster = Cluster { members, fanouts: Vec::new() };
     if !is_etcd {
-        cluster.add_together(common, program, &[FANOUT]).await?;
+        // Only the fanout's warnings say why it has rejected a connection.
+        let (cpu, flags) = (common.pin.then_some(Cpu::OfServers), ["--log-level=warn".to_owned()]);
+        cluster.fanouts.push(Fanout::start_on(cpu, FANOUT, false, program, &cluster.members.peers, &flags).await?);
     }
     if row == Row::Passwords {
         store::add_users(leader).await?;
@@ -164,7 +166,7 @@ async fn measure(arguments: &Arguments, program: Program, row: Row) -> anyhow::R
     let members_before = cluster.members.usage()?;
 
     let begun = Instant::now();
-    let mut agents = Agents::start(cluster.front(), &tls, count, behaviour)?;
+    let mut agents = Agents::start(cluster.front(), &tls, count, behaviour, arguments.common.pin)?;
     let [puts, events] = bystander.measure_during(agents.wait_for_all()).await?;
     let mut values = vec![(SECONDS, begun.elapsed().as_secs_f64()), (PUTS, puts), (EVENTS, events)];
     values.push((MEMBERS_CPU, cluster.members.usage()?.since(&members_before).cpu_seconds));

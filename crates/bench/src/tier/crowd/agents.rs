@@ -1,4 +1,4 @@
-//! The clients of a crowd. They stand for other machines, so they run on a thread of their own, at a low priority.
+//! The clients of a crowd. They stand for other machines, so they run on a thread of their own.
 
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -42,7 +42,15 @@ pub(super) struct Agents {
 }
 
 impl Agents {
-    pub(super) fn start(url: &str, tls: &ClientTls, count: u64, behaviour: Behaviour) -> anyhow::Result<Self> {
+    /// With `is_pinned`, the agents give way to the members on their CPU. Otherwise they keep their priority, because on
+    /// a busy machine they would get too little time to finish their handshakes within the server's limit.
+    pub(super) fn start(
+        url: &str,
+        tls: &ClientTls,
+        count: u64,
+        behaviour: Behaviour,
+        is_pinned: bool,
+    ) -> anyhow::Result<Self> {
         // This runtime serves any number of tasks in order.
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (sender, reports) = mpsc::channel(count.try_into()?);
@@ -59,7 +67,9 @@ impl Agents {
         });
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::spawn(move || {
-            _ = rustix::process::nice(10);
+            if is_pinned {
+                _ = rustix::process::nice(10);
+            }
             _ = runtime.block_on(stopped);
         });
         Ok(Self { thread: Some((stop, thread)), reports, count })
