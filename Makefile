@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-cuts test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -83,6 +83,9 @@ test-rest: prepare-tests ## Only what test-all adds to test.
 
 test-deploy: quick prepare-tests ## What is in deploy/: chart, manifests, rules, dashboards and image, rendered, read and started.
 	TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/deploy/run.sh
+
+test-cuts: quick prepare-tests ## Cut links between nodes, and what clients then see; needs root or user namespaces. FULL=1: the long form; ONLY=EachCut/gateway: some rows.
+	@TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/cuts/run.sh '$(ONLY)'
 
 test-machines: quick ## The manual's steps for machines, on Debian 12 and 13 with systemd; needs root. SUITES=trixie: one of them; ONLY=Upgrades: some tests.
 	@$(ROCKSDB) TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/machines/run.sh $(ONLY)

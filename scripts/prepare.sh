@@ -144,6 +144,8 @@ if [ "$1" = all ]; then
   has valgrind || tools+=(valgrind)
   # A release's files are tried in a network of their own.
   has ip || tools+=(iproute2)
+  # Cuts the links between nodes. Debian keeps it out of the PATH of other users than root.
+  has nft || has /usr/sbin/nft || tools+=(nftables)
   # Delays the syncs of an etcd, to which clients of members with a sick disk are compared.
   has strace || tools+=(strace)
   # The units and the package are tried under a real one, in namespaces.

@@ -157,7 +157,8 @@ run_rest() {
   beside 'test: deploy' 180 tests/deploy/run.sh
   beside 'test: Kubernetes' 180 tests/kubernetes/run.sh
   join_steps
-  # This limits wall-clock time, so it runs alone.
+  # These limit wall-clock time, so each runs alone.
+  check 'test: cut links' 240 in_memory tests/cuts/run.sh
   check 'test: browser' 60 tests/ui/run.sh
 }
 

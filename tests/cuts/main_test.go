@@ -1,0 +1,117 @@
+// Package cuts cuts the links between running nodes, and checks what etcd's Go client sees. See README.md.
+package cuts
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"tailwater/tests/testkit"
+)
+
+const (
+	// ownNetworkFlag is the first argument of the copy of this program that has a network namespace of its own.
+	ownNetworkFlag = "-in-own-network"
+	// patience only guards against hangs.
+	patience = 90 * time.Second
+)
+
+var (
+	program    = os.Getenv("TAILWATER_BIN")
+	isLongForm = os.Getenv("FULL") == "1"
+	// noNetwork says why links can't be cut on this machine, or is nil.
+	noNetwork error
+)
+
+// TestMain runs the tests in a new network namespace, so that they can't change or reach the machine's network.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == ownNetworkFlag {
+		os.Args = append(os.Args[:1], os.Args[2:]...)
+		noNetwork = becomeRouter()
+		os.Exit(m.Run())
+	}
+	inner := inOwnNetwork()
+	if noNetwork = inner.Start(); noNetwork != nil {
+		os.Exit(m.Run())
+	}
+	if inner.Wait() != nil {
+		os.Exit(1)
+	}
+}
+
+func inOwnNetwork() *exec.Cmd {
+	inner := exec.Command("/proc/self/exe", append([]string{ownNetworkFlag}, os.Args[1:]...)...)
+	inner.Stdout, inner.Stderr = os.Stdout, os.Stderr
+	// No proxy can be reached from there.
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); !strings.HasSuffix(strings.ToLower(name), "_proxy") {
+			inner.Env = append(inner.Env, variable)
+		}
+	}
+	inner.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	if os.Getuid() != 0 {
+		inner.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		inner.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
+		inner.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}}
+	}
+	return inner
+}
+
+// needsClusters leaves the test out if this machine can't run it.
+func needsClusters(t *testing.T) {
+	t.Helper()
+	if program == "" {
+		testkit.LeftOut(t, "TAILWATER_BIN is not set")
+	}
+	if noNetwork != nil {
+		testkit.LeftOut(t, "it needs ip, nft, and root or user namespaces: %v", noNetwork)
+	}
+}
+
+// option returns the number in an environment variable.
+func option(t *testing.T, name string, byDefault int) int {
+	t.Helper()
+	text := os.Getenv(name)
+	if text == "" {
+		return byDefault
+	}
+	number, err := strconv.Atoi(text)
+	if err != nil || number < 0 {
+		t.Fatalf("%s=%s is not a count", name, text)
+	}
+	return number
+}
+
+// drawSeed returns SEED, or else a fresh seed.
+func drawSeed(t *testing.T) uint64 {
+	seed := option(t, "SEED", rand.IntN(1_000_000))
+	t.Logf("SEED=%d", seed)
+	return uint64(seed)
+}
+
+// final marks an error that waiting can't end.
+type final struct{ error }
+
+func (f final) Unwrap() error { return f.error }
+
+// await polls until check returns nil. Otherwise it returns the last error.
+func await(limit time.Duration, check func() error) error {
+	for deadline := time.Now().Add(limit); ; time.Sleep(200 * time.Millisecond) {
+		// The last check begins after the deadline, so that a slow one doesn't shorten the limit.
+		isLast := time.Now().After(deadline)
+		err := check()
+		if err == nil || errors.As(err, &final{}) {
+			return err
+		}
+		if isLast {
+			return fmt.Errorf("after %v:\n%w", limit, err)
+		}
+	}
+}
