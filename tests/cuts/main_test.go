@@ -111,7 +111,7 @@ func await(limit time.Duration, check func() error) error {
 			return err
 		}
 		if isLast {
-			return fmt.Errorf("after %v:\n%w", limit, err)
+			return fmt.Errorf("after %v:\n%w", limit.Round(time.Second), err)
 		}
 	}
 }

@@ -34,14 +34,20 @@ type group struct {
 	links []link
 }
 
+var (
+	fanoutFromAll    = group{"fanout1-all", from(fanout1, slices.Concat(members, relays)...)}
+	gatewayFromAll   = group{"gateway-all", from(gateway, replicas...)}
+	fanoutFromRoutes = group{"fanout2-routes", from(fanout2, leader, relay1, relay2)}
+)
+
 // groups leave a node without a source or without a route, which hardly any single link does.
 var groups = []group{
-	{"fanout1-all", from(fanout1, slices.Concat(members, relays)...)},
+	fanoutFromAll,
+	gatewayFromAll,
+	fanoutFromRoutes,
 	{"relay1-all", from(relay1, members...)},
-	{"gateway-all", from(gateway, replicas...)},
 	{"follower1-all", from(follower1, leader, follower2)},
 	{"leader-all", from(leader, follower1, follower2)},
-	{"fanout2-routes", from(fanout2, leader, relay1, relay2)},
 	{"relays-leader", []link{{relay1, leader}, {relay2, leader}}},
 }
 
@@ -96,9 +102,9 @@ func lastingRows() []row {
 		alone(link{relay1, leader}).row(silent),
 		alone(link{fanout2, leader}).row(refusing),
 		alone(link{fanout1, relay1}).row(silent),
-		alone(link{follower1, leader}).row(silent),
-		groups[0].row(silent),
-		groups[2].row(refusing),
+		fanoutFromAll.row(silent),
+		gatewayFromAll.row(refusing),
+		fanoutFromRoutes.row(silent),
 	}
 	for at := range rows {
 		rows[at].name, rows[at].isLasting = rows[at].name+",lasting", true

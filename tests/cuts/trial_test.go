@@ -9,16 +9,12 @@ import (
 	"slices"
 	"testing"
 	"time"
-
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 const (
-	// promise is the time in which each client must be served or told.
-	promise = 30 * time.Second
 	// neighboursKnown is the age at which a node surely knows the others of its kind. No node shows that.
 	neighboursKnown = 6 * time.Second
-	// lastingCut is longer than a fanout avoids a source, and than a member takes to count as stuck.
+	// lastingCut is longer than a fanout avoids a source.
 	lastingCut = 45 * time.Second
 	// returnLimit allows for a source that has failed a few times, and is avoided for longer each time.
 	returnLimit = 5 * time.Minute
@@ -144,75 +140,11 @@ func (t *trial) cutAndCheck() error {
 	}
 	if t.row.isLasting {
 		time.Sleep(time.Until(cutAt.Add(lastingCut)))
-		if err := t.awaitPromises(time.Now()); err != nil {
+		if err := errors.Join(t.awaitPromises(time.Now()), t.checkNoLateError(cutAt.Add(promise))); err != nil {
 			return fmt.Errorf("once it had lasted %v: %w", lastingCut, err)
 		}
 	}
 	return t.checkNoNeedlessList(cutAt)
-}
-
-// awaitPromises waits until all clients are served or told at the same time, and `tailwater status` names the nodes.
-func (t *trial) awaitPromises(since time.Time) error {
-	var failing []role
-	err := await(time.Until(since.Add(promise)).Round(time.Second), func() error {
-		leading, _, err := t.leading()
-		if err != nil {
-			return err
-		}
-		plightOf := func(each role) plight { return t.row.plightOf(each, t.roleOf(leading)) }
-		failing = slices.DeleteFunc(slices.Clone(cuttable), func(each role) bool { return plightOf(each) == unharmed })
-		return t.checkClients(since, plightOf)
-	})
-	if err != nil {
-		return err
-	}
-	t.t.Logf("served or told after %.1f s; nodes that fail their clients: %v", time.Since(since).Seconds(), failing)
-	if len(failing) == 0 {
-		return nil
-	}
-	return await(promise, func() error { return t.checkBlamed(failing) })
-}
-
-// checkClients demands that a client is served, unless the list has its case. A listed client with one node must be
-// told: if it is served, the cut has missed its aim or the list is too long. The others may have moved.
-func (t *trial) checkClients(since time.Time, plightOf func(role) plight) error {
-	var wrongs []error
-	for _, c := range t.clients {
-		if err := c.wrongEvent.Load(); err != nil {
-			return final{*err}
-		}
-		for _, each := range activities {
-			allowed := []outcome{served}
-			if isListed(plightOf(c.at), c.setup, each) {
-				allowed = []outcome{told}
-				if c.setup != oneNode {
-					allowed = append(allowed, served)
-				}
-			}
-			if got, detail := c.records[each].judge(since); !slices.Contains(allowed, got) {
-				wrongs = append(wrongs,
-					fmt.Errorf("%s of %v are %s, and should be %s (%s)", each, c, got, inWords(allowed, "or"), detail))
-			}
-		}
-	}
-	return errors.Join(wrongs...)
-}
-
-// checkNoNeedlessList checks that a watch that could be served never got `no leader`, which makes Kubernetes list again.
-// A client behind a balancer may get it, if it is slow to connect again.
-func (t *trial) checkNoNeedlessList(cutAt time.Time) error {
-	for _, c := range t.clients {
-		if t.row.cutsMembers() || c.at.isMember() || c.setup == balanced ||
-			isListed(t.row.plightOf(c.at, leader), c.setup, watches) {
-			continue
-		}
-		for _, each := range c.records[watches].since(cutAt) {
-			if errors.Is(each.err, rpctypes.ErrNoLeader) {
-				return fmt.Errorf("the watch of %v got %q after %v", c, each.err, each.ended.Sub(cutAt))
-			}
-		}
-	}
-	return nil
 }
 
 // checkNoElection notices an election that the cuts don't explain. The row has then cut other links than it says.
