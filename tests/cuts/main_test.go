@@ -96,7 +96,7 @@ func drawSeed(t *testing.T) uint64 {
 	return uint64(seed)
 }
 
-// final marks an error that waiting can't end.
+// final marks an error that neither waiting nor another try may hide.
 type final struct{ error }
 
 func (f final) Unwrap() error { return f.error }

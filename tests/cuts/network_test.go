@@ -176,7 +176,7 @@ func runScript(script, tool string, arguments ...string) error {
 	command := exec.Command(tool, arguments...)
 	command.Stdin = strings.NewReader(script + "\n")
 	if output, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", tool, err, strings.Join(strings.Fields(string(output)), " "))
+		return fmt.Errorf("%s: %w %s", tool, err, strings.Join(strings.Fields(string(output)), " "))
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (t *trial) run() error {
 		return fmt.Errorf("before the cut: %w", err)
 	}
 	err := t.cutAndCheck()
-	if disturbance := t.checkNoElection(); disturbance != nil {
+	if disturbance := t.checkNoElection(); disturbance != nil && !errors.As(err, &final{}) {
 		return errors.Join(disturbance, err)
 	}
 	if err != nil {
@@ -149,7 +149,7 @@ func (t *trial) cutAndCheck() error {
 
 // checkNoElection notices an election that the cuts don't explain. The row has then cut other links than it says.
 func (t *trial) checkNoElection() error {
-	if t.row.cutsMembers() {
+	if !t.row.joins(leader, follower1) && !t.row.joins(leader, follower2) {
 		return nil
 	}
 	if _, term, err := t.leading(); err != nil || term != t.term {
