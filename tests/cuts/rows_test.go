@@ -66,13 +66,6 @@ func allLinks() (links []link) {
 	return links
 }
 
-// mirrorsAnother tells whether the short form has a link that differs only in the numbers of its follower or relay.
-func (l link) mirrorsAnother() bool {
-	isSecond := func(r role) bool { return r == follower2 || r == relay2 }
-	isOnlyOfItsKind := l == link{follower2, follower1} || l == link{relay2, relay1}
-	return (isSecond(l.lower) || isSecond(l.upper)) && !isOnlyOfItsKind
-}
-
 func (g group) row(how manner) row {
 	r := row{name: fmt.Sprintf("%s,%s", g.name, how)}
 	for _, each := range g.links {
@@ -87,9 +80,7 @@ func alone(l link) group { return group{l.String(), []link{l}} }
 func commonRows() (rows []row) {
 	all := slices.Clone(groups)
 	for _, each := range allLinks() {
-		if isLongForm || !each.mirrorsAnother() {
-			all = append(all, alone(each))
-		}
+		all = append(all, alone(each))
 	}
 	for _, each := range all {
 		rows = append(rows, each.row(silent), each.row(refusing))
