@@ -22,8 +22,8 @@ const (
 	// A fanout needs about 2 s and three election timeouts to give up a route. Some cuts end sooner, and most later.
 	cutMin, cutMax = 500 * time.Millisecond, 8 * time.Second
 	gapMin, gapMax = 500 * time.Millisecond, 4 * time.Second
-	// cutsPerMoveMax is far above the usual number.
-	cutsPerMoveMax = 25
+	// About every second cut makes a fanout move, and about every ninth beside the older release.
+	cutsPerMoveMax, cutsPerMoveMixedMax = 10, 50
 	// olderRelease is 0.5.0, whose fanouts never leave a source because of its route.
 	olderRelease = "release-3746b0b"
 )
@@ -31,7 +31,7 @@ const (
 // Two clusters share the cuts of each test.
 func TestWritesHappenOnce(t *testing.T) {
 	needsRandomCuts(t)
-	cutAtRandom(t, nil, nil)
+	cutAtRandom(t, cutsPerMoveMax, nil, nil)
 }
 
 func TestWritesHappenOnceBesideAnOlderRelease(t *testing.T) {
@@ -40,7 +40,7 @@ func TestWritesHappenOnceBesideAnOlderRelease(t *testing.T) {
 	if _, err := os.Stat(older); err != nil {
 		testkit.LeftOut(t, "tests/upgrade/build.sh hasn't built %s", older)
 	}
-	cutAtRandom(t,
+	cutAtRandom(t, cutsPerMoveMixedMax,
 		map[string]string{"member1": older, "member2": older, "member3": older, "relay2": older},
 		map[string]string{"member1": older, "relay1": older, "fanout2": older, "gateway": older})
 }
@@ -54,7 +54,7 @@ func needsRandomCuts(t *testing.T) {
 }
 
 // cutAtRandom runs a cluster for each of these choices of programs, side by side.
-func cutAtRandom(t *testing.T, choices ...map[string]string) {
+func cutAtRandom(t *testing.T, cutsPerMove int, choices ...map[string]string) {
 	seed, cuts := drawSeed(t), option(t, "CUTS", cutsByDefault)
 	var clusters sync.WaitGroup
 	var moves atomic.Int32
@@ -73,7 +73,7 @@ func cutAtRandom(t *testing.T, choices ...map[string]string) {
 	}
 	clusters.Wait()
 	t.Logf("fanouts moved %d times in %d cuts", moves.Load(), cuts)
-	if int(moves.Load()) <= cuts/cutsPerMoveMax {
+	if int(moves.Load()) <= cuts/cutsPerMove {
 		t.Error("that is too few to test writes during a move")
 	}
 }
