@@ -5,8 +5,8 @@
 //! and the cell may be restored. Then writes may fail, but none may run twice, and a settled answer must equal the old
 //! leader's. `FailoverBug` lists the planted bugs.
 //!
-//! The writes pass through fanouts, which judge their routes (`fleet`). Before the storm, the cell loses its quorum, and
-//! then one route is cut for a long time. In the storm, routes are cut at random.
+//! The writes pass through fanouts, which judge their routes (`fleet`). Before the storm, the cell loses its quorum,
+//! and then one route is cut for a long time. In the storm, routes are cut at random.
 
 mod fanout;
 mod faults;

@@ -132,7 +132,7 @@ impl World {
         answer
     }
 
-    /// Returns whether a request or an answer gets over the fanouts' links. A silent cut holds it, and may end its stream.
+    /// Returns whether a request or an answer gets over the fanouts' links. A silent cut holds it, and may lose it.
     async fn cross(&self, hops: &[Hop]) -> bool {
         while let Some((at, cut)) = self.links.first_cut(hops) {
             if cut == Cut::Refusing {

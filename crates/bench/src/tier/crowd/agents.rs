@@ -42,8 +42,8 @@ pub(super) struct Agents {
 }
 
 impl Agents {
-    /// With `is_pinned`, the agents give way to the members on their CPU. Otherwise they keep their priority, because on
-    /// a busy machine they would get too little time to finish their handshakes within the server's limit.
+    /// With `is_pinned`, the agents give way to the members on their CPU. Otherwise they keep their priority, because
+    /// on a busy machine they would get too little time to finish their handshakes within the server's limit.
     pub(super) fn start(
         url: &str,
         tls: &ClientTls,
