@@ -46,7 +46,7 @@ func (t *trial) checkClients(since time.Time, plightOf func(role) plight) error 
 		}
 		for _, each := range activities {
 			allowed := []outcome{served}
-			if isListed(plightOf(c.at), c.setup, each) {
+			if c.isListed(each, plightOf) {
 				allowed = []outcome{told}
 				if c.setup != oneNode {
 					allowed = append(allowed, served)
@@ -61,13 +61,16 @@ func (t *trial) checkClients(since time.Time, plightOf func(role) plight) error 
 	return errors.Join(wrongs...)
 }
 
+// plightAtFirst holds as long as the leader stays.
+func (t *trial) plightAtFirst(node role) plight { return t.row.plightOf(node, leader) }
+
 // checkNoLateError finds errors that are too rare to end each run of successes, as when a gateway still sends a few
 // calls to a node without a route.
 func (t *trial) checkNoLateError(since time.Time) error {
 	for _, c := range t.clients {
 		for _, each := range []activity{puts, reads} {
 			for _, a := range c.records[each].since(since) {
-				if a.err != nil && !isListed(t.row.plightOf(c.at, leader), c.setup, each) {
+				if a.err != nil && !c.isListed(each, t.plightAtFirst) {
 					return fmt.Errorf("one of the %s of %v still failed: %w", each, c, a.err)
 				}
 			}
@@ -80,8 +83,7 @@ func (t *trial) checkNoLateError(since time.Time) error {
 // A client behind a balancer may get it, if it is slow to connect again.
 func (t *trial) checkNoNeedlessList(cutAt time.Time) error {
 	for _, c := range t.clients {
-		if t.row.cutsMembers() || c.at.isMember() || c.setup == balanced ||
-			isListed(t.row.plightOf(c.at, leader), c.setup, watches) {
+		if t.row.cutsMembers() || c.at.isMember() || c.setup == balanced || c.isListed(watches, t.plightAtFirst) {
 			continue
 		}
 		for _, each := range c.records[watches].since(cutAt) {

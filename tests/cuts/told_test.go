@@ -39,9 +39,11 @@ var onlyTold = []toldCase{
 	{withoutLeader, []setup{twoNodes}, []activity{puts, reads, leases}},
 }
 
-func isListed(p plight, s setup, a activity) bool {
-	return slices.ContainsFunc(onlyTold, func(c toldCase) bool {
-		return c.plight == p && slices.Contains(c.setups, s) && slices.Contains(c.activities, a)
+// isListed tells whether the list has this client's case. A client with two nodes sends calls to both.
+func (c *client) isListed(what activity, plightOf func(role) plight) bool {
+	return slices.ContainsFunc(onlyTold, func(each toldCase) bool {
+		applies := each.plight == plightOf(c.at) || c.setup == twoNodes && each.plight == plightOf(secondNodes[c.at])
+		return applies && slices.Contains(each.setups, c.setup) && slices.Contains(each.activities, what)
 	})
 }
 

@@ -58,7 +58,7 @@ func (t *trial) prepare(ctx context.Context) (err error) {
 	if err := t.startClients(ctx); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(t.row.subjects(), func(each role) bool { return t.row.plightOf(each, leader) == cutOff }) {
+	if slices.ContainsFunc(t.row.subjects(), func(each role) bool { return t.plightAtFirst(each) == cutOff }) {
 		time.Sleep(time.Until(t.started.Add(neighboursKnown)))
 	}
 	if err := await(patience, t.checkAllHaveBegun); err != nil {
