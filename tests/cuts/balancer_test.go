@@ -64,6 +64,11 @@ func (b *balancer) hasOnlyUsedFirst() bool {
 	return b.backends[0].given.Load() > 0 && b.backends[1].given.Load() == 0
 }
 
+// hasReplacedFirst tells whether the first node is dropped, and the second one is ready.
+func (b *balancer) hasReplacedFirst() bool {
+	return b.backends[0].isDropped.Load() && !b.backends[1].isDropped.Load()
+}
+
 func (b *balancer) carry(near *net.TCPConn) {
 	defer near.Close()
 	far := b.connect()

@@ -46,7 +46,7 @@ func (t *trial) checkClients(since time.Time, plightOf func(role) plight) error 
 		}
 		for _, each := range activities {
 			allowed := []outcome{served}
-			if c.isListed(each, plightOf) {
+			if c.isListed(each, plightOf) && !c.hasUnharmedReplacement(plightOf) {
 				allowed = []outcome{told}
 				if c.setup != oneNode {
 					allowed = append(allowed, served)
@@ -59,6 +59,11 @@ func (t *trial) checkClients(since time.Time, plightOf func(role) plight) error 
 		}
 	}
 	return errors.Join(wrongs...)
+}
+
+// hasUnharmedReplacement tells whether the client's balancer has dropped its node, and has one that can serve it.
+func (c *client) hasUnharmedReplacement(plightOf func(role) plight) bool {
+	return c.setup == balanced && c.balancer.hasReplacedFirst() && plightOf(secondNodes[c.at]) == unharmed
 }
 
 // plightAtFirst holds as long as the leader stays.

@@ -93,6 +93,7 @@ func lastingRows() []row {
 		alone(link{relay1, leader}).row(silent),
 		alone(link{fanout2, leader}).row(refusing),
 		alone(link{fanout1, relay1}).row(silent),
+		alone(link{follower1, leader}).row(silent),
 		fanoutFromAll.row(silent),
 		gatewayFromAll.row(refusing),
 		fanoutFromRoutes.row(silent),

@@ -62,7 +62,7 @@ pub(crate) struct Front {
     access: Arc<AccessControl>,
     /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
     plain: Arc<dyn Plain>,
-    health: Health,
+    pub(super) health: Health,
     pub(crate) admission: Admission,
     pub(super) send_away: SendAway,
     description: Arc<OnceLock<Describe>>,
@@ -203,11 +203,6 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn show(&self, cells: Cells) {
         assert!(self.cells.set(cells).is_ok(), "the cells are set only once");
-    }
-
-    /// Sends the clients to a ready neighbor whenever this node stays cut off. Runs until dropped.
-    pub(crate) async fn send_away_when_cut_off(&self, config: &Config, shared: &Shared, cluster_id: u64) {
-        self.send_away.run(&self.admission, config, shared, cluster_id).await;
     }
 
     /// Starts routing requests to `gateway`.

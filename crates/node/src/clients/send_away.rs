@@ -1,4 +1,4 @@
-//! Sends the clients of a fanout or gateway that stays cut off to a ready node, with a GOAWAY.
+//! Sends the clients of a node that stays cut off to a ready node, with a GOAWAY.
 //!
 //! A load balancer takes an unready node away only from new connections, and gRPC repeats its calls on the one that it
 //! has. But if no node is ready, the load balancer refuses the client, which then backs off for up to two minutes and
@@ -10,15 +10,15 @@ use futures_util::future::join_all;
 use tailwater_transport::{LinkConfig, Neighbors, TextClient};
 use tokio::sync::watch;
 
-use crate::clients::admission::Admission;
+use crate::clients::front::Front;
 use crate::config::Config;
 use crate::health::Condition;
 use crate::rounds::next_round;
-use crate::shared::Shared;
 use crate::status::Status;
 
 /// The conditions under which a node serves none of its clients, although another one might.
-const CUT_OFF: [Condition; 6] = [
+const CUT_OFF: [Condition; 7] = [
+    Condition::Quarantined,
     Condition::NoTail,
     Condition::Stuck,
     Condition::Transfer,
@@ -70,7 +70,7 @@ impl Outage {
 
 /// Returns an empty list of neighbors for this node.
 pub(crate) fn neighbors_of(config: &Config) -> Neighbors {
-    let Some(url) = config.client_urls.first().filter(|_| !config.roles.is_member()) else {
+    let Some(url) = config.client_urls.first().filter(|_| config.roles.serves_clients()) else {
         return Neighbors::default();
     };
     let range = |range: &tailwater_model::KeyRange| {
@@ -82,37 +82,39 @@ pub(crate) fn neighbors_of(config: &Config) -> Neighbors {
     Neighbors::of(&format!("{roles} {} {} {}", config.is_relay(), config.rebalance_tier, ranges.join(",")), url.clone())
 }
 
-impl SendAway {
-    /// Watches this node's health, once it has served. Runs until dropped.
-    pub(super) async fn run(&self, admission: &Admission, config: &Config, shared: &Shared, cluster_id: u64) {
-        admission.opened().await;
+impl Front {
+    /// Sends the clients to a ready neighbor whenever this node stays cut off. Runs until dropped.
+    pub(crate) async fn send_away_when_cut_off(&self, config: &Config, cluster_id: u64) {
+        self.admission.opened().await;
         loop {
-            while shared.health.time_with(&CUT_OFF).is_none() {
+            while self.health.time_with(&CUT_OFF).is_none() {
                 next_round(PERIOD).await;
             }
-            self.bear_outage(config, shared, cluster_id).await;
-            self.spread.send_if_modified(|spread| spread.take().is_some());
+            self.bear_outage(config, cluster_id).await;
+            self.send_away.spread.send_if_modified(|spread| spread.take().is_some());
         }
     }
 
     /// Returns when the node is ready again.
-    async fn bear_outage(&self, config: &Config, shared: &Shared, cluster_id: u64) {
+    async fn bear_outage(&self, config: &Config, cluster_id: u64) {
         let client = TextClient::new(&LinkConfig::for_client_urls(config.tls.client_dialer.clone()));
         let mut outage = Outage::default();
-        while let Some(length) = shared.health.time_with(&CUT_OFF) {
-            let timeout = shared.inheritance.election_timeout();
+        while let Some(length) = self.health.time_with(&CUT_OFF) {
+            let timeout = self.inheritance.election_timeout();
             if outage.must_ask(length, timeout) {
-                let neighbor = find_ready(&client, shared.inheritance.neighbors.urls(), cluster_id).await;
-                let length = shared.health.time_with(&CUT_OFF).unwrap_or_default();
+                let neighbor = find_ready(&client, self.inheritance.neighbors.urls(), cluster_id).await;
+                let length = self.health.time_with(&CUT_OFF).unwrap_or_default();
                 if outage.on_answers(neighbor.is_some(), length, timeout, Instant::now()) {
                     tracing::warn!(neighbor, "closing the clients' connections, because another node is ready");
-                    self.spread.send_replace(Some(timeout * SPREAD));
+                    self.send_away.spread.send_replace(Some(timeout * SPREAD));
                 }
             }
             next_round(PERIOD.min(timeout)).await;
         }
     }
+}
 
+impl SendAway {
     /// Resolves when a connection must end. Only those that are open when the node decides are ended, since a later one
     /// shows that its client has no other place to go. `turn` chooses this connection's part of the period.
     pub(super) async fn turn(&self, turn: impl Fn(Duration) -> Duration) {
@@ -133,7 +135,8 @@ async fn find_ready(client: &TextClient, urls: Vec<String>, cluster_id: u64) -> 
         let text = client.fetch(&url, "/status", PATIENCE).await;
         let text = text.inspect_err(|error| tracing::debug!(url, %error, "a neighbor doesn't answer")).ok()?;
         let node = serde_json::from_str::<Status>(&text).ok()?.node;
-        (node.ready && u64::from_str_radix(&node.cluster_id, 16) == Ok(cluster_id)).then_some(url)
+        let is_cut_off = node.problems.iter().any(|problem| CUT_OFF.iter().any(|it| it.row().kind == problem.kind));
+        (node.ready && !is_cut_off && u64::from_str_radix(&node.cluster_id, 16) == Ok(cluster_id)).then_some(url)
     };
     join_all(urls.into_iter().map(ask)).await.into_iter().flatten().next()
 }

@@ -148,7 +148,7 @@ impl FanoutNode {
         };
         tokio::select! {
             () = route => bail!("internal error: the task that checks the route to the leader stopped unexpectedly"),
-            () = self.front.send_away_when_cut_off(&self.config, &self.shared, found.cluster_id) => bail!("internal error: the task that sends clients away stopped unexpectedly"),
+            () = self.front.send_away_when_cut_off(&self.config, found.cluster_id) => bail!("internal error: the task that sends clients away stopped unexpectedly"),
             () = self.inherit(started, &found, &routes) => bail!("internal error: the task that inherits settings stopped unexpectedly"),
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),

@@ -150,7 +150,7 @@ impl GatewayNode {
         tokio::select! {
             () = self.shared.inheritance.keep(&found, || None, apply) => Ok(Ending::Own),
             () = discover => Ok(Ending::Own),
-            () = self.front.send_away_when_cut_off(&self.config, &self.shared, found.cluster_id) => Ok(Ending::Own),
+            () = self.front.send_away_when_cut_off(&self.config, found.cluster_id) => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway has no tail to tell it that the cluster is gone, so it polls the upstreams whenever no cell is
             // serving.

@@ -171,6 +171,7 @@ impl MemberNode {
                 twin = self.peer.peers().refused_for_twin() => {
                     Err(copied_disk::stay_out(&self.config, self.identity, &self.peer.directory().members(), &twin))
                 }
+                () = self.front.send_away_when_cut_off(&self.config, self.identity.cluster_id) => bail!("internal error: the task that sends clients away stopped unexpectedly"),
                 () = self.keep_cells() => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
                 told = self.host.ending() => told,
             }

@@ -1,5 +1,5 @@
-//! Lets each fanout and gateway know a few others that could take over its clients. It can't look them up when it
-//! needs them, because it is cut off from the members by then.
+//! Lets each node know a few others that could take over its clients. It can't look them up when it needs them,
+//! because it is cut off from the members by then.
 //!
 //! Every node keeps the most recently announced nodes of each group. These lists travel in messages that the nodes send
 //! anyway: whole in a question for settings now and then, and a new node in the next answers and heartbeats.
@@ -24,13 +24,13 @@ const OLDER_MAX: Duration = Duration::from_secs(300);
 /// For this long, a new node is named in all answers and heartbeats.
 const NEW_FOR: Duration = Duration::from_secs(3);
 
-/// The fanouts and gateways that a node has heard of. Clones share their state.
+/// The nodes with a client port that a node has heard of. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Neighbors(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// This node's group and client URL. A member has none.
+    /// This node's group and client URL. A member without clients has none.
     own: Option<(u32, String)>,
     groups: BTreeMap<u32, Vec<Entry>>,
     /// The latest [`Entry::new_at`].
