@@ -5,7 +5,7 @@
 //!
 //! | state of a link | since | probes |
 //! |---|---|---|
-//! | trusted | the target has answered a call or a probe | none |
+//! | trusted | the target has passed a probe, or answered a call with no connection lost | none |
 //! | doubted | a connection has failed, or calls get no answer | one, at once |
 //! | failing | that probe has failed | one after another |
 //! | broken | probes have failed for two election timeouts, during which the leader was known to lead | one after another |
@@ -66,6 +66,8 @@ pub struct RouteHealth {
 #[derive(Debug, Default)]
 struct Link {
     state: State,
+    /// Whether only a probe can end the doubt. A link that loses large packets carries small calls between its failures.
+    has_failed: bool,
     /// When the running probe began.
     probed_at: Option<Instant>,
     pause_until: Option<Instant>,
@@ -133,24 +135,37 @@ impl RouteHealth {
         }
     }
 
-    /// A connection to `node` has failed, or its calls get no answers. This counts only if it is the target.
+    /// Calls to `node` get no answers. This counts only if it is the target.
     pub fn on_doubt(&mut self, node: MemberId) {
-        if self.target() == Some(node)
-            && let Some(link) = self.link_to(node).filter(|link| link.state == State::Trusted)
-        {
+        if let Some(link) = self.link_to_target(node).filter(|link| link.state == State::Trusted) {
             link.state = State::Doubted;
         }
     }
 
-    /// `node` has answered a call or a probe.
+    /// A connection to `node` has failed. This counts only if it is the target.
+    pub fn on_failure(&mut self, node: MemberId) {
+        self.on_doubt(node);
+        if let Some(link) = self.link_to_target(node) {
+            link.has_failed = true;
+        }
+    }
+
+    /// `node` has answered a call.
     pub fn on_answer(&mut self, node: MemberId) {
+        if self.link_to(node).is_some_and(|link| !link.has_failed) {
+            self.on_passed_probe(node);
+        }
+    }
+
+    /// `node` has accepted a probe.
+    pub fn on_passed_probe(&mut self, node: MemberId) {
         self.misses_leader &= self.leader() != Some(node);
         if let Some(link) = self.link_to(node) {
             *link = Link::default();
         }
     }
 
-    /// Returns the nodes to probe now. Each probe must end with [`RouteHealth::on_answer`] or
+    /// Returns the nodes to probe now. Each probe must end with [`RouteHealth::on_passed_probe`] or
     /// [`RouteHealth::on_failed_probe`].
     pub fn take_probes(&mut self, now: Instant) -> Vec<MemberId> {
         let links = [(self.leader(), &mut self.to_leader), (self.tail.relay, &mut self.to_relay)];
@@ -181,6 +196,10 @@ impl RouteHealth {
     fn is_led(&self, now: Instant) -> bool {
         let is_fresh = |at| now.saturating_duration_since(at) <= self.patience.max(FRESH_MIN);
         self.tail.leader.is_some() && self.tail.confirmed_at.is_some_and(is_fresh)
+    }
+
+    fn link_to_target(&mut self, node: MemberId) -> Option<&mut Link> {
+        if self.target() == Some(node) { self.link_to(node) } else { None }
     }
 
     fn link_to(&mut self, node: MemberId) -> Option<&mut Link> {

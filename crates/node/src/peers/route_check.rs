@@ -44,7 +44,7 @@ pub(crate) async fn run(routes: &RouteKeeper, mut route: RouteHealth, gateway: &
             Some((node, began, is_reached)) = probes.next() => {
                 // The leader may have changed during the probe.
                 route.on_tail(tail_view(routes, routes.remote.followed().as_ref(), Instant::now()));
-                if is_reached { route.on_answer(node) } else { route.on_failed_probe(node, began, Instant::now()) }
+                if is_reached { route.on_passed_probe(node) } else { route.on_failed_probe(node, began, Instant::now()) }
             }
         }
     }
@@ -68,7 +68,8 @@ fn read_calls(routes: &RouteKeeper, route: &mut RouteHealth, unanswered: &mut [B
     let reaches = [&routes.router, &routes.clients_router].map(tailwater_transport::Router::take_reach);
     for (reach, before) in reaches.iter().zip(unanswered) {
         let silent = reach.awaited.iter().filter(|node| before.contains(node) && reach.answered != Some(**node));
-        silent.chain(&reach.failed).for_each(|node| route.on_doubt(*node));
+        silent.for_each(|node| route.on_doubt(*node));
+        reach.failed.iter().for_each(|node| route.on_failure(*node));
         before.clone_from(&reach.awaited);
     }
     reaches.iter().filter_map(|reach| reach.answered).for_each(|node| route.on_answer(node));
@@ -79,9 +80,9 @@ fn describe(routes: &RouteKeeper, source: &Followed, tail: &TailView) -> Specifi
     let cause = match (tail.relay, tail.leader) {
         (Some(_), _) if tail.is_relay_broken => format!("its relay {} can't reach the leader", source.name),
         (None, Some((leader, _))) => {
-            format!("it can't connect to the leader at {}", routes.directory.peer_urls(leader).join(","))
+            format!("it gets no answer from the leader at {}", routes.directory.peer_urls(leader).join(","))
         }
-        _ => format!("it can't open a new connection to its relay at {}", source.url),
+        _ => format!("it gets no answer from its relay on new connections to {}", source.url),
     };
     Specifics::default().summary(format!("{}: {cause}", Condition::NoRoute.row().summary))
 }

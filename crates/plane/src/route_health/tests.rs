@@ -41,7 +41,7 @@ impl Fanout {
                 if self.unreachable.contains(&node) {
                     self.health.on_failed_probe(node, began, self.now);
                 } else {
-                    self.health.on_answer(node);
+                    self.health.on_passed_probe(node);
                 }
             }
             self.was_broken |= self.health.verdict(self.now).is_broken;
@@ -53,7 +53,7 @@ impl Fanout {
     fn cut(&mut self, node: MemberId) {
         self.run(1);
         self.unreachable.push(node);
-        self.health.on_doubt(node);
+        self.health.on_failure(node);
     }
 }
 
@@ -141,9 +141,21 @@ fn a_fanout_that_has_moved_to_a_relay_misses_the_leader_until_it_reaches_one() {
 #[test]
 fn a_probe_that_fails_after_a_call_was_answered_is_ignored() {
     let mut fanout = Fanout::new(false);
-    fanout.cut(LEADER);
+    fanout.run(1);
+    fanout.health.on_doubt(LEADER);
     assert_eq!(fanout.health.take_probes(fanout.now), [LEADER]);
     fanout.health.on_answer(LEADER);
     fanout.health.on_failed_probe(LEADER, fanout.now, fanout.now + STEP);
     assert!(fanout.health.is_settled());
+}
+
+#[test]
+fn answers_between_lost_connections_do_not_mend_a_link() {
+    let mut fanout = Fanout::new(false);
+    fanout.cut(LEADER);
+    for _ in 0..3 {
+        fanout.run(1);
+        fanout.health.on_answer(LEADER);
+    }
+    assert!(fanout.health.verdict(fanout.now).is_broken);
 }

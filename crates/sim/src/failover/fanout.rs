@@ -90,7 +90,7 @@ impl Fanout {
                 continue;
             };
             self.route.on_tail(self.tail_view(now));
-            if is_reached { self.route.on_answer(node) } else { self.route.on_failed_probe(node, began, now) }
+            if is_reached { self.route.on_passed_probe(node) } else { self.route.on_failed_probe(node, began, now) }
         }
         let is_due = now >= self.round_at || self.probes.len() < before;
         if is_due {
@@ -106,7 +106,7 @@ impl Fanout {
             waited.intersection(&self.unanswered).for_each(|node| self.route.on_doubt(*node));
         }
         for (node, has_answered) in links.take_ends(self.index) {
-            if has_answered { self.route.on_answer(node) } else { self.route.on_doubt(node) }
+            if has_answered { self.route.on_answer(node) } else { self.route.on_failure(node) }
         }
         self.probes.extend(self.route.take_probes(now).into_iter().map(|node| (node, now)));
         self.is_broken = self.route.verdict(now).is_broken;

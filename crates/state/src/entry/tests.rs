@@ -31,7 +31,7 @@ fn the_deepest_txn_passes_every_decoder_on_its_way() {
     let batch = CommandBatch { commands: vec![command.clone()] };
     assert_eq!(CommandBatch::decode(batch.encode_to_vec().as_slice()).unwrap(), batch);
     let request = WriteRequest { request_id: 1, request: Some(write_request::Request::Propose(command)), flow: 0 };
-    let requests = WriteRequests { hello: None, requests: vec![request] };
+    let requests = WriteRequests { requests: vec![request], ..Default::default() };
     assert_eq!(WriteRequests::decode(requests.encode_to_vec().as_slice()).unwrap(), requests);
 
     let kv = tailwater_api::mvccpb::KeyValue { key: "nested".into(), ..Default::default() };

@@ -37,6 +37,8 @@ use crate::{Greeter, LinkConfig};
 /// would fill the connection's buffers, and small requests would be stuck behind them.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 const LARGE_SENT_BYTES_MAX: usize = 8 << 20;
+/// A probe is larger than a jumbo frame, so that it fails on a link that loses large packets.
+const PROBE_BYTES: usize = 10 << 10;
 
 /// How far a request got.
 #[derive(Debug)]
@@ -253,7 +255,7 @@ impl Stream for Outgoing {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WriteRequests>> {
         if let Some(hello) = self.hello.take() {
-            return Poll::Ready(Some(WriteRequests { hello: Some(hello), requests: Vec::new() }));
+            return Poll::Ready(Some(WriteRequests { hello: Some(hello), ..Default::default() }));
         }
         let mut state = self.shared.state.lock();
         if state.session != self.session {
@@ -267,7 +269,7 @@ impl Stream for Outgoing {
         state.batches += 1;
         counter!(ROUTED_REQUESTS).increment(requests.len() as u64);
         counter!(ROUTED_BATCHES).increment(1);
-        Poll::Ready(Some(WriteRequests { hello: None, requests }))
+        Poll::Ready(Some(WriteRequests { requests, ..Default::default() }))
     }
 }
 
@@ -394,7 +396,8 @@ async fn exchange(
 pub(super) async fn probe(node: MemberId, StreamConfig { greeter, link, .. }: &StreamConfig) -> bool {
     let open = async |url: String| {
         let (channel, _cut) = connect_for_session(&url, link, LinkTasks::default()).await?;
-        let hello = WriteRequests { hello: Some(greeter.hello(node)), requests: Vec::new() };
+        let padding = vec![0; PROBE_BYTES].into();
+        let hello = WriteRequests { hello: Some(greeter.hello(node)), requests: Vec::new(), padding };
         exchange(channel, stream::iter([hello]).chain(stream::pending()), link).await.map(drop)
     };
     let mut attempts: FuturesUnordered<_> = greeter.directory().peer_urls(node).into_iter().map(open).collect();
