@@ -467,7 +467,10 @@ impl Forwarder {
             None => self.forward_or_route(method, &head, body).await,
         };
         self.shared.outcomes[usize::from(answer.is_err())].increment(1);
-        answer.unwrap_or_else(|fault| refusal(&self.explain(fault)))
+        answer.unwrap_or_else(|fault| match method {
+            Method::Authenticate => refusal(&self.explain(self.watch_fault(fault, &[], &head.headers))),
+            _ => refusal(&self.explain(fault)),
+        })
     }
 
     /// Forwards a single-request call. If the cluster has just gained a table of cells, routes the call using that

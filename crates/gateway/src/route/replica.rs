@@ -332,6 +332,10 @@ impl Replica {
         self.takes_notes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
     /// Empty means all keys.
     pub(super) fn ranges(&self) -> &[KeyRange] {
         &self.ranges

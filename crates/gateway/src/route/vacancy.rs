@@ -1,4 +1,4 @@
-//! What a gateway does while no replica is ready.
+//! What a gateway does while no replica is ready, for all keys or for some.
 //!
 //! At first, calls wait. In a rolling restart, the next replica may be serving already, but not be discovered yet. The
 //! same holds for a gateway that has just started. Later its watches end, and those that come back are
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use parking_lot::Mutex;
-use tailwater_model::KeyRange;
+use tailwater_model::{KeyRange, Scope};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -22,14 +22,46 @@ const VACANCY_MAX: Duration = Duration::from_millis(2500);
 /// Open watches end after this many election timeouts without a ready replica. Their connections may be silent for much
 /// longer before they time out, and clients with another endpoint must have moved before the others are told.
 const WATCH_TIMEOUTS: u32 = 3;
+/// How many different sets of prefixes are remembered.
+const SCOPES_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Vacancy {
     /// Signals after each round of discovery.
     last_ready: watch::Sender<Option<Instant>>,
     awaited: Notify,
-    /// The first of the rounds that have found no ready replica.
-    since: Mutex<Option<Instant>>,
+    rounds: Mutex<Rounds>,
+}
+
+/// What the rounds of discovery have found.
+#[derive(Default)]
+struct Rounds {
+    /// The first of the rounds that have found no ready replica at all.
+    empty_since: Option<Instant>,
+    /// The keys of each kind of replica that has ever been ready, and the first of the rounds in which none was.
+    scopes: Vec<(Scope, Option<Instant>)>,
+}
+
+impl Rounds {
+    fn record(&mut self, ready: &[&Scope], now: Instant) {
+        self.empty_since = ready.is_empty().then(|| self.empty_since.unwrap_or(now));
+        for (scope, since) in &mut self.scopes {
+            *since = ready.iter().all(|ready| ready.ranges() != scope.ranges()).then(|| since.unwrap_or(now));
+        }
+        for ready in ready {
+            if self.scopes.len() < SCOPES_MAX && self.scopes.iter().all(|(scope, _)| scope.ranges() != ready.ranges()) {
+                self.scopes.push(((*ready).clone(), None));
+            }
+        }
+    }
+
+    /// Returns for how long no ready replica has held the wanted keys. Keys that none has ever held count only while no
+    /// replica is ready at all, since their error says more.
+    fn time_without(&self, holds: impl Fn(&Scope) -> bool) -> Duration {
+        let time = |since: Option<Instant>| since.map_or(Duration::ZERO, |since| since.elapsed());
+        let holders = self.scopes.iter().filter(|(scope, _)| holds(scope));
+        holders.map(|(_, since)| time(*since)).min().unwrap_or(time(self.empty_since))
+    }
 }
 
 impl Vacancy {
@@ -53,22 +85,39 @@ impl Forwarder {
 
     /// Call this after each round of discovery, even if no node has answered it.
     pub(super) fn check_vacancy(&self) {
-        let is_vacant = !self.has_replica();
-        let mut since = self.shared.vacancy.since.lock();
-        *since = is_vacant.then(|| since.unwrap_or_else(Instant::now));
-        if since.is_some_and(|since| since.elapsed() >= self.shared.election_timeout.get() * WATCH_TIMEOUTS) {
-            self.shared.replicas.read().iter().for_each(|replica| replica.end_streams());
+        let (replicas, mut rounds) = (self.shared.replicas.read(), self.shared.vacancy.rounds.lock());
+        let ready: Vec<_> = replicas.iter().filter(|replica| replica.is_ready()).map(|it| it.scope()).collect();
+        rounds.record(&ready, Instant::now());
+        let patience = self.shared.election_timeout.get() * WATCH_TIMEOUTS;
+        for replica in replicas.iter().filter(|replica| !replica.is_ready()) {
+            if rounds.time_without(|scope| scope.covers_all(replica.ranges())) >= patience {
+                replica.end_streams();
+            }
         }
     }
 
-    /// Returns the error for a watch that no replica has taken.
-    pub(super) fn watch_fault(&self, fault: Fault, headers: &HeaderMap) -> Fault {
+    /// Returns the error for a watch on `ranges`, or for its login, that no replica has taken.
+    pub(super) fn watch_fault(&self, fault: Fault, ranges: &[KeyRange], headers: &HeaderMap) -> Fault {
         // A member whose disk stalls discovers replicas only meanwhile, so its rounds may be from an earlier stall.
-        let is_stalled = self.gateway_here().is_some_and(|here| here.stall().is_on());
-        let time = self.shared.vacancy.since.lock().map_or(Duration::ZERO, |since| since.elapsed());
-        let is_told =
-            !is_stalled && !self.has_replica() && must_tell(headers, time, self.shared.election_timeout.get());
-        if is_told && fault == super::no_replica() { Fault::NoLeader } else { fault }
+        if fault != super::no_replica() || self.gateway_here().is_some_and(|here| here.stall().is_on()) {
+            return fault;
+        }
+        let holds = |scope: &Scope| ranges.iter().all(|range| scope.covers(range));
+        let time = self.shared.vacancy.rounds.lock().time_without(holds);
+        if must_tell(headers, time, self.shared.election_timeout.get()) { Fault::NoLeader } else { fault }
+    }
+
+    /// Says why calls don't get through to a replica whose keys no ready one holds, if there is such a replica.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_keys(&self) -> Option<String> {
+        let replicas = self.shared.replicas.read();
+        let ready = || replicas.iter().filter(|replica| replica.is_ready());
+        let is_own = |replica: &Replica| self.shared.here.get().is_some_and(|here| here.id() == replica.id());
+        let is_replaced = |lost: &Replica| ready().any(|other| other.scope().covers_all(lost.ranges()));
+        let mut lost =
+            replicas.iter().filter(|replica| !replica.is_ready() && !is_own(replica) && !is_replaced(replica));
+        lost.find_map(|replica| replica.probe()?.with(|health| health.problem()))
     }
 
     /// Call this when [`Forwarder::pick`] has found nothing.
@@ -113,11 +162,28 @@ mod tests {
         let headers = HeaderMap::from_iter([(crate::wire::call::HAS_LEADER, http::HeaderValue::from_static("true"))]);
         for second in 0..20 {
             forwarder.check_vacancy();
-            let is_told = forwarder.watch_fault(crate::route::no_replica(), &headers) == Fault::NoLeader;
+            let is_told = forwarder.watch_fault(crate::route::no_replica(), &[], &headers) == Fault::NoLeader;
             assert_eq!(is_told, second >= 12);
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         forwarder.add_served(1, |_| unreachable!("nothing is sent"));
-        assert_ne!(forwarder.watch_fault(crate::route::no_replica(), &headers), Fault::NoLeader);
+        forwarder.check_vacancy();
+        assert_ne!(forwarder.watch_fault(crate::route::no_replica(), &[], &headers), Fault::NoLeader);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keys_are_missing_from_the_round_in_which_their_last_holder_was_lost() {
+        let key = |key: &'static str| KeyRange::from_etcd(key.into(), "".into());
+        let (all, only_b, second) = (Scope::default(), Scope::new(&[key("b")]), Duration::from_secs(1));
+        let mut rounds = Rounds::default();
+        for ready in [&[&only_b][..], &[&only_b], &[&all, &only_b], &[&only_b], &[&only_b], &[]] {
+            if rounds.scopes.len() < 2 {
+                assert_eq!(rounds.time_without(|scope| scope.covers(&key("a"))), Duration::ZERO);
+            }
+            rounds.record(ready, Instant::now());
+            tokio::time::sleep(second).await;
+        }
+        let times = ["a", "b"].map(|name| rounds.time_without(|scope| scope.covers(&key(name))));
+        assert_eq!(times, [3 * second, second]);
     }
 }

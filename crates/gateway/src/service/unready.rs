@@ -2,7 +2,8 @@
 //!
 //! etcd's client repeats a watch that gets UNAVAILABLE, at any of its endpoints, and tells nobody. That is right for a
 //! short outage, and for a client with another healthy endpoint. It passes on only "no leader". So a watch that requires
-//! a leader and still comes to this node after a grace period gets that error, as on a member that is cut off.
+//! a leader and still comes to this node after a grace period gets that error, as on a member that is cut off. So
+//! does a login that requires one, because the client logs in again before each attempt to watch.
 
 use std::time::Duration;
 
@@ -38,8 +39,9 @@ impl Unready {
     /// Returns the error for a call that is refused for `reason`.
     pub(crate) fn fault(&self, reason: &str, method: Method, sent: &HeaderMap, election_timeout: Duration) -> Fault {
         let time = self.0.read().map_or(Duration::ZERO, |(_, since)| since.elapsed());
+        let is_for_watch = matches!(method, Method::Watch | Method::Authenticate);
         // A gateway may have other replicas, and judges for itself.
-        if method == Method::Watch && !headers::has(sent, &POSITION_MIN) && must_tell(sent, time, election_timeout) {
+        if is_for_watch && !headers::has(sent, &POSITION_MIN) && must_tell(sent, time, election_timeout) {
             return Fault::NoLeader;
         }
         Fault::Other(Code::Unavailable, reason.to_owned())
@@ -74,7 +76,7 @@ mod tests {
         unready.set(Some("another reason"));
         assert!(!is_told(Method::Watch, &requiring, SECOND));
         sleep(SECOND).await;
-        assert!(is_told(Method::Watch, &requiring, SECOND) && is_told(Method::Watch, &requiring, SECOND));
+        assert!(is_told(Method::Watch, &requiring, SECOND) && is_told(Method::Authenticate, &requiring, SECOND));
         assert!(!is_told(Method::Watch, &requiring, 2 * SECOND) && !is_told(Method::Range, &requiring, SECOND));
         assert!(!is_told(Method::Watch, &HeaderMap::new(), SECOND) && !is_told(Method::Watch, &forwarded, SECOND));
         unready.set(None);

@@ -376,6 +376,14 @@ conditions! {
         remedy: "its log names the variable, and says what to change",
         section: "A setting is ignored",
     }
+    MissingKeys {
+        kind: "missing-keys",
+        effect: Warns,
+        logged: WarningIfItLasts,
+        summary: "this node can't reach any replica for some of the keys, so calls for them fail",
+        remedy: "it must reach the client URLs of the members or fanouts",
+        section: "A gateway that is not ready",
+    }
     TableLost {
         kind: "table-lost",
         effect: Warns,

@@ -11,7 +11,7 @@ pub(super) mod tail;
 use std::time::Duration;
 
 use tailwater_fanout::Fanout;
-use tailwater_gateway::Cells;
+use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::{Alarm, AlarmKind, CellTable, Member};
 
 use crate::health::{Condition, Health, Specifics};
@@ -35,6 +35,15 @@ pub(super) fn observe_addresses(health: &Health, cells: Cells, found_at_start: O
     health.observe(move |health| {
         let all: Vec<_> = found_at_start.iter().cloned().chain(cells.wrong_addresses()).collect();
         health.report(Condition::WrongAddress, (!all.is_empty()).then(|| Specifics::default().summary(all.join("; "))));
+    });
+}
+
+/// Observes the keys for which a node that serves others has no replica to forward to.
+pub(super) fn observe_missing_keys(health: &Health, forwarder: Forwarder) {
+    health.observe(move |health| {
+        let problem = forwarder.missing_keys().filter(|_| health.last_seen().unready().is_none());
+        let summary = |problem| format!("{}: {problem}", Condition::MissingKeys.row().summary);
+        health.report(Condition::MissingKeys, problem.map(|problem| Specifics::default().summary(summary(problem))));
     });
 }
 

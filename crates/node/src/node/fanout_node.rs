@@ -277,6 +277,7 @@ impl FanoutNode {
             .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));
         if let Some(forwarder) = &forwarder {
             gateway.forward_with(forwarder.clone());
+            checks::observe_missing_keys(&self.shared.health, forwarder.clone());
         }
         let cells = Cells::beside(&gateway, Some(self.config.tls.client_dialer.clone()));
         self.front.show(cells.clone());

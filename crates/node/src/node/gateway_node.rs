@@ -50,6 +50,7 @@ impl GatewayNode {
         forwarder.advertise(config.client_urls.clone());
         let replicas = forwarder.clone();
         shared.health.observe(move |health| health.report(Condition::NoReplica, no_replica(&replicas, health)));
+        checks::observe_missing_keys(&shared.health, forwarder.clone());
         let refusing = forwarder.clone();
         shared.health.check(move |health| {
             // Calls wait for the first upstream, rather than be refused.

@@ -89,7 +89,8 @@ impl Link {
     /// Opens a stream to a replica that covers `range`.
     pub(super) async fn open(forwarder: &Forwarder, headers: &HeaderMap, range: KeyRange) -> Result<Self, Fault> {
         let open_at = |replica| Self::open_at(forwarder, replica, Purpose::Streams, headers);
-        forwarder.open_stream(&[range], open_at).await.map_err(|fault| forwarder.watch_fault(fault, headers))
+        let ranges = [range];
+        forwarder.open_stream(&ranges, open_at).await.map_err(|fault| forwarder.watch_fault(fault, &ranges, headers))
     }
 
     pub(super) async fn open_at(
