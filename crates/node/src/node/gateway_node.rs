@@ -1,7 +1,7 @@
 //! A gateway process. It has no store, and provides one stable address for a changing set of replicas.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_gateway::{Cells, Forwarder};
@@ -19,6 +19,9 @@ use crate::peers::upstream::{Contact, OwnCluster, Upstream};
 use crate::rounds::SLOW_ROUND;
 use crate::shared::Shared;
 use crate::{peers, telemetry};
+
+/// A gateway is in contact with its cluster if discovery has found a leader within this time. That outlasts an election.
+const LED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
@@ -135,10 +138,16 @@ impl GatewayNode {
         };
         let at = (&self.upstream, found.cluster_id);
         let has_leader = || cells.told().iter().flatten().any(|told| told.has_leader);
-        let own_cluster = || OwnCluster {
-            contact: if has_leader() { Contact::Live } else { Contact::Lost },
-            led_ago: led_at.lock().map(|at| at.elapsed()),
-            members: cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default(),
+        let own_cluster = || {
+            let led_ago = led_at.lock().map(|at| at.elapsed());
+            let contact = match led_ago {
+                _ if has_leader() => Contact::Live,
+                // Discovery also asks the members, so this says nothing about the upstreams.
+                Some(ago) if ago < LED_WITHIN => Contact::Fallback,
+                _ => Contact::Lost,
+            };
+            let members = cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default();
+            OwnCluster { contact, led_ago, members }
         };
         let apply = |config: &Config, _| {
             self.forwarder.message_limit().set(config.message_bytes_max());

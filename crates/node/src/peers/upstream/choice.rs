@@ -61,7 +61,7 @@ pub(crate) struct Found {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "--upstream: {} is part of cluster {:x}, but {} is part of cluster {:x}; all addresses must belong to the same \
-     cluster",
+     cluster. Stop the wrong cluster, or remove its addresses",
     .0.0, .0.1, .1.0, .1.1
 )]
 pub(crate) struct TwoClusters((String, u64), (String, u64));

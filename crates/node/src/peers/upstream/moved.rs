@@ -20,7 +20,7 @@ const LED_AGO_MAX: Duration = Duration::from_secs(60);
 pub(crate) enum Contact {
     /// In a way that leaves no doubt about the upstreams.
     Live,
-    /// Through another member, because no upstream serves the cluster.
+    /// Through members that may not be among the upstreams.
     Fallback,
     Lost,
 }

@@ -59,6 +59,8 @@ fn a_node_whose_upstreams_name_another_cluster_refuses_calls_while_its_own_runs(
     [&mut staying, &mut undecided, &mut restarted].into_iter().for_each(Server::wait_ready);
     let gateway =
         Server::start_bare(&["--roles=gateway", &format!("--upstream={}", members.url(1)), TIMES[0], TIMES[1]]);
+    let of_all =
+        Server::start_bare(&["--roles=gateway", &format!("--upstream={}", members.urls()), TIMES[0], TIMES[1]]);
     members.kill(0);
     members.kill(1);
     for node in [&staying, &undecided, &restarted] {
@@ -77,6 +79,8 @@ fn a_node_whose_upstreams_name_another_cluster_refuses_calls_while_its_own_runs(
     staying.wait_for("another cluster answers at some");
     wait_until("it serves its own cluster", || has_old_key(&staying));
 
+    // A gateway that gives up does so after two checks.
+    std::thread::sleep(Duration::from_secs(5));
     restarted.signal("TERM");
     restarted.wait();
     let restarted = restarted.again(members.home.path().join("again.log"));
@@ -86,4 +90,5 @@ fn a_node_whose_upstreams_name_another_cluster_refuses_calls_while_its_own_runs(
     for node in [&undecided, &gateway] {
         wait_until("it serves its own cluster again", || has_old_key(node));
     }
+    wait_until("a gateway that names all members has stayed", || has_old_key(&of_all));
 }
