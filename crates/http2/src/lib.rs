@@ -40,7 +40,7 @@ pub use body::{Abandoned, Incoming};
 pub use connection::{Config, Connection, ConnectionError};
 pub use frame::Reason;
 #[doc(hidden)]
-pub use postpone::postpone;
+pub use postpone::{await_request, send_back};
 pub use stream::{Call, Service};
 
 /// The connection preface, which every client sends first.

@@ -4,15 +4,15 @@
 //! accept one. But each connection that it closes makes a gRPC client pause longer, up to two minutes, and the client
 //! would still be pausing when a long copy ends.
 //!
-//! During a copy, the node therefore [postpones](tailwater_http2::postpone) connections until the end of a cycle. Their
-//! clients come back at once, with their backoff ended. At the start of each cycle it closes connections, so that a
-//! client that tries its endpoints one after another goes on to the next. The others pause for one second.
+//! During a copy, the node therefore holds connections until the end of a cycle, and then
+//! [sends their clients back](tailwater_http2::send_back), which ends their backoff. At the start of each cycle it closes
+//! connections, so that a client that tries its endpoints one after another goes on to the next. The others pause for
+//! one second.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -55,18 +55,8 @@ impl Admission {
         self.state.subscribe().wait_for(|state| *state == Admitting::Yes).await.expect("this holds the sender");
     }
 
-    /// Ends a connection that isn't admitted.
-    pub(super) async fn turn_down(&self, stream: impl AsyncRead + AsyncWrite + Unpin, client: IpAddr) {
-        let Some(time) = self.time_to_hold(client) else {
-            return tracing::debug!("rejected a connection: this node isn't serving yet");
-        };
-        let until = async { drop(tokio::time::timeout(time, self.opened()).await) };
-        if let Err(error) = tailwater_http2::postpone(stream, until).await {
-            tracing::debug!(%error, "a connection ended while it waited for this node's copy");
-        }
-    }
-
-    fn time_to_hold(&self, client: IpAddr) -> Option<Duration> {
+    /// Returns for how long to hold a connection that isn't admitted, or `None` if it is to be closed.
+    pub(super) fn time_to_hold(&self, client: IpAddr) -> Option<Duration> {
         let shifted = self.began.elapsed().as_nanos() + u128::from(self.shifts.hash_one(client));
         let passed = Duration::from_nanos_u128(shifted % CYCLE.as_nanos());
         (*self.state.borrow() != Admitting::No && passed >= CLOSING).then(|| CYCLE.saturating_sub(passed))

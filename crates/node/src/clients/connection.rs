@@ -5,6 +5,7 @@ mod first_answer;
 mod gateway_watches;
 mod options;
 mod renewals;
+mod unadmitted;
 mod unread;
 
 use std::convert::Infallible;
@@ -105,13 +106,8 @@ pub(super) async fn serve(
         Ok(Err(error)) => return tracing::debug!(%error, "connection failed before its protocol was detected"),
         Err(_) => return tracing::debug!("closed a connection that timed out before its first request"),
     };
-    match (&protocol, surface) {
-        (Protocol::Http2, Surface::Full) => return tracing::debug!("rejected a connection: this node is at its limit"),
-        (Protocol::Http2, _) if !front.admission.is_open() => {
-            // Boxed, so that other connections don't pay for its size.
-            return Box::pin(front.admission.turn_down(stream, peer.ip())).await;
-        }
-        _ => {}
+    if matches!((&protocol, surface), (Protocol::Http2, Surface::Full)) {
+        return tracing::debug!("rejected a connection: this node is at its connection limit");
     }
     let open_watches = front.watching.as_ref().and_then(Watching::open_watches);
     let watching = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2));
@@ -144,6 +140,10 @@ pub(super) async fn serve(
     };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
+        // Boxed, so that other connections don't pay for its size.
+        Protocol::Http2 if !front.admission.is_open() => {
+            Box::pin(unadmitted::serve(stream, limits.http2(), answering)).await;
+        }
         Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
         Protocol::Http1(read) => {
             let answering = Arc::new(answering);

@@ -430,7 +430,7 @@ impl Front {
     }
 }
 
-fn is_call(request: &Request<Body>) -> bool {
+pub(super) fn is_call<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

@@ -98,7 +98,7 @@ impl Front {
     /// Returns when the node is ready again.
     async fn bear_outage(&self, config: &Config, cluster_id: u64) {
         let client = TextClient::new(&LinkConfig::for_client_urls(config.tls.client_dialer.clone()));
-        let mut outage = Outage::default();
+        let (mut outage, mut is_logged) = (Outage::default(), false);
         while let Some(length) = self.health.time_with(&CUT_OFF) {
             let timeout = self.inheritance.election_timeout();
             if outage.must_ask(length, timeout) {
@@ -107,6 +107,15 @@ impl Front {
                 if outage.on_answers(neighbor.is_some(), length, timeout, Instant::now()) {
                     tracing::warn!(neighbor, "closing the clients' connections, because another node is ready");
                     self.send_away.spread.send_replace(Some(timeout * SPREAD));
+                } else if neighbor.is_none()
+                    && length >= timeout * SEND_AFTER
+                    && !std::mem::replace(&mut is_logged, true)
+                {
+                    let neighbors = self.inheritance.neighbors.urls().join(",");
+                    tracing::warn!(
+                        neighbors,
+                        "keeping the clients' connections, because no other node is seen to be ready"
+                    );
                 }
             }
             next_round(PERIOD.min(timeout)).await;

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use tailwater_testkit::wait_until;
+use tower::ServiceExt as _;
 
 use super::*;
 
@@ -17,6 +18,11 @@ fn handshake(node: &Server) -> Option<[u8; 18]> {
     stream.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &EMPTY_SETTINGS].concat()).ok()?;
     let mut heads = [0; 18];
     stream.read_exact(&mut heads).ok().map(|()| heads)
+}
+
+async fn probe_over_http2(node: &Server) -> u16 {
+    let request = http::Request::get("/livez").body(tonic::body::Body::empty()).unwrap();
+    node.channel().await.oneshot(request).await.unwrap().status().as_u16()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,4 +39,7 @@ async fn a_copying_fanout_ends_the_backoff_of_waiting_clients_and_sends_others_o
     wait_until("a client gets SETTINGS and GOAWAY", || handshake(&node).is_some_and(is_sent_away));
     wait_until("a client is closed, and so tries its next endpoint", || handshake(&node).is_none());
     assert_eq!([get(node.port, "/livez").status, get(node.port, "/readyz").status], [200, 503]);
+    assert_eq!(probe_over_http2(&node).await, 200);
+    let refused = node.kv().await.range(range("0")).await.unwrap_err();
+    assert!(std::error::Error::source(&refused).is_some(), "the connection must fail, not only the call: {refused}");
 }
