@@ -124,7 +124,7 @@ fn two_responding_clusters_are_rejected_with_their_ids() {
     let answers = [silent(), member(7, &["b"]), member(8, &["c"])];
     let error = judge(&["a", "b", "c"].map(url), &answers, &Places::new()).expect_err("two clusters");
     let text = "--upstream: http://b:2380 is part of cluster 7, but http://c:2380 is part of cluster 8; \
-                all addresses must belong to the same cluster";
+                all addresses must belong to the same cluster. Stop the wrong cluster, or remove its addresses";
     assert_eq!(error.to_string(), text);
 }
 
