@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use super::codec::PROTOCOL_VERSION;
 use super::description::ClusterReport;
 use super::level::announcing_level;
-use super::neighbors::{NeighborOffers, Neighbors};
+use super::neighbors::{NeighborOffers, Neighbors, put_offer};
 use super::uplink;
 use crate::endpoint::{CONNECTION_AGE_MAX, Received, connect_counting};
 use crate::{ConnectError, LinkConfig};
@@ -185,13 +185,13 @@ impl DescribeClient {
         let asked = Instant::now().into_std();
         let neighbors = self.neighbors.as_ref().map(|offers| offers.offer(url, opened.into_std(), asked));
         let has_offered = neighbors.as_ref().is_some_and(|neighbors| !neighbors.is_empty());
-        let request = announcing_level(wire::DescribeRequest {
+        let mut request = announcing_level(wire::DescribeRequest {
             protocol_version: PROTOCOL_VERSION,
             cluster_id,
             settings_only: self.neighbors.is_some(),
             count_readers: false,
-            neighbors: neighbors.unwrap_or_default(),
         });
+        put_offer(request.metadata_mut(), neighbors.unwrap_or_default());
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),

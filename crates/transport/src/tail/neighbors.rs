@@ -11,11 +11,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use prost::Message as _;
+use rand::seq::SliceRandom as _;
 use tailwater_api::tail as wire;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 const GROUPS_MAX: usize = 64;
 const GROUP_NODES_MAX: usize = 8;
 const URL_BYTES_MAX: usize = 512;
+/// The header that carries a list. A field would take `Copy` from the released type of the question.
+const OFFER_HEADER: &str = "tailwater-neighbors-bin";
+/// Proxies limit the size of headers.
+const OFFER_BYTES_MAX: usize = 2 << 10;
 /// How often a node repeats its list to each node that it asks for settings.
 const OFFER_PERIOD: Duration = Duration::from_secs(30);
 /// A node is forgotten once another of its group has announced itself this much later. So a node that is cut off, and
@@ -151,6 +158,27 @@ impl NeighborOffers {
         self.neighbors.merge(answer, asked_at);
         self.offered_at.lock().extend(taker.map(|url| (url.to_owned(), asked_at)));
     }
+}
+
+/// Adds as much of a list to a question as fits. The first entry, which is the caller's own, comes before the others.
+pub(super) fn put_offer(headers: &mut MetadataMap, mut neighbors: Vec<wire::Neighbor>) {
+    if let Some((_, others)) = neighbors.split_first_mut() {
+        others.shuffle(&mut rand::rng());
+    }
+    let mut bytes = 0;
+    neighbors.retain(|neighbor| {
+        bytes += neighbor.encoded_len();
+        bytes <= OFFER_BYTES_MAX
+    });
+    if !neighbors.is_empty() {
+        let list = wire::DescribeResponse { neighbors, ..Default::default() };
+        headers.insert_bin(OFFER_HEADER, MetadataValue::from_bytes(&list.encode_to_vec()));
+    }
+}
+
+pub(super) fn read_offer(headers: &MetadataMap) -> Vec<wire::Neighbor> {
+    let bytes = headers.get_bin(OFFER_HEADER).and_then(|value| value.to_bytes().ok());
+    bytes.and_then(|bytes| wire::DescribeResponse::decode(bytes).ok()).map(|list| list.neighbors).unwrap_or_default()
 }
 
 #[cfg(test)]

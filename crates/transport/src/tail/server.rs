@@ -28,7 +28,7 @@ use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::level::CallerLevel;
 use super::metrics;
-use super::neighbors::Neighbors;
+use super::neighbors::{Neighbors, read_offer};
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
@@ -562,10 +562,11 @@ impl Tail for TailService {
     ) -> Result<Response<wire::DescribeResponse>, Status> {
         let level = CallerLevel::of(&request);
         let remote = request.remote_addr();
+        let offered = read_offer(request.metadata());
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         if let Some(report) = self.inner.settings.get().filter(|_| request.settings_only) {
-            let neighbors = self.inner.neighbors.get().map(|known| known.exchange(&request.neighbors, Instant::now()));
+            let neighbors = self.inner.neighbors.get().map(|known| known.exchange(&offered, Instant::now()));
             let neighbors = neighbors.unwrap_or_default();
             return Ok(Response::new(wire::DescribeResponse {
                 settings: Some(report()),

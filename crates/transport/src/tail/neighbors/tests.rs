@@ -84,3 +84,14 @@ fn the_table_is_bounded_and_keeps_the_own_group() {
     neighbors.merge(&(0..1000).map(|group| named(group, "c")).collect::<Vec<_>>(), now + NEW_FOR);
     assert_eq!((neighbors.urls(), neighbors.0.lock().groups.len()), (vec!["b".to_owned()], GROUPS_MAX));
 }
+
+#[test]
+fn a_long_offer_is_cut_and_keeps_its_first_entry() {
+    let named = |group| wire::Neighbor { group, client_url: "x".repeat(100), age_ms: 0 };
+    let mut headers = MetadataMap::new();
+    put_offer(&mut headers, Vec::new());
+    assert!(headers.is_empty());
+    put_offer(&mut headers, (1..=100).map(named).collect());
+    let read = read_offer(&headers);
+    assert_eq!((read.len(), &read[0]), (OFFER_BYTES_MAX / named(1).encoded_len(), &named(1)));
+}

@@ -293,6 +293,7 @@ impl Open {
         };
         self.hear();
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
+        shared.neighbors.merge(&message.neighbors, self.heard);
         if let Some(resync) = message.resync {
             return Told::Resync(resync.reason());
         }
@@ -341,7 +342,6 @@ impl Open {
     /// Processes a heartbeat. Returns a reason if the reader should disconnect from this source.
     fn judge(&mut self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
         let report = self.reports.read(&heartbeat, self.heard);
-        shared.neighbors.merge(&heartbeat.neighbors, self.heard);
         let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, quota_bytes, .. } = heartbeat;
         let broken_relay = path.last().filter(|_| heartbeat.has_broken_route).map(|id| MemberId(*id));
         let age = Duration::from_millis(core_age_ms);

@@ -161,7 +161,8 @@ impl Follower {
             // Add a heartbeat to every piece after the first. A huge record takes seconds to send, and the reader must
             // not conclude that the stream is dead in the meantime.
             let heartbeat = (is_due || index > 0).then(|| word(&self.inner, cursor));
-            self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None }));
+            let neighbors = if heartbeat.is_some() { new_neighbors(&self.inner) } else { Vec::new() };
+            self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None, neighbors }));
         }
         self.wanted.cursor = behind(cursor, &frames);
         self.reader.reached(self.wanted.cursor);
@@ -178,7 +179,8 @@ impl Follower {
     async fn send_heartbeat(&mut self) -> Result<(), Gone> {
         let frames = self.leader_correction().into_iter().collect();
         let heartbeat = Some(word(&self.inner, self.wanted.cursor));
-        self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None }));
+        let neighbors = new_neighbors(&self.inner);
+        self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None, neighbors }));
         Ok(())
     }
 
@@ -220,6 +222,10 @@ fn is_small(frames: &[Arc<Frame>]) -> bool {
     events <= SMALL_EVENTS_MAX && frames.iter().map(|frame| frame.memory_bytes()).sum::<usize>() <= SMALL_BYTES_MAX
 }
 
+fn new_neighbors(inner: &Inner) -> Vec<wire::Neighbor> {
+    inner.neighbors.get().map(|known| known.news(Instant::now().into_std())).unwrap_or_default()
+}
+
 fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
     let word = (inner.word)();
     let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -240,7 +246,6 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
         quota_bytes: inner.quota_bytes.get().and_then(|report| report()),
         freshness,
         has_broken_route: inner.route.get().is_some_and(|route| route().is_broken),
-        neighbors: inner.neighbors.get().map(|known| known.news(Instant::now().into_std())).unwrap_or_default(),
     }
 }
 

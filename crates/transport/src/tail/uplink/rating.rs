@@ -61,7 +61,6 @@ impl Wishes {
             cluster_id: self.cluster_id,
             settings_only: false,
             count_readers: true,
-            neighbors: Vec::new(),
         };
         let answer = received.wait(self.answer_max, client(channel.clone()).describe(announcing_level(request))).await;
         let condition = match answer {
