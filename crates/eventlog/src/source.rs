@@ -103,6 +103,17 @@ impl LocalSource {
 }
 
 impl LocalSource {
+    fn read_state(&self, query: &StateQuery, changed_until: Option<Revision>) -> Result<StateChunk, HistoryError> {
+        let log = self.log.current();
+        let compacted = || log.state().compacted.max(self.log.state().compacted);
+        let refuse = |compacted| if query.at < compacted { Err(HistoryError::Compacted(compacted)) } else { Ok(()) };
+        refuse(compacted())?;
+        let chunk = log.state_at(query, changed_until)?;
+        // The missing rows may have been compacted and removed during the read.
+        refuse(compacted())?;
+        Ok(chunk)
+    }
+
     /// Reads about `bytes_max` bytes of the records above `after` and up to `to`. Also returns whether the read reached
     /// the end.
     fn records(
@@ -231,14 +242,11 @@ impl History for LocalSource {
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
-        let log = self.log.current();
-        let compacted = || log.state().compacted.max(self.log.state().compacted);
-        let refuse = |compacted| if query.at < compacted { Err(HistoryError::Compacted(compacted)) } else { Ok(()) };
-        refuse(compacted())?;
-        let chunk = log.state_at(query)?;
-        // The missing rows may have been compacted and removed during the read.
-        refuse(compacted())?;
-        Ok(chunk)
+        self.read_state(query, None)
+    }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.read_state(query, Some(until))
     }
 }
 

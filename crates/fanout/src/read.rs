@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod list;
 pub(crate) mod pages;
 pub(crate) mod range;
+pub(crate) mod state;
 
 use std::sync::Arc;
 

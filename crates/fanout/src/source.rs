@@ -20,7 +20,7 @@ use tailwater_model::{
 
 use crate::WatchFilter;
 use crate::hub::Hub;
-use crate::read::range::{count_rest, nodes};
+use crate::read::state::{StateRead, rest_of};
 use crate::store::Published;
 use crate::store::window::WindowQuery;
 use crate::watch::history::shared::{ReadKey, ReadSpan};
@@ -142,6 +142,24 @@ impl RelaySource {
         Ok(LiveChunk { events, resume_after: chunk.resume_after })
     }
 
+    /// Reads the keys at a revision, with the help of this fanout's own source where memory lacks them.
+    fn read_state(&self, query: &StateQuery, changed_until: Option<Revision>) -> Result<StateChunk, HistoryError> {
+        let refuse = |compacted| if query.at < compacted { Err(HistoryError::Compacted(compacted)) } else { Ok(()) };
+        refuse(self.check_read(std::slice::from_ref(&query.range), query.at)?)?;
+        let published = self.hub.published.load_full();
+        let changed_until = changed_until.filter(|until| *until <= published.revision());
+        let state = StateRead {
+            hub: &self.hub,
+            published: &published,
+            wants_values: true,
+            limits_only_copies: false,
+            changed_until,
+        };
+        let chunk = fill_chunk(&state, query)?;
+        refuse(self.hub.published.load().snapshot.compacted)?;
+        Ok(chunk)
+    }
+
     /// Reads the history of all keys that this fanout holds.
     fn read_all(&self, from: HistoryPoint, to: Revision, bytes_max: usize) -> Result<HistoryChunk, HistoryError> {
         self.read_history(self.hub.scope.spans(), from, to, false, bytes_max)
@@ -196,45 +214,31 @@ impl History for RelaySource {
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
-        let compacted = self.check_read(std::slice::from_ref(&query.range), query.at)?;
-        let published = self.hub.published.load_full();
-        if query.at < compacted {
-            return Err(HistoryError::Compacted(compacted));
-        }
-        if self.hub.window.floor() <= query.at {
-            let chunk = walk_state(&self.hub, &published, query);
-            // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
-            if self.hub.window.floor() <= query.at && chunk.events.iter().all(|event| event.is_whole()) {
-                return Ok(chunk);
-            }
-        }
-        let chunk = self.hub.source.state_at(query)?;
-        let compacted = self.hub.published.load().snapshot.compacted;
-        if query.at < compacted { Err(HistoryError::Compacted(compacted)) } else { Ok(chunk) }
+        self.read_state(query, None)
+    }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.read_state(query, Some(until))
     }
 }
 
-/// Returns the keys that were live at a revision that is still in memory.
-fn walk_state(hub: &Hub, published: &Published, query: &StateQuery) -> StateChunk {
-    let after = query.after.as_ref().map(Bytes::as_ref);
-    let nodes = nodes(published, &query.range, after, query.at);
-    let mut live = nodes.filter_map(|node| node.live_at(query.at)).peekable();
-    let mut chunk = StateChunk::default();
-    let mut bytes = 0;
-    while chunk.events.len() < query.keys_max && bytes < query.bytes_max {
-        let Some(event) = live.next() else { break };
-        bytes += event.bytes().len();
-        chunk.events.push(event);
-    }
-    if live.peek().is_some() {
-        let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
-        chunk.resume_after = last.or_else(|| query.after.clone());
-        if query.count {
-            let counted = count_rest(hub, published, &query.range, chunk.resume_after.as_ref(), query.at);
-            chunk.rest = counted.unwrap_or_else(|| live.count());
+/// Takes steps until the chunk is full. Readers require that a chunk resumes after its last key.
+fn fill_chunk(state: &StateRead<'_>, query: &StateQuery) -> Result<StateChunk, HistoryError> {
+    let mut events: Vec<Arc<Event>> = Vec::new();
+    let mut left = StateQuery { count: false, bytes_max: query.bytes_max.max(1), ..query.clone() };
+    while left.keys_max > 0 && left.bytes_max > 0 {
+        let step = state.step(&left)?;
+        left.keys_max -= step.events.len();
+        left.bytes_max = left.bytes_max.saturating_sub(step.events.iter().map(|event| event.bytes().len()).sum());
+        events.extend(step.events);
+        if step.resume_after.is_none() {
+            return Ok(StateChunk { events, resume_after: None, rest: 0 });
         }
+        left.after = step.resume_after;
     }
-    chunk
+    let resume_after = events.last().map(|last| Bytes::copy_from_slice(last.key())).or(left.after);
+    let rest = if query.count { state.count(&rest_of(&query.range, resume_after.as_deref()), query.at)? } else { 0 };
+    Ok(StateChunk { events, resume_after, rest })
 }
 
 impl Source for RelaySource {

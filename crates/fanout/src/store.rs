@@ -199,23 +199,23 @@ impl Store {
     pub(crate) fn apply(&mut self, event: Arc<Event>) -> WindowEvent {
         let live = event.kind() == EventKind::Put;
         let key = event.key();
-        let (version, node, was_live) = match self.keys.get_to_change(key, event.revision()) {
+        let (version, node) = match self.keys.get_to_change(key, event.revision()) {
             Some((node, was_live)) => {
                 let node = node.clone();
                 let version = node.push(event.clone());
                 if was_live != live {
                     self.keys.set_live(key, live);
                 }
-                (version, node, was_live)
+                (version, node)
             }
             None => {
                 let (node, version) = KeyNode::new(event.clone());
                 let node = Arc::new(node);
                 self.keys.upsert(key, event.revision(), live, |_| Some(node.clone()));
-                (version, node, false)
+                (version, node)
             }
         };
-        WindowEvent { version, node, live_change: i8::from(live) - i8::from(was_live) }
+        WindowEvent { version, node }
     }
 
     /// Applies a fact from the tail.
@@ -307,7 +307,7 @@ impl Store {
             let count = self.evicted.len().min(left).min(PREFETCHED_EVENTS);
             left -= count;
             free_older(&self.evicted.as_slice()[..count]);
-            for WindowEvent { version, node, .. } in self.evicted.by_ref().take(count) {
+            for WindowEvent { version, node } in self.evicted.by_ref().take(count) {
                 if version.is_put() {
                     node.collapse(&version, self.unread);
                 } else if node.is_newest(&version) {

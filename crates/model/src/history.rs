@@ -102,4 +102,15 @@ pub trait History: Send + Sync {
     /// # Errors
     /// [`HistoryError::Compacted`] when the revision is below the compacted revision before or after the read.
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError>;
+
+    /// Like [`History::state_at`], but may leave out the keys that have no event after `query.at` and up to `until`,
+    /// because the reader has them. A source that hasn't reached `until` leaves out nothing. `query.count` must not be
+    /// set.
+    ///
+    /// # Errors
+    /// See [`History::state_at`].
+    #[doc(hidden)]
+    fn changed_state_at(&self, query: &StateQuery, _until: Revision) -> Result<StateChunk, HistoryError> {
+        self.state_at(query)
+    }
 }

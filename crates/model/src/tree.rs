@@ -22,7 +22,7 @@ pub use changes::LastChange;
 pub use iter::TreeIter;
 use keys::Keys;
 pub use keys::TreeKey;
-use node::{Child, Node};
+use node::{Child, Leaf, Node};
 
 /// A copy-on-write ordered tree from byte keys to `V`. Each entry has a live flag, and live entries are counted.
 #[derive(Clone)]
@@ -92,19 +92,60 @@ impl<V> CountedTree<V> {
 
     /// Counts the live entries whose key is less than `key`.
     fn live_below(&self, key: &[u8]) -> usize {
+        self.count_below(key, |child| child.live, Leaf::live_before)
+    }
+
+    /// Counts all entries whose key is less than `key`.
+    fn len_below(&self, key: &[u8]) -> usize {
+        self.count_below(key, |child| child.len, |_, place| place)
+    }
+
+    /// Adds up the subtrees before `key`, and the part of its leaf before it.
+    fn count_below(
+        &self,
+        key: &[u8],
+        of_child: impl Fn(&Child<V>) -> usize,
+        of_leaf: impl Fn(&Leaf<V>, usize) -> usize,
+    ) -> usize {
         let mut child = &self.root;
         let mut below = 0;
         loop {
             match child.node.as_ref() {
                 Node::Branch(branch) => {
                     let place = branch.child_of(key);
-                    below += branch.children[..place].iter().map(|left| left.live).sum::<usize>();
+                    below += branch.children[..place].iter().map(&of_child).sum::<usize>();
                     child = &branch.children[place];
                 }
                 Node::Leaf(leaf) => {
                     let (Ok(place) | Err(place)) = leaf.find(key);
-                    return below + leaf.live_before(place);
+                    return below + of_leaf(leaf, place);
                 }
+            }
+        }
+    }
+
+    /// Returns the key with which the last `count` entries of `range` begin, live or not. Returns `None` if the range
+    /// has no entries before those. `count` must not be 0.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn start_of_last(&self, range: &KeyRange, count: usize) -> Option<TreeKey<'_>> {
+        let end = match range {
+            KeyRange::Key(_) => return None,
+            KeyRange::Span(_, end) => self.len_below(end),
+            KeyRange::From(_) => self.len(),
+        };
+        let mut index = end.checked_sub(count).filter(|index| *index > self.len_below(range.start()))?;
+        let mut child = &self.root;
+        loop {
+            match child.node.as_ref() {
+                Node::Branch(branch) => {
+                    for below in &branch.children {
+                        child = below;
+                        let Some(later) = index.checked_sub(below.len) else { break };
+                        index = later;
+                    }
+                }
+                Node::Leaf(leaf) => return Some(leaf.keys.get(index)),
             }
         }
     }

@@ -212,6 +212,10 @@ impl History for Link {
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
         self.history(query.at)?.state_at(query)
     }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.history(query.at)?.changed_state_at(query, until)
+    }
 }
 
 impl Source for Link {

@@ -75,8 +75,12 @@ impl Generation {
 
     /// Returns the keys that were live at an older revision. The caller must check afterwards that the revision has not
     /// been compacted.
-    pub(crate) fn state_at(&self, query: &StateQuery) -> Result<StateChunk, StorageError> {
-        super::live::read_at(self, query)
+    pub(crate) fn state_at(
+        &self,
+        query: &StateQuery,
+        changed_until: Option<Revision>,
+    ) -> Result<StateChunk, StorageError> {
+        super::live::read_at(self, query, changed_until)
     }
 
     /// See [`super::sparse::places`].

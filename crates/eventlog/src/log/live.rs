@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::engine::Rows;
 use super::{Family, Generation, LiveChunk, StorageError, format};
-use crate::index::Version;
+use crate::index::{KeyHistory, Version};
 use crate::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 
 /// Number of keys per lookup. With maximum-size values, one lookup reads about 50 MB.
@@ -80,13 +80,23 @@ pub(super) fn read(
 }
 
 /// Reads the keys that were live at an older revision. A concurrent compaction may remove rows; the caller checks for
-/// that afterwards.
-pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk, StorageError> {
+/// that afterwards. With `changed_until`, reads only those that have a later event up to that revision.
+pub(super) fn read_at(
+    log: &Generation,
+    query: &StateQuery,
+    changed_until: Option<Revision>,
+) -> Result<StateChunk, StorageError> {
+    // Read the revision first, so that the tree has all events up to it.
+    let changed_until = changed_until.filter(|until| *until <= log.state().revision);
     let tree = log.tree.lock().clone();
     // The current number of live keys is a good enough estimate.
     let expected = tree.count_live(&query.range).min(query.keys_max);
+    let is_wanted = |history: &KeyHistory| {
+        changed_until.is_none_or(|until| history.newest_at(until).is_some_and(|later| later.revision > query.at))
+    };
     let mut versions = tree
         .range_after(&query.range, query.after.as_ref().map(Bytes::as_ref))
+        .filter(|(_, history, _)| is_wanted(history))
         .filter_map(|(key, history, _)| history.live_at(query.at).map(|version| (key, *version)))
         .peekable();
     let mut chunk = StateChunk::default();

@@ -321,6 +321,25 @@ fn an_older_state_is_read_in_pieces_and_counted() {
     assert!(counted.events.is_empty() && counted.rest > 0);
 }
 
+#[test]
+fn an_older_state_can_be_limited_to_the_keys_that_changed_since() {
+    let mut world = World::new(4000);
+    world.record(&["deleted", "later", "recreated", "same", "updated"].map(|key| (key, Some("old"))));
+    world.record(&[("created", Some("new")), ("deleted", None), ("recreated", None), ("updated", Some("new"))]);
+    world.record(&[("recreated", Some("new"))]);
+    world.record(&[("later", Some("new"))]);
+    let at = Revision(2);
+    let query = StateQuery { range: KeyRange::all(), after: None, at, keys_max: 9, bytes_max: 2000, count: false };
+    let changed_until = |until| {
+        let events = world.source.changed_state_at(&query, Revision(until)).unwrap().events;
+        assert!(events.iter().all(|event| event.value() == b"old"));
+        events.iter().map(|event| String::from_utf8_lossy(event.key())).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(changed_until(4), "deleted recreated updated");
+    assert_eq!(changed_until(5), "deleted later recreated updated");
+    assert_eq!(changed_until(6), "deleted later recreated same updated", "the log can't know what changes next");
+}
+
 /// Readers that transfer and follow concurrently with writes, compactions and folds end up with the writer's state.
 #[test]
 fn transfers_race_writes_compaction_and_merging() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tailwater_model::KeyRange;
 
 use super::Fanout;
-use crate::read::range::restore;
+use crate::read::state::restore;
 
 /// Bytes loaded in one step.
 const LOADED_BYTES: usize = 1 << 20;

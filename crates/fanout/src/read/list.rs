@@ -2,7 +2,7 @@
 //!
 //! Each chunk is read from the currently published root when the transport asks for it, starting after the previous
 //! chunk's last key. A slow client therefore holds only one chunk, and pins no root, key or version. The list's
-//! revision stays readable like any other: first from the window, then from the source's history until it is compacted.
+//! revision stays readable like any other: first from the window, then with the source's help until it is compacted.
 //!
 //! Invariant: the keys already sent plus the remaining keys after `after` are exactly the keys live at `at`.
 
@@ -18,7 +18,8 @@ use tokio::task::JoinHandle;
 
 use crate::ReadError;
 use crate::hub::Hub;
-use crate::read::range::{count_rest, held, nodes, restore, signed};
+use crate::read::range::{held, signed};
+use crate::read::state::{StateRead, count_in_memory, key_of, nodes, rest_of, trimmed};
 use crate::store::Published;
 
 /// Maximum number of keys visited per poll, live or not, so that each poll stays short.
@@ -173,8 +174,7 @@ impl ListStream {
         }
     }
 
-    /// Reads the next chunk from memory. Returns `None` if the revision or the next value is not in memory, or if
-    /// counting the remaining keys is too much work for one poll.
+    /// Reads the next chunk from memory. Returns `None` if the revision or the next value is not in memory.
     fn find(&self) -> Result<Option<Found>, ReadError> {
         let published = self.hub.published.load_full();
         if !self.hub.is_serving() || published.snapshot.past != self.history_number {
@@ -219,12 +219,12 @@ impl ListStream {
                         break;
                     }
                     found.bytes += bytes;
-                    found.events.push(event);
+                    found.events.push(trimmed(event, !self.query.keys_only));
                 }
                 last = Some(node);
             }
             if let Some(node) = last {
-                found.after = Some(Bytes::copy_from_slice(node.newest().key()));
+                found.after = Some(key_of(node));
             }
             if is_cut {
                 return Some(found);
@@ -234,40 +234,37 @@ impl ListStream {
                 return Some(found);
             }
         }
-        found.rest = Rest::Keys(count_rest(&self.hub, published, &self.query.range, found.after.as_ref(), self.at)?);
+        let rest = rest_of(&self.query.range, found.after.as_deref());
+        found.rest = Rest::Keys(count_in_memory(&self.hub, published, &rest, self.at)?);
         Some(found)
     }
 
-    /// Reads the next chunk from the source, on a blocking thread. The count still comes from memory if possible.
+    /// Reads the next chunk with the source's help, on a blocking thread.
     fn find_at_source(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<ListChunk>, ReadError>> {
         let hub = self.hub.clone();
-        let left = self.left();
-        let mut query = StateQuery {
+        let query = StateQuery {
             range: self.query.range.clone(),
             after: self.after.clone(),
             at: self.at,
-            keys_max: left,
+            keys_max: self.left(),
             bytes_max: hub.chunk_bytes(),
             count: false,
         };
         let keys_only = self.query.keys_only;
+        let history_number = self.history_number;
         self.job = Some(tokio::task::spawn_blocking(move || {
-            // A count is needed only if the list may stop at a limit.
-            let counts = left != usize::MAX;
-            let counted = || count_rest(&hub, &hub.published.load(), &query.range, query.after.as_ref(), query.at);
-            let counted = if counts { counted() } else { None };
-            query.count = counts && counted.is_none();
-            let mut chunk = hub.source.state_at(&query)?;
-            restore(&hub, &mut chunk.events);
-            let is_end = chunk.resume_after.is_none();
-            let mut found = Found { events: chunk.events, bytes: 0, after: chunk.resume_after, rest: Rest::Unknown };
-            if found.events.len() == left {
-                found.rest = Rest::Keys(counted.map_or(chunk.rest, |counted| counted - found.events.len()));
-            } else if is_end {
-                found.rest = Rest::Keys(0);
+            let published = hub.published.load_full();
+            if published.snapshot.past != history_number {
+                return Err(ReadError::Stopped);
             }
-            found.fit(query.bytes_max, keys_only);
-            Ok(found)
+            let state = StateRead {
+                hub: &hub,
+                published: &published,
+                wants_values: !keys_only,
+                limits_only_copies: false,
+                changed_until: None,
+            };
+            Found::step(&state, &query)
         }));
         cx.waker().wake_by_ref();
         Poll::Pending
@@ -307,7 +304,22 @@ impl Drop for ListStream {
 }
 
 impl Found {
-    /// Truncates the result to `room` bytes, because a source treats the requested size as approximate.
+    /// Reads one step. The remaining keys are counted only once the list has reached its limit.
+    fn step(state: &StateRead<'_>, query: &StateQuery) -> Result<Self, ReadError> {
+        let mut found = Self { events: Vec::new(), bytes: 0, after: query.after.clone(), rest: Rest::Unknown };
+        if query.keys_max > 0 {
+            let chunk = state.step(query)?;
+            let rest = if chunk.resume_after.is_none() { Rest::Keys(0) } else { Rest::Unknown };
+            found = Self { events: chunk.events, bytes: 0, after: chunk.resume_after, rest };
+            found.fit(query.bytes_max, !state.wants_values);
+        }
+        if found.events.len() == query.keys_max && found.rest == Rest::Unknown {
+            found.rest = Rest::Keys(state.count(&rest_of(&query.range, found.after.as_deref()), query.at)?);
+        }
+        Ok(found)
+    }
+
+    /// Truncates the result to `room` bytes, because a step treats the requested size as approximate.
     fn fit(&mut self, room: usize, keys_only: bool) {
         let mut kept = 0;
         for event in &self.events {
@@ -321,7 +333,7 @@ impl Found {
         if kept < self.events.len() {
             self.events.truncate(kept);
             self.rest = Rest::Unknown;
+            self.after = self.events.last().map(|event| Bytes::copy_from_slice(event.key()));
         }
-        self.after = self.events.last().map(|event| Bytes::copy_from_slice(event.key())).or(self.after.take());
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! Each page reports the number of keys in its range, and the next page starts after its last key, at the same
 //! revision. At the newest revision, the key tree provides this count. At an older revision, every page would have to
-//! visit every key. To avoid that, each page's count is computed by subtracting the number of keys on the previous page
-//! from that page's count.
+//! visit all keys that have changed since, or make the source visit every key. To avoid that, each page leaves the count
+//! of the keys after it. A client may ask several nodes in turn, so any later page can start from that count.
 //!
 //! Invariant: a cached count never changes, because it belongs to a fixed revision.
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{KeyRange, Revision};
 
@@ -49,14 +50,19 @@ impl Pages {
         left.push_back(Left { history_number, at, range, keys });
     }
 
-    /// Removes and returns the number of keys in `range` that were live at `at`, if the previous page cached it. The
-    /// caller then caches the count for the next page.
-    pub(crate) fn take(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<usize> {
+    /// Removes and returns the count at `at` that begins closest before `range`, and ends where it does: its first key,
+    /// and its number of keys. The caller then caches the count for the next page.
+    pub(crate) fn take(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<(Bytes, usize)> {
+        let (start, end) = range.to_etcd();
+        let is_earlier = |left: &Left| {
+            (left.history_number, left.at) == (history_number, at)
+                && *left.range.start() <= start
+                && left.range.to_etcd().1 == end
+        };
         let mut left = self.left.lock();
-        let place = left
-            .iter()
-            .rposition(|left| (left.history_number, left.at) == (history_number, at) && left.range == *range)?;
-        left.remove(place).map(|left| left.keys)
+        let earlier = left.iter().enumerate().filter(|(_, left)| is_earlier(left));
+        let (place, _) = earlier.max_by_key(|(_, left)| left.range.start())?;
+        left.remove(place).map(|left| (left.range.start().clone(), left.keys))
     }
 }
 
@@ -75,9 +81,19 @@ mod tests {
         pages.note(history_number, at, &behind("k"), 5);
         assert_eq!(pages.take(2, at, &behind("k")), None);
         assert_eq!(pages.take(history_number, Revision(8), &behind("k")), None);
-        assert_eq!(pages.take(history_number, at, &behind("l")), None);
-        assert_eq!(pages.take(history_number, at, &behind("k")), Some(5));
+        assert_eq!(pages.take(history_number, at, &behind("j")), None);
+        assert_eq!(pages.take(history_number, at, &KeyRange::From("k".into())), None);
+        assert_eq!(pages.take(history_number, at, &behind("k")), Some(("k".into(), 5)));
         assert_eq!(pages.take(history_number, at, &behind("k")), None);
+    }
+
+    #[test]
+    fn a_later_page_gets_the_closest_count() {
+        let pages = Pages::default();
+        for (start, keys) in [("k", 5), ("c", 9), ("p", 2)] {
+            pages.note(1, Revision(7), &behind(start), keys);
+        }
+        assert_eq!(pages.take(1, Revision(7), &behind("m")), Some(("k".into(), 5)));
     }
 
     #[test]
@@ -90,7 +106,7 @@ mod tests {
             pages.note(history_number, Revision(at), &behind("k"), 5);
         }
         assert_eq!(pages.left.lock().len(), LISTS_MAX);
-        assert_eq!(pages.take(history_number, Revision(999), &behind("k")), Some(5));
+        assert_eq!(pages.take(history_number, Revision(999), &behind("k")), Some(("k".into(), 5)));
         assert_eq!(pages.take(history_number, Revision(1), &behind("k")), None);
     }
 }

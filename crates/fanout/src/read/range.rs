@@ -1,19 +1,18 @@
 //! Executes a range read: selects the keys at a revision, then filters, sorts and limits them.
 //!
-//! A read takes one published root and walks it without a lock. A revision that is no longer in memory is read from the
-//! source.
+//! A read takes one published root and walks it without a lock. One that needs the source, or unpacks many values,
+//! goes in steps instead (`state.rs`), and reserves memory as it goes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tailwater_model::{Event, HistoryError, KeyRange, Revision, StateQuery};
 
 use crate::hub::Hub;
 use crate::read::admission::ListPermit;
+use crate::read::state::{StateRead, count_in_memory, is_copy, nodes, rest_of, starting_at, trimmed};
 use crate::store::Published;
-use crate::store::version::KeyNode;
 use crate::{RangeAnswer, RangeQuery, ReadError, SortBy};
 
 /// Reads of up to about this many keys run inline. Larger reads run on a blocking thread.
@@ -24,8 +23,10 @@ const OVERTAKEN_MAX: Duration = Duration::from_secs(5);
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(1);
 /// Requests with a lower limit are treated as small reads, not as pages of a list.
 const PAGE_KEYS_MIN: usize = 100;
-/// Bytes fetched per step when reading a revision that is older than the in-memory window.
+/// Bytes that one step unpacks, or reads from the source.
 const STATE_BYTES_MAX: usize = 1 << 20;
+/// Bytes that a read may unpack without going in steps.
+const UNPACKED_BYTES_MAX: usize = 64 << 10;
 /// Approximate memory overhead per event in a response. In a keys-only read, this is roughly what is sent in addition
 /// to the key.
 pub(crate) const ENTRY_BYTES: usize = 40;
@@ -39,14 +40,15 @@ pub(crate) struct Plan {
     at: Revision,
 }
 
-/// The result of a read from memory.
+/// Keys that were live at the read's revision, in ascending order.
 struct Found {
     events: Vec<Arc<Event>>,
-    /// Whether the walk stopped before the end of the range.
+    /// Whether the range may have further keys.
     cut: bool,
-    /// Whether a required value is missing from memory.
-    lacks: bool,
 }
+
+/// A read can't be done in one walk of memory.
+struct NeedsSteps;
 
 impl Plan {
     /// Plans a read on the newest snapshot. `beside` is the number of bytes held by other lists in the same response.
@@ -71,34 +73,26 @@ impl Plan {
         if self.at < hub.window.floor() {
             return false;
         }
-        let limit = self.fetch_limit();
+        let limit = self.descending_limit().unwrap_or(self.fetch_limit());
         let is_newest = self.at == self.published.revision();
         (is_newest && (self.query.count_only || limit <= INLINE_KEYS_MAX))
             || self.published.keys.count(&self.query.range) <= INLINE_KEYS_MAX
     }
 
-    /// Reads from memory. Returns `None` if the revision or a required value is not in memory.
+    /// Reads from memory. Returns `None` if the revision or a required value is not in memory, or if there is much to
+    /// unpack.
     pub(crate) fn read_memory(&self, hub: &Hub) -> Option<Result<RangeAnswer, ReadError>> {
         if hub.window.floor() > self.at {
             return None;
         }
-        let counted = || self.count(hub).unwrap_or_else(|| self.walk(usize::MAX, false).events.len());
-        let (events, count) = if self.query.count_only {
-            (Vec::new(), counted())
-        } else {
-            let by_value = matches!(self.query.sort, Some((SortBy::Value, _)));
-            let found = self.walk(self.fetch_limit(), by_value || !self.query.keys_only);
-            if found.lacks {
-                return None;
-            }
-            let count = if found.cut { counted() } else { found.events.len() };
-            (found.events, count)
-        };
+        let found = self.select(|range, limit| self.walk(range, limit)).ok()?;
+        let count_of = |range: &KeyRange| count_in_memory(hub, &self.published, range, self.at).ok_or(NeedsSteps);
+        let count = self.count(hub, &found, count_of).ok()?;
         // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
-        (hub.window.floor() <= self.at).then(|| self.answer(hub, events, count, hub.lists.begin(self.beside)))
+        (hub.window.floor() <= self.at).then(|| self.answer(hub, found.events, count, hub.lists.begin(self.beside)))
     }
 
-    /// Reads from memory if possible, otherwise from the source. May block.
+    /// Reads from memory as far as possible, and the rest from the source. May block.
     pub(crate) fn read(mut self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
         let asked_newest = self.query.revision.is_none_or(|revision| revision.0 <= 0);
         let until = Instant::now() + OVERTAKEN_MAX;
@@ -106,7 +100,7 @@ impl Plan {
             if let Some(answer) = self.read_memory(hub) {
                 return answer;
             }
-            match self.read_source(hub) {
+            match self.read_in_steps(hub) {
                 // The source has already compacted this fanout's newest revision. A newer one will be published
                 // shortly, so retry.
                 Err(ReadError::Compacted) if asked_newest => {
@@ -121,48 +115,88 @@ impl Plan {
         }
     }
 
-    fn read_source(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
+    fn read_in_steps(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
         // Writes can push a long read's revision out of the window, even if the read began at the newest revision.
         hub.has_read_past.fetch_or(hub.window.floor() > self.at, Ordering::Relaxed);
-        let limit = if self.query.count_only { 0 } else { self.fetch_limit() };
-        // Without a limit all keys are returned, so no separate count is needed.
-        let counts = limit != usize::MAX;
-        let counted = if counts { self.count(hub) } else { None };
+        let state = StateRead {
+            hub,
+            published: &self.published,
+            wants_values: self.wants_values(),
+            limits_only_copies: true,
+            changed_until: None,
+        };
         let mut permit = hub.lists.begin(self.beside);
+        let found = self.select(|range, limit| self.steps(&state, range, limit, &mut permit))?;
+        let count = self.count(hub, &found, |range| state.count(range, self.at))?;
+        self.answer(hub, found.events, count, permit)
+    }
+
+    /// Returns up to `limit` keys of `range`, and reserves memory for them with each step.
+    fn steps(
+        &self,
+        state: &StateRead<'_>,
+        range: &KeyRange,
+        limit: usize,
+        permit: &mut ListPermit,
+    ) -> Result<Found, ReadError> {
         let mut events = Vec::new();
+        let mut reserved = 0;
         let mut after = None;
         loop {
-            let query = StateQuery {
-                range: self.query.range.clone(),
-                after,
-                at: self.at,
-                keys_max: limit - events.len(),
-                bytes_max: STATE_BYTES_MAX,
-                count: counts && counted.is_none(),
-            };
-            let mut chunk = hub.source.state_at(&query)?;
-            restore(hub, &mut chunk.events);
-            // These events are copies, so reserve memory as each chunk arrives. Single-key reads are exempt.
-            if !events.is_empty() || chunk.events.len() > 1 || chunk.resume_after.is_some() {
-                hub.lists.grow(&mut permit, chunk.events.iter().map(|event| self.held(event)).sum())?;
-            }
+            let keys_max = limit - events.len();
+            let range = range.clone();
+            let query = StateQuery { range, after, at: self.at, keys_max, bytes_max: STATE_BYTES_MAX, count: false };
+            let chunk = state.step(&query)?;
             events.extend(chunk.events);
+            // Single-key reads are exempt.
+            if events.len() > 1 || !permit.is_new() {
+                state.hub.lists.grow(permit, events[reserved..].iter().map(|event| self.held(event)).sum())?;
+                reserved = events.len();
+            }
             if events.len() == limit || chunk.resume_after.is_none() {
-                let count = counted.unwrap_or(events.len() + chunk.rest);
-                return self.answer(hub, events, count, permit);
+                return Ok(Found { events, cut: chunk.resume_after.is_some() });
             }
             after = chunk.resume_after;
         }
     }
 
-    /// Counts the keys in the range that were live at the read's revision, if that is possible without visiting each
-    /// key.
-    fn count(&self, hub: &Hub) -> Option<usize> {
+    /// Finds the keys that the answer is made from. `read` returns the first keys of a range, up to a limit.
+    fn select<E>(&self, mut read: impl FnMut(&KeyRange, usize) -> Result<Found, E>) -> Result<Found, E> {
+        if self.query.count_only {
+            return Ok(Found { events: Vec::new(), cut: true });
+        }
+        let Some(limit) = self.descending_limit() else { return read(&self.query.range, self.fetch_limit()) };
+        // Read spans from the end of the range. Their keys may be newer than the revision, so each is twice as long.
+        let mut found = Found { events: Vec::new(), cut: true };
+        let mut rest = self.query.range.clone();
+        let mut keys = limit;
+        while found.cut && found.events.len() < limit {
+            let span = if let Some(start) = self.published.keys.start_of_last(&rest, keys) {
+                let span = starting_at(&rest, start.clone());
+                rest = KeyRange::Span(rest.start().clone(), start);
+                span
+            } else {
+                found.cut = false;
+                rest.clone()
+            };
+            found.events.splice(..0, read(&span, usize::MAX)?.events);
+            keys = keys.saturating_mul(2);
+        }
+        Ok(found)
+    }
+
+    /// Counts the keys in the range that were live at the read's revision. After an earlier page of the same list,
+    /// `count_of` only has to count the pages in between, which were read at other nodes.
+    fn count<E>(&self, hub: &Hub, found: &Found, count_of: impl Fn(&KeyRange) -> Result<usize, E>) -> Result<usize, E> {
+        if !found.cut {
+            return Ok(found.events.len());
+        }
         let range = &self.query.range;
-        let at = self.at;
-        let is_page = self.is_page() && at != self.published.revision();
-        let told = if is_page { hub.pages.take(self.published.snapshot.past, at, range) } else { None };
-        told.or_else(|| count_rest(hub, &self.published, range, None, at))
+        let is_page = self.is_page() && self.at != self.published.revision();
+        match is_page.then(|| hub.pages.take(self.published.snapshot.past, self.at, range)).flatten() {
+            Some((start, keys)) => Ok(keys.saturating_sub(count_of(&KeyRange::Span(start, range.start().clone()))?)),
+            None => count_of(range),
+        }
     }
 
     /// Whether this read looks like one page of a paginated list.
@@ -175,23 +209,38 @@ impl Plan {
         held(event, self.query.keys_only)
     }
 
-    /// Returns up to `limit` versions that were live at the read's revision, in key order.
-    fn walk(&self, limit: usize, wants_values: bool) -> Found {
-        let range = &self.query.range;
-        let at = self.at;
+    fn wants_values(&self) -> bool {
+        !self.query.keys_only || matches!(self.query.sort, Some((SortBy::Value, _)))
+    }
+
+    /// Returns up to `limit` keys of `range` from memory.
+    fn walk(&self, range: &KeyRange, limit: usize) -> Result<Found, NeedsSteps> {
+        let wants_values = self.wants_values();
+        let may_unpack = self.at != self.published.revision();
+        let mut unpacked = 0;
         let mut events = Vec::new();
-        for node in nodes(&self.published, range, None, at) {
-            if let Some(event) = node.live_at(at) {
-                if events.len() == limit {
-                    return Found { events, cut: true, lacks: false };
-                }
-                if wants_values && !event.is_whole() {
-                    return Found { events, cut: true, lacks: true };
-                }
-                events.push(event);
+        for node in nodes(&self.published, range, None, self.at) {
+            if events.len() == limit {
+                return Ok(Found { events, cut: true });
             }
+            let Some(mut event) = node.live_at(self.at) else { continue };
+            if unpacked > UNPACKED_BYTES_MAX || (wants_values && !event.is_whole()) {
+                return Err(NeedsSteps);
+            }
+            if may_unpack && is_copy(&event) {
+                unpacked += event.bytes().len();
+                event = trimmed(event, wants_values);
+            }
+            events.push(event);
         }
-        Found { events, cut: false, lacks: false }
+        Ok(Found { events, cut: false })
+    }
+
+    /// For a read of only the last keys of the range, returns how many to fetch: the limit plus one.
+    fn descending_limit(&self) -> Option<usize> {
+        let query = &self.query;
+        let is_last = query.sort == Some((SortBy::Key, true)) && query.revision_bounds == (0, 0, 0, 0);
+        (is_last && query.limit > 0).then(|| query.limit.saturating_add(1))
     }
 
     /// Number of keys to fetch before sorting: the limit plus one, or all keys if a filter or the sort order requires
@@ -226,9 +275,8 @@ impl Plan {
         let more = query.limit > 0 && events.len() > query.limit;
         if more {
             events.truncate(query.limit);
-            if self.is_page()
-                && let Some(rest) = rest_of(&query.range, events.last().map(|last| last.key()))
-            {
+            if self.is_page() {
+                let rest = rest_of(&query.range, events.last().map(|last| last.key()));
                 hub.pages.note(self.published.snapshot.past, self.at, &rest, count - events.len());
             }
         }
@@ -241,65 +289,9 @@ impl Plan {
     }
 }
 
-/// Caches values that were read from the source, in case they had been dropped from memory.
-pub(crate) fn restore(hub: &Hub, events: &mut [Arc<Event>]) {
-    if hub.config.unread_value_bytes_min.is_none() || hub.is_memory_short.load(Ordering::Relaxed) {
-        return;
-    }
-    let published = hub.published.load();
-    for event in events {
-        if let Some(node) = published.keys.get(event.key()) {
-            node.restore(event);
-        }
-    }
-}
-
 /// Bytes that a response holds for `event`.
 pub(crate) fn held(event: &Event, keys_only: bool) -> usize {
     ENTRY_BYTES + if keys_only { event.key().len() } else { event.bytes().len() }
-}
-
-/// Iterates over the key nodes after `after` that may have a live version at `at`.
-pub(crate) fn nodes<'a>(
-    published: &'a Published,
-    range: &'a KeyRange,
-    after: Option<&'a [u8]>,
-    at: Revision,
-) -> Box<dyn Iterator<Item = &'a Arc<KeyNode>> + 'a> {
-    if at == published.revision() {
-        Box::new(published.keys.live_range_after(range, after))
-    } else {
-        Box::new(published.keys.range_after(range, after))
-    }
-}
-
-/// Counts the keys in `range` after `after` that were live at `at`, by subtracting later changes from the current
-/// count. Returns `None` if walking the keys would be cheaper, or if `at` is no longer in memory.
-pub(crate) fn count_rest(
-    hub: &Hub,
-    published: &Published,
-    range: &KeyRange,
-    after: Option<&Bytes>,
-    at: Revision,
-) -> Option<usize> {
-    let Some(rest) = rest_of(range, after.map(Bytes::as_ref)) else { return Some(0) };
-    let newest = published.revision();
-    let keys = published.keys.count(&rest);
-    let change = if at == newest { 0 } else { hub.window.live_change(&rest, at, newest, keys.max(64))? };
-    // The count is valid only if `at` wasn't evicted in the meantime.
-    let reaches = hub.window.floor() <= at;
-    reaches.then(|| usize::try_from(signed(keys) - change).expect("live keys are not fewer than none"))
-}
-
-/// The part of `range` after the key `after`; `None` if it is empty.
-fn rest_of(range: &KeyRange, after: Option<&[u8]>) -> Option<KeyRange> {
-    let Some(after) = after else { return Some(range.clone()) };
-    let next = || Bytes::from([after, &[0]].concat());
-    match range {
-        KeyRange::Key(_) => None,
-        KeyRange::Span(_, end) => Some(KeyRange::Span(next(), end.clone())),
-        KeyRange::From(_) => Some(KeyRange::From(next())),
-    }
 }
 
 impl From<HistoryError> for ReadError {

@@ -121,4 +121,8 @@ impl History for MemberSource {
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
         self.log.state_at(query)
     }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.log.changed_state_at(query, until)
+    }
 }

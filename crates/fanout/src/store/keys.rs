@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tailwater_model::{CountedTree, KeyRange, LastChange, Revision};
 
 use crate::store::version::KeyNode;
@@ -70,6 +71,23 @@ impl KeyTree {
     /// Number of live keys in `range`.
     pub(crate) fn count(&self, range: &KeyRange) -> usize {
         self.tree.count_live(range)
+    }
+
+    /// Number of keys in `range` that were live at the older revision `at`, if the window still has that. Visits only
+    /// the keys that have changed since.
+    pub(crate) fn count_at(&self, range: &KeyRange, at: Revision) -> usize {
+        let near = self.tree.near_changes(range, at.next());
+        near.filter(|(_, entry, _)| entry.last_change.get() > at).fold(
+            self.count(range),
+            |count, (_, entry, is_live)| {
+                count + usize::from(entry.node.live_revision_at(at).is_some()) - usize::from(is_live)
+            },
+        )
+    }
+
+    /// See [`CountedTree::start_of_last`].
+    pub(crate) fn start_of_last(&self, range: &KeyRange, count: usize) -> Option<Bytes> {
+        self.tree.start_of_last(range, count).map(|key| key.to_vec().into())
     }
 
     /// Iterates in order over the keys in `range` that are greater than `after`, whether live or not.

@@ -246,6 +246,11 @@ impl KeyNode {
         Some(())
     }
 
+    /// Returns the revision of [`KeyNode::live_at`].
+    pub(crate) fn live_revision_at(&self, at: Revision) -> Option<Revision> {
+        self.live_at(at).map(|event| event.revision())
+    }
+
     /// Returns the put event that is visible at revision `at`.
     pub(crate) fn live_at(&self, at: Revision) -> Option<Arc<Event>> {
         let is_put = |event: &Event| event.kind() == EventKind::Put;

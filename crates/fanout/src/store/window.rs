@@ -35,8 +35,6 @@ pub(crate) struct WindowEvent {
     pub(crate) version: Arc<Version>,
     /// The tree node for the event's key.
     pub(crate) node: Arc<KeyNode>,
-    /// How the event changed the number of live keys: 1, 0 or -1.
-    pub(crate) live_change: i8,
 }
 
 /// The events of one or more whole revisions.
@@ -238,37 +236,6 @@ impl Window {
             from = HistoryPoint { revision: segment.last.next(), sub: 0 };
         }
         Some(piece)
-    }
-
-    /// Returns the net change in the number of live keys in `range` over the revisions `(after, to]`. Returns `None` if
-    /// that would visit more than `events_max` events.
-    pub(crate) fn live_change(
-        &self,
-        range: &KeyRange,
-        after: Revision,
-        to: Revision,
-        events_max: usize,
-    ) -> Option<i64> {
-        let mut sum = 0;
-        let mut seen = 0;
-        let mut from = after.next();
-        while let Some(segment) = self.segment_at(from) {
-            seen += segment.events.len();
-            if seen > events_max {
-                return None;
-            }
-            let begin = segment.events.partition_point(|e| e.version.revision() < from);
-            for event in &segment.events[begin..] {
-                if event.version.revision() > to {
-                    return Some(sum);
-                }
-                if event.live_change != 0 && range.contains(event.version.event().key()) {
-                    sum += i64::from(event.live_change);
-                }
-            }
-            from = segment.last.next();
-        }
-        Some(sum)
     }
 
     /// Returns the segment that contains `revision`, or else the first later segment.

@@ -36,7 +36,7 @@ fn live(world: &World, range: &KeyRange, at: i64) -> Vec<Arc<Event>> {
 }
 
 /// Reads to the end; `between` is called after each piece.
-fn read(
+pub fn read(
     list: &mut ListStream,
     keys_only: bool,
     mut between: impl FnMut(),

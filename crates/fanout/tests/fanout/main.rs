@@ -7,6 +7,7 @@ mod crowd;
 mod etcd_bugs;
 mod lists;
 mod memory;
+mod old_lists;
 mod progress;
 mod random;
 mod ranges;

@@ -70,7 +70,7 @@ fn rank(event: &Event, by: SortBy) -> (i64, Vec<u8>) {
     }
 }
 
-fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
+pub fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
     let at = query.revision.filter(|r| r.0 > 0).map_or(answer.header_revision.0, |r| r.0);
     assert!(at <= answer.header_revision.0);
     let mut expected = live(events, &query.range, at);
@@ -105,7 +105,9 @@ fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
     let shown = |event: &Arc<Event>| if query.keys_only { event.without_value() } else { Event::clone(event) };
     let all: Vec<_> = live(events, &query.range, at).iter().map(shown).collect();
     let mut seen: Vec<_> = answer.events.iter().map(|e| (e.revision(), e.sub())).collect();
-    assert!(answer.events.iter().all(|e| all.contains(&shown(e))), "{query:?}");
+    let is_live =
+        |e: &Arc<Event>| all.binary_search_by(|live| live.key().cmp(e.key())).is_ok_and(|at| all[at] == shown(e));
+    assert!(answer.events.iter().all(is_live), "{query:?}");
     seen.sort_unstable();
     seen.dedup();
     assert_eq!(seen.len(), answer.events.len(), "a key came twice in {query:?}");
@@ -139,6 +141,7 @@ fn run(seed: u64, window_bytes_max: usize) {
     eprintln!("SEED={seed} window={window_bytes_max}");
     let rng = &mut StdRng::seed_from_u64(seed);
     let world = World::new();
+    world.sends_whole_pages.store(seed.is_multiple_of(3), Ordering::SeqCst);
     for _ in 0..50 {
         write(rng, &world);
     }
@@ -187,7 +190,7 @@ fn reads_that_always_need_the_source_match_the_model() {
     (0..5).for_each(|seed| run(seed, 1));
 }
 
-fn page_of(range: KeyRange, revision: Option<Revision>, limit: usize) -> RangeQuery {
+pub fn page_of(range: KeyRange, revision: Option<Revision>, limit: usize) -> RangeQuery {
     let (sort, count_only, keys_only, revision_bounds) = (None, false, false, (0, 0, 0, 0));
     RangeQuery { range, revision, limit, sort, count_only, keys_only, revision_bounds }
 }

@@ -47,22 +47,23 @@ impl History for Choice {
         with_prev: bool,
         bytes_max: usize,
     ) -> Result<HistoryChunk, HistoryError> {
-        // Like a remote source, retry while the node is behind or down.
-        let begin = Instant::now();
-        loop {
-            match self.source().read(ranges, from, to, with_prev, bytes_max) {
-                Err(HistoryError::Unavailable(_)) if begin.elapsed() < Duration::from_secs(3) => {
-                    std::thread::sleep(Duration::from_millis(1));
-                }
-                answer => return answer,
-            }
-        }
+        self.until_available(|source| source.read(ranges, from, to, with_prev, bytes_max))
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
+        self.until_available(|source| source.state_at(query))
+    }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.until_available(|source| source.changed_state_at(query, until))
+    }
+}
+
+impl Choice {
+    fn until_available<T>(&self, ask: impl Fn(&dyn Source) -> Result<T, HistoryError>) -> Result<T, HistoryError> {
         let begin = Instant::now();
         loop {
-            match self.source().state_at(query) {
+            match ask(&*self.source()) {
                 Err(HistoryError::Unavailable(_)) if begin.elapsed() < Duration::from_secs(3) => {
                     std::thread::sleep(Duration::from_millis(1));
                 }

@@ -97,6 +97,11 @@ pub struct World {
     pub reads: AtomicUsize,
     /// Number of state reads served at older revisions, and how many of them requested a key count.
     pub states: [AtomicUsize; 2],
+    /// Number of keys that those reads have returned, and that they have counted.
+    pub keys_sent: AtomicUsize,
+    pub keys_counted: AtomicUsize,
+    /// Whether those reads leave out no unchanged keys, like releases up to 0.5.0.
+    pub sends_whole_pages: AtomicBool,
 }
 
 impl World {
@@ -109,8 +114,17 @@ impl World {
             Cursor { history: HistoryId(history), revision: Revision(1), position: Position(1), ..Cursor::default() };
         let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 27 }, cursor, vec![]);
         let state = State { revision: 1, position: 1, ..State::default() };
-        let (behind, reads, states) = (AtomicBool::new(false), AtomicUsize::new(0), Default::default());
-        Arc::new(Self { state: Mutex::new(state), tail, behind, has_summary: AtomicBool::new(false), reads, states })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            tail,
+            behind: AtomicBool::new(false),
+            has_summary: AtomicBool::new(false),
+            reads: AtomicUsize::new(0),
+            states: Default::default(),
+            keys_sent: AtomicUsize::new(0),
+            keys_counted: AtomicUsize::new(0),
+            sends_whole_pages: AtomicBool::new(false),
+        })
     }
 
     /// Commits one record and returns the resulting revision. Deletes of missing keys are skipped.
@@ -234,6 +248,16 @@ impl History for World {
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
+        self.read_state(query, None)
+    }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.read_state(query, Some(until).filter(|_| !self.sends_whole_pages.load(Ordering::SeqCst)))
+    }
+}
+
+impl World {
+    fn read_state(&self, query: &StateQuery, changed_until: Option<Revision>) -> Result<StateChunk, HistoryError> {
         self.states[0].fetch_add(1, Ordering::SeqCst);
         self.states[1].fetch_add(usize::from(query.count), Ordering::SeqCst);
         let state = self.state.lock().unwrap();
@@ -244,9 +268,11 @@ impl History for World {
             return Err(HistoryError::Unavailable("not reached yet".into()));
         }
         let is_after = |key: &&Vec<u8>| query.after.as_ref().is_none_or(|after| after.as_ref() < key.as_slice());
+        let is_between = |event: &Event, until| query.at < event.revision() && event.revision() <= until;
         let versions = state.versions.iter().skip_while(|(key, _)| !is_after(key));
         let mut live = versions
             .filter(|(key, _)| query.range.contains(key))
+            .filter(|(_, events)| changed_until.is_none_or(|until| events.iter().any(|event| is_between(event, until))))
             .filter_map(|(_, events)| events.iter().rfind(|event| event.revision() <= query.at).cloned())
             .filter(|event| event.kind() == EventKind::Put)
             .peekable();
@@ -260,6 +286,8 @@ impl History for World {
         let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
         chunk.resume_after = last.or(query.after.clone()).filter(|_| live.peek().is_some());
         chunk.rest = if query.count { live.count() } else { 0 };
+        self.keys_sent.fetch_add(chunk.events.len(), Ordering::SeqCst);
+        self.keys_counted.fetch_add(chunk.rest, Ordering::SeqCst);
         Ok(chunk)
     }
 }

@@ -123,6 +123,23 @@ fn hundred_thousand_keys_inserted_in_order_and_removed_leave_nothing() {
 }
 
 #[test]
+fn the_last_entries_of_a_range_are_found_by_their_number() {
+    let mut tree = CountedTree::new();
+    let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
+    for number in 0..10_000 {
+        tree.insert(&key(number), (), number % 3 == 0);
+    }
+    let start = |range: &KeyRange, count| tree.start_of_last(range, count).map(|start| Bytes::from(start.to_vec()));
+    let span = KeyRange::Span(key(1000), key(9000));
+    for count in 1..8000 {
+        assert_eq!(start(&span, count as usize), Some(key(9000 - count)));
+    }
+    assert_eq!((start(&span, 8000), start(&span, usize::MAX)), (None, None));
+    assert_eq!(start(&KeyRange::all(), 1), Some(key(9999)));
+    assert_eq!((start(&KeyRange::Key(key(5)), 1), start(&KeyRange::Span(key(9), key(2)), 1)), (None, None));
+}
+
+#[test]
 fn large_keys_make_small_leaves_and_stay_in_order() {
     let mut tree = CountedTree::new();
     let key = |n: usize| [format!("{n:04}").into_bytes(), vec![b'x'; n * 7919 % 40_000]].concat();

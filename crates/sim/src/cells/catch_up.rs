@@ -98,4 +98,8 @@ impl History for CatchUp {
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
         self.source.state_at(query)
     }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.source.changed_state_at(query, until)
+    }
 }

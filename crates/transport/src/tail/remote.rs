@@ -367,7 +367,11 @@ impl History for RemoteSource {
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
-        self.shared.runtime.handle().block_on(reading::state_at(&self.shared, query))
+        self.shared.runtime.handle().block_on(reading::state_at(&self.shared, query, Revision(0)))
+    }
+
+    fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
+        self.shared.runtime.handle().block_on(reading::state_at(&self.shared, query, until))
     }
 }
 

@@ -52,9 +52,13 @@ pub(super) async fn read(shared: &Shared, read: &Read<'_>) -> Result<HistoryChun
     ask_around(shared, async |source| ask(shared, source, read).await).await
 }
 
-/// Reads the keys that were live at a revision.
-pub(super) async fn state_at(shared: &Shared, query: &StateQuery) -> Result<StateChunk, HistoryError> {
-    ask_around(shared, async |source| ask_state(shared, source, query).await).await
+/// Reads the keys that were live at a revision. See [`wire::StatePart::changed_until`].
+pub(super) async fn state_at(
+    shared: &Shared,
+    query: &StateQuery,
+    changed_until: Revision,
+) -> Result<StateChunk, HistoryError> {
+    ask_around(shared, async |source| ask_state(shared, source, query, changed_until).await).await
 }
 
 /// Tries the sources in turn for up to `silence_max`. Retrying is worthwhile, because a failure forces the waiting
@@ -128,11 +132,17 @@ async fn ask(shared: &Shared, source: &Connected, read: &Read<'_>) -> Result<His
     }
 }
 
-async fn ask_state(shared: &Shared, source: &Connected, query: &StateQuery) -> Result<StateChunk, Failed> {
+async fn ask_state(
+    shared: &Shared,
+    source: &Connected,
+    query: &StateQuery,
+    changed_until: Revision,
+) -> Result<StateChunk, Failed> {
     let state = wire::StatePart {
         after: query.after.clone().unwrap_or_default(),
         keys_max: query.keys_max as u64,
         count: query.count,
+        changed_until: changed_until.0,
     };
     let request = wire::HistoryRequest {
         protocol_version: PROTOCOL_VERSION,

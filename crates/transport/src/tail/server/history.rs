@@ -67,14 +67,19 @@ fn state_at(
     bytes_max: usize,
     part: wire::StatePart,
 ) -> Result<StateChunk, HistoryError> {
-    source.state_at(&StateQuery {
+    let query = StateQuery {
         range: range.clone(),
         after: Some(part.after).filter(|after| !after.is_empty()),
         at,
         keys_max: usize::try_from(part.keys_max).unwrap_or(usize::MAX),
         bytes_max,
         count: part.count,
-    })
+    };
+    if part.changed_until > at.0 && !part.count {
+        source.changed_state_at(&query, Revision(part.changed_until))
+    } else {
+        source.state_at(&query)
+    }
 }
 
 fn send_state(chunk: StateChunk, sink: &mut Sink<wire::HistoryResponse>) -> Result<wire::HistoryEnd, Gone> {

@@ -297,6 +297,19 @@ fn remote_history_matches_local_and_is_refused_if_incomplete() {
 }
 
 #[test]
+fn a_remote_state_leaves_out_unchanged_keys() {
+    let mut writer = Writer::new();
+    writer.fill(300, 500);
+    let node = Node::start(&writer, TailServiceConfig::default());
+    let (remote, local) = (remote(&[&node]), writer.source());
+    let (at, until) = (Revision(250), Revision(253));
+    let query = StateQuery { range: KeyRange::all(), after: None, at, keys_max: 999, bytes_max: 1 << 20, count: false };
+    let changed = remote.changed_state_at(&query, until).unwrap().events;
+    assert_eq!(changed, local.changed_state_at(&query, until).unwrap().events);
+    assert!((1..remote.state_at(&query).unwrap().events.len()).contains(&changed.len()));
+}
+
+#[test]
 fn an_older_remote_state_matches_local_and_is_refused_if_compacted() {
     let mut writer = Writer::new();
     writer.fill(300, 500);
