@@ -12,6 +12,7 @@ pub struct FanoutConfig {
     /// Member ID in response headers.
     pub member_id: u64,
     /// Bytes of recent events, including superseded versions, kept in memory for reads and watches at older revisions.
+    /// Unless [`FanoutConfig::is_beside_writes`] is set, a full window packs its older part, and so holds more events.
     /// Older events are read from the source. `--window-bytes`, default 256 MiB (64 MiB on a member).
     pub window_bytes_max: usize,
     /// Bytes that one watch stream buffers for its client. `--stream-chunk-bytes`, default 64 KiB.
@@ -45,6 +46,13 @@ pub struct FanoutConfig {
     pub is_beside_writes: bool,
     /// Size of the shared cache of history read from the source, in bytes. Default 16 MiB.
     pub history_bytes_max: usize,
+}
+
+impl FanoutConfig {
+    /// Whether a full window is packed. A member has its disk instead, and needs its CPU for writes.
+    pub(crate) fn packs(&self) -> bool {
+        !self.is_beside_writes
+    }
 }
 
 impl Default for FanoutConfig {

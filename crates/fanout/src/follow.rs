@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -74,6 +75,8 @@ pub(crate) struct Follower {
     awaited: Option<(Position, Instant)>,
     /// The history ID of the most recently discarded state.
     lost: Option<HistoryId>,
+    /// Wakes the packing thread, if there is one. That thread ends when this is dropped.
+    packer: Option<SyncSender<()>>,
     metrics: metrics::TailMetrics,
 }
 
@@ -100,12 +103,14 @@ impl Follower {
             is_evicting: false,
             awaited: None,
             lost: None,
+            packer: None,
             metrics: metrics::TailMetrics::register(),
         }
     }
 
     /// Runs until the fanout stops or its tail ends.
-    pub(crate) fn run(mut self) {
+    pub(crate) fn run(mut self, packer: Option<SyncSender<()>>) {
+        self.packer = packer;
         while self.turn(self.timeout()) {}
     }
 
@@ -446,6 +451,10 @@ impl Follower {
         // capped, but only a huge revision reaches the cap.
         let events_max = EVICTED_EVENTS_MAX + added.min(8 * EVICTED_EVENTS_MAX);
         self.is_evicting = self.store.evict(&self.hub.window, window_bytes_max, events_max);
+        if let Some(packer) = self.packer.as_ref().filter(|_| self.hub.window.needs_packing(window_bytes_max)) {
+            // If the channel is full, the thread has been woken already.
+            let _woken = packer.try_send(());
+        }
         self.metrics.set_window(self.hub.window.bytes(), self.store.cursor().revision.0);
     }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use tailwater_model::{
@@ -106,7 +107,8 @@ impl Fanout {
         let (fanout, parts) = assemble(config, source, Box::new(Instant::now));
         let FanoutParts { hub, follower } = parts;
         metrics::register(&hub);
-        spawn("fanout-tail", move || follower.run());
+        let packer = hub.config.packs().then(|| start_packing(hub.clone()));
+        spawn("fanout-tail", move || follower.run(packer));
         let shared = hub.clone();
         spawn("fanout-deliver", move || {
             shared.wakeups.run(
@@ -455,6 +457,12 @@ impl FanoutParts {
     pub fn step_history(&self) -> bool {
         self.hub.recent.step(&self.hub) || self.hub.history.step(&self.hub)
     }
+
+    /// Runs one step of the packing thread. Returns `false` if there is nothing to pack.
+    #[must_use]
+    pub fn step_packing(&self) -> bool {
+        self.hub.config.packs() && self.hub.window.pack(self.hub.config.window_bytes_max, &mut Vec::new())
+    }
 }
 
 /// Builds a fanout without starting its threads.
@@ -464,6 +472,19 @@ pub fn assemble(config: FanoutConfig, source: Arc<dyn Source>, clock: Clock) -> 
     let (sender, reached) = watch::channel(Reached::default());
     let follower = Follower::new(hub.clone(), sender);
     (Fanout { hub: hub.clone(), reached, has_threads: false }, FanoutParts { hub, follower })
+}
+
+/// Starts the thread that packs the window, and returns the channel that wakes it.
+fn start_packing(hub: Arc<Hub>) -> SyncSender<()> {
+    let (waker, woken) = sync_channel(1);
+    spawn("fanout-pack", move || {
+        Background::History.lower_this_thread();
+        let mut scratch = Vec::new();
+        for () in woken {
+            while hub.window.pack(hub.config.window_bytes_max, &mut scratch) {}
+        }
+    });
+    waker
 }
 
 /// Spawns a named thread. Used for all of a fanout's threads.

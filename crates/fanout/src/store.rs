@@ -8,6 +8,7 @@ pub(crate) mod commit_times;
 mod deletes;
 pub(crate) mod demand;
 pub(crate) mod keys;
+mod packed;
 pub(crate) mod version;
 pub(crate) mod window;
 
@@ -311,7 +312,7 @@ impl Store {
                 if version.is_put() {
                     node.collapse(&version, self.unread);
                 } else if node.is_newest(&version) {
-                    self.keys.remove(version.event().key());
+                    self.keys.remove(node.newest().key());
                 }
             }
         }
@@ -322,10 +323,15 @@ impl Store {
 /// Frees the versions that `events` have superseded. Those versions were evicted from the CPU cache long ago, so each
 /// step first prefetches the memory that it needs in a tight loop, where the cache misses overlap.
 fn free_older(events: &[WindowEvent]) {
-    black_box(events.iter().fold(0, |sum, event| sum ^ event.version.touch() ^ Arc::strong_count(&event.node)));
+    let counts = |event: &WindowEvent| Arc::strong_count(&event.version) ^ Arc::strong_count(&event.node);
+    black_box(events.iter().fold(0, |sum, event| sum ^ counts(event)));
     let mut older = Vec::with_capacity(events.len());
     older.extend(events.iter().filter_map(|event| event.version.cut()));
-    black_box(older.iter().fold(0, |sum, version| sum ^ version.touch()));
+    black_box(older.iter().fold(0, |sum, version| sum ^ Arc::strong_count(version)));
+    // Taking a lock would wait for the loads before it, so only versions that nobody else holds are prefetched.
+    let mut unshared = Vec::with_capacity(older.len());
+    unshared.extend(older.into_iter().filter_map(Arc::into_inner));
+    black_box(unshared.iter_mut().fold(0, |sum, version| sum ^ version.touch()));
 }
 
 /// Returns the segment size for a window of `window_bytes_max` bytes.

@@ -4,81 +4,161 @@
 //! no gaps, so any version found is correct. Finding none proves that the key didn't exist only if the window's floor is
 //! still at or below R *after* the walk.
 //!
+//! A superseded version may be packed against the next one, and is then unpacked for each read. The head never is.
+//! Unpacking fails only if a later version has been evicted, which the reader notices by the same check of the floor.
+//!
 //! Each link has its own lock, which is held only to copy or swap one pointer. `ArcSwap` would need no lock, but it
 //! visits every thread in the process on each write and drop, which would be the tail thread's largest cost.
 
+use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tailwater_model::{Event, EventKind, HistoryPoint, Revision};
 
-use crate::store::window::point;
+use crate::store::packed::Packed;
+
+/// Every version of this many is packed without the next one, so that unpacking takes at most this many steps.
+const PACKED_RUN_MAX: u8 = 8;
 
 /// One version of a key, linked to the previous version.
 #[derive(Debug)]
 pub(crate) struct Version {
-    event: Arc<Event>,
-    older: Mutex<Option<Arc<Version>>>,
+    revision: Revision,
+    sub: u32,
+    is_put: bool,
     /// The version's index in its chain, modulo 256. Each run of 256 versions forms a block.
     index: u8,
     /// The last version of the previous block, so that a read of a much older revision can skip whole blocks.
     skip: Weak<Version>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    content: Content,
+    older: Option<Arc<Version>>,
+}
+
+#[derive(Clone, Debug)]
+enum Content {
+    Plain(Arc<Event>),
+    Packed(Packed),
 }
 
 impl Version {
-    fn new(event: Arc<Event>, older: Option<Arc<Self>>) -> Arc<Self> {
+    fn new(event: Arc<Event>, kind: EventKind, older: Option<Arc<Self>>) -> Arc<Self> {
         let (index, skip) = match &older {
             None => (0, Weak::new()),
             Some(older) if older.index == u8::MAX => (0, Arc::downgrade(older)),
             Some(older) => (older.index + 1, older.skip.clone()),
         };
-        Arc::new(Self { event, older: Mutex::new(older), index, skip })
+        Arc::new(Self {
+            revision: event.revision(),
+            sub: event.sub(),
+            is_put: kind == EventKind::Put,
+            index,
+            skip,
+            state: Mutex::new(State { content: Content::Plain(event), older }),
+        })
     }
 
-    pub(crate) fn event(&self) -> &Arc<Event> {
-        &self.event
+    /// Returns the event, and unpacks it if need be. Returns `None` only if this version is below the window's floor.
+    pub(crate) fn event(&self) -> Option<Arc<Event>> {
+        self.event_with(|base| base.upgrade()?.event())
+    }
+
+    /// Like [`Version::event`], where `next` returns the event of the next version.
+    fn event_with<E: Deref<Target = Event>>(&self, next: impl FnOnce(&Weak<Self>) -> Option<E>) -> Option<Arc<Event>> {
+        let content = self.state.lock().content.clone();
+        let packed = match content {
+            Content::Plain(event) => return Some(event),
+            Content::Packed(packed) => packed,
+        };
+        let base = match packed.base() {
+            Some(base) => Some(next(base)?),
+            None => None,
+        };
+        Some(Arc::new(packed.unpack(self.point(), base.as_deref())))
+    }
+
+    /// Calls `read` with the event, unless it is packed. `read` runs under the link's lock.
+    pub(crate) fn if_plain<T>(&self, read: impl FnOnce(&Arc<Event>) -> T) -> Option<T> {
+        match &self.state.lock().content {
+            Content::Plain(event) => Some(read(event)),
+            Content::Packed(_) => None,
+        }
     }
 
     pub(crate) fn revision(&self) -> Revision {
-        self.event.revision()
+        self.revision
+    }
+
+    pub(crate) fn point(&self) -> HistoryPoint {
+        HistoryPoint { revision: self.revision, sub: self.sub }
     }
 
     pub(crate) fn is_put(&self) -> bool {
-        self.event.kind() == EventKind::Put
+        self.is_put
     }
 
     /// Returns the put that was visible just before this version's revision, never an earlier event of the same
     /// revision. Its value may be omitted. As in etcd, returns `None` for a put that creates the key, even if the same
-    /// revision deleted the key first.
-    pub(crate) fn before(&self) -> Option<Arc<Event>> {
-        let revision = self.revision();
-        if self.is_put() && self.event.envelope().create_revision == revision {
+    /// revision deleted the key first. `own` is this version's event.
+    pub(crate) fn before(&self, own: &Event) -> Option<Arc<Event>> {
+        if self.is_put && own.envelope().create_revision == self.revision {
             return None;
         }
-        let mut older = self.older();
-        while let Some(version) = older {
-            if version.revision() < revision {
-                return version.is_put().then(|| version.event.clone());
-            }
-            older = version.older();
+        let older = self.older()?;
+        if older.revision < self.revision {
+            return older.is_put.then(|| older.event_with(|_| Some(own)))?;
         }
-        None
+        older.put_at(Revision(self.revision.0 - 1))?.event()
+    }
+
+    /// Returns the put that is visible at revision `at`, from this version back.
+    fn put_at(self: Arc<Self>, at: Revision) -> Option<Arc<Self>> {
+        let mut version = self.skip_towards(at);
+        while version.revision > at {
+            version = version.older()?;
+        }
+        version.is_put.then_some(version)
+    }
+
+    /// Packs the previous version if that saves memory, and returns its size. A tombstone counts as nothing.
+    pub(crate) fn pack_older(self: &Arc<Self>, scratch: &mut Vec<u8>) -> usize {
+        let Some(older) = self.older().filter(|older| older.is_put) else { return 0 };
+        let Some(event) = older.if_plain(Arc::clone) else { return 0 };
+        let is_base = self.is_put && !self.index.is_multiple_of(PACKED_RUN_MAX);
+        let own = if is_base { self.if_plain(Arc::clone) } else { None };
+        let base = own.as_deref().map(|own| (Arc::downgrade(self), own));
+        let packed = if event.is_whole() { Packed::new(&event, base, scratch) } else { None };
+        let Some(packed) = packed else { return event.bytes().len() };
+        let bytes = packed.bytes();
+        // `event` is freed after the lock is released.
+        older.state.lock().content = Content::Packed(packed);
+        bytes
     }
 
     /// Unlinks and returns the older versions.
     pub(crate) fn cut(&self) -> Option<Arc<Self>> {
-        self.older.lock().take()
+        self.state.lock().older.take()
     }
 
     /// Prefetches the memory that freeing this version will access. Returns a number derived from it, so that the reads
     /// aren't optimized away.
-    pub(crate) fn touch(&self) -> usize {
-        let bytes = self.event.bytes();
-        Arc::strong_count(&self.event) ^ usize::from(bytes[0] ^ bytes[bytes.len() - 1])
+    pub(crate) fn touch(&mut self) -> usize {
+        match &self.state.get_mut().content {
+            Content::Plain(event) => {
+                let bytes = event.bytes();
+                Arc::strong_count(event) ^ usize::from(bytes[0] ^ bytes[bytes.len() - 1])
+            }
+            Content::Packed(packed) => packed.bytes(),
+        }
     }
 
     fn older(&self) -> Option<Arc<Self>> {
-        self.older.lock().clone()
+        self.state.lock().older.clone()
     }
 
     /// Follows skip links for as long as they lead to versions above `at`.
@@ -95,9 +175,9 @@ impl Version {
 impl Drop for Version {
     /// Unlinks a long chain in a loop: dropping it link by link would recurse once per version.
     fn drop(&mut self) {
-        let mut next = self.older.get_mut().take();
+        let mut next = self.state.get_mut().older.take();
         while let Some(mut version) = next.and_then(Arc::into_inner) {
-            next = version.older.get_mut().take();
+            next = version.state.get_mut().older.take();
         }
     }
 }
@@ -115,7 +195,7 @@ pub(crate) struct KeyNode(Mutex<Newest>);
 /// memory unless it is short. The flag is stored in each variant because it fits into the padding there.
 #[derive(Clone, Debug)]
 enum Newest {
-    /// The only version, which is older than the window.
+    /// The only version, a put that is older than the window.
     Single { event: Arc<Event>, is_asked: bool },
     /// The head of a chain.
     Chain { head: Arc<Version>, is_asked: bool },
@@ -136,7 +216,8 @@ impl KeyNode {
 
     /// Creates a node with a single-version chain. Returns the node and that version.
     pub(crate) fn new(event: Arc<Event>) -> (Self, Arc<Version>) {
-        let version = Version::new(event, None);
+        let kind = event.kind();
+        let version = Version::new(event, kind, None);
         (Self(Mutex::new(Newest::Chain { head: version.clone(), is_asked: false })), version)
     }
 
@@ -155,9 +236,10 @@ impl KeyNode {
     pub(crate) fn push(&self, event: Arc<Event>) -> Arc<Version> {
         let older = match self.load() {
             Newest::Chain { head, .. } => head,
-            Newest::Single { event, .. } => Version::new(event, None),
+            Newest::Single { event, .. } => Version::new(event, EventKind::Put, None),
         };
-        let version = Version::new(event, Some(older));
+        let kind = event.kind();
+        let version = Version::new(event, kind, Some(older));
         self.store(Newest::Chain { head: version.clone(), is_asked: false });
         version
     }
@@ -172,7 +254,8 @@ impl KeyNode {
     pub(crate) fn collapse(&self, version: &Arc<Version>, unread: UnreadValues) {
         if self.is_newest(version) {
             let stays = !unread.is_memory_short && *self.0.lock().is_asked();
-            self.replace(if stays { version.event.clone() } else { unread.held(version.event.clone()) });
+            let event = self.newest();
+            self.replace(if stays { event } else { unread.held(event) });
         }
     }
 
@@ -219,7 +302,7 @@ impl KeyNode {
     /// The newest event.
     pub(crate) fn newest(&self) -> Arc<Event> {
         match &*self.0.lock() {
-            Newest::Chain { head, .. } => head.event.clone(),
+            Newest::Chain { head, .. } => head.if_plain(Arc::clone).expect("the head is never packed"),
             Newest::Single { event, .. } => event.clone(),
         }
     }
@@ -236,7 +319,7 @@ impl KeyNode {
     ) -> Option<()> {
         let Newest::Chain { head, .. } = self.load() else { return Some(()) };
         let mut version = Some(head);
-        while let Some(current) = version.filter(|current| point(current) >= from) {
+        while let Some(current) = version.filter(|current| current.point() >= from) {
             *left = left.checked_sub(1)?;
             version = current.older();
             if current.revision() <= to {
@@ -246,28 +329,29 @@ impl KeyNode {
         Some(())
     }
 
-    /// Returns the revision of [`KeyNode::live_at`].
+    /// Returns the revision of [`KeyNode::live_at`], without unpacking.
     pub(crate) fn live_revision_at(&self, at: Revision) -> Option<Revision> {
-        self.live_at(at).map(|event| event.revision())
+        self.read_at(at, |event| event.revision(), |version| Some(version.revision))
     }
 
     /// Returns the put event that is visible at revision `at`.
     pub(crate) fn live_at(&self, at: Revision) -> Option<Arc<Event>> {
-        let is_put = |event: &Event| event.kind() == EventKind::Put;
-        let visible = |event: &Arc<Event>| (event.revision() <= at && is_put(event)).then(|| event.clone());
+        self.read_at(at, Arc::clone, Version::event)
+    }
+
+    /// Finds the put that is visible at `at`, and reads it from its event or from its link in the chain.
+    fn read_at<T>(
+        &self,
+        at: Revision,
+        single: impl FnOnce(&Arc<Event>) -> T,
+        linked: impl FnOnce(&Version) -> Option<T>,
+    ) -> Option<T> {
         let head = match &*self.0.lock() {
-            Newest::Single { event, .. } => return visible(event),
-            Newest::Chain { head, .. } if head.revision() <= at => return visible(&head.event),
+            Newest::Single { event, .. } => return (event.revision() <= at).then(|| single(event)),
+            Newest::Chain { head, .. } if head.revision <= at => return head.is_put.then(|| linked(head))?,
             Newest::Chain { head, .. } => head.clone(),
         };
-        let mut version = Some(head.skip_towards(at));
-        while let Some(current) = version {
-            if current.revision() <= at {
-                return current.is_put().then(|| current.event.clone());
-            }
-            version = current.older();
-        }
-        None
+        linked(&*head.put_at(at)?)
     }
 }
 
@@ -313,13 +397,17 @@ mod tests {
         Arc::new(Event::put(envelope, b"k", b"v"))
     }
 
+    fn before(version: &Version) -> Option<Arc<Event>> {
+        version.before(&*version.event()?)
+    }
+
     #[test]
     fn creating_put_has_no_previous_version() {
         let node = KeyNode::single(put(2, 0, 2));
         let deleted = node.push(Arc::new(Event::delete(Revision(3), 0, b"k", Some((Revision(2), 0)))));
-        assert_eq!(deleted.before().map(|event| event.revision()), Some(Revision(2)));
-        assert!(node.push(put(3, 1, 3)).before().is_none());
-        assert_eq!(node.push(put(4, 0, 3)).before().map(|event| event.revision()), Some(Revision(3)));
+        assert_eq!(before(&deleted).map(|event| event.revision()), Some(Revision(2)));
+        assert!(before(&node.push(put(3, 1, 3))).is_none());
+        assert_eq!(before(&node.push(put(4, 0, 3))).map(|event| event.revision()), Some(Revision(3)));
     }
 
     #[test]
@@ -355,7 +443,7 @@ mod tests {
         assert_eq!((held.envelope(), held.key()), (whole.envelope(), whole.key()));
         // After an update, the previous version is the one without a value.
         let version = node.push(put(4, 0, 2));
-        assert!(!version.before().is_some_and(|before| before.is_whole()));
+        assert!(!before(&version).is_some_and(|before| before.is_whole()));
         version.cut();
         node.collapse(&version, unread);
         // Restoring a superseded version has no effect, except that it marks the key as requested.

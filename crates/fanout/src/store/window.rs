@@ -3,7 +3,7 @@
 //! The window holds every event above its floor and, for each of their keys, the version that was visible at the floor.
 //! So reads at or above the floor, and watches that continue above it, are served from memory. Events are stored in
 //! *segments* of whole revisions. A reader locks briefly to get a reference to a segment, then reads it without the
-//! lock.
+//! lock. A full window packs its older segments (`window/packing.rs`), which readers don't notice.
 //!
 //! Invariant: `floor <= first revision of the oldest segment - 1`, and the floor is raised before anything below it is
 //! dropped. So a read is valid if the floor is still low enough afterwards.
@@ -19,6 +19,10 @@ use crate::WatchFilter;
 use crate::store::keys::KeyTree;
 use crate::store::version::{KeyNode, Version};
 use crate::watch::encode::event_field_len;
+
+mod packing;
+
+use packing::PackedSizes;
 
 /// Approximate memory overhead per event, for its version, window entry and tree node.
 pub(super) const ENTRY_BYTES: usize = 208;
@@ -37,19 +41,40 @@ pub(crate) struct WindowEvent {
     pub(crate) node: Arc<KeyNode>,
 }
 
+impl WindowEvent {
+    /// Returns the event of a version that is too new to be packed.
+    pub(crate) fn fresh(&self) -> Arc<Event> {
+        self.version.event().expect("only a version that has been in the window can be evicted")
+    }
+
+    /// Whether `query` matches the event, which is not unpacked for this.
+    fn is_matched_by(&self, query: &WindowQuery<'_>) -> bool {
+        let plain = self.version.if_plain(|event| query.matches(event));
+        // Only puts are packed.
+        plain.unwrap_or_else(|| !query.filter.no_put && query.has_key(self.node.newest().key()))
+    }
+}
+
 /// The events of one or more whole revisions.
 #[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) events: Vec<WindowEvent>,
     last: Revision,
+    /// The size before packing.
     bytes: usize,
     /// Number of events that entered the window before this segment.
     events_before: usize,
 }
 
 impl Segment {
+    /// Frees the room for further events. At low rates, most segments have only one.
+    fn closed(mut self) -> Arc<Self> {
+        self.events.shrink_to_fit();
+        Arc::new(self)
+    }
+
     fn events_from(&self, from: HistoryPoint) -> &[WindowEvent] {
-        &self.events[self.events.partition_point(|event| point(&event.version) < from)..]
+        &self.events[self.events.partition_point(|event| event.version.point() < from)..]
     }
 }
 
@@ -82,18 +107,42 @@ pub(crate) struct WindowQuery<'a> {
 
 impl WindowQuery<'_> {
     pub(super) fn matches(&self, event: &Event) -> bool {
-        self.filter.wants(event) && self.ranges.iter().any(|range| range.contains(event.key()))
+        self.filter.wants(event) && self.has_key(event.key())
+    }
+
+    fn has_key(&self, key: &[u8]) -> bool {
+        self.ranges.iter().any(|range| range.contains(key))
     }
 }
 
 /// The window. A single thread appends and evicts, but any thread may read.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    segments: RwLock<VecDeque<Arc<Segment>>>,
+    segments: RwLock<Segments>,
     floor: AtomicI64,
-    bytes: AtomicUsize,
     /// Number of events that have ever entered the window.
     appended: AtomicUsize,
+}
+
+/// The segments and their sizes.
+#[derive(Debug, Default)]
+struct Segments {
+    /// Oldest first.
+    list: VecDeque<Arc<Segment>>,
+    /// The size of all segments before packing.
+    unpacked_bytes: usize,
+    packed: PackedSizes,
+}
+
+impl Segments {
+    fn bytes(&self) -> usize {
+        self.unpacked_bytes - self.packed.saved()
+    }
+
+    /// Iterates from the segment that contains `revision`, or else from the first later segment.
+    fn starting_at(&self, revision: Revision) -> impl Iterator<Item = &Arc<Segment>> {
+        self.list.range(self.list.partition_point(|segment| segment.last < revision)..)
+    }
 }
 
 impl Window {
@@ -104,7 +153,7 @@ impl Window {
 
     /// Bytes held, bookkeeping included.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.segments.read().bytes()
     }
 
     /// Appends whole revisions, in order.
@@ -114,9 +163,9 @@ impl Window {
         let appended = self.appended.fetch_add(events.len(), Ordering::Relaxed);
         for (events_before, event) in (appended..).zip(events) {
             let revision = event.version.revision();
-            let bytes = event.version.event().bytes().len() + ENTRY_BYTES;
+            let bytes = event.version.if_plain(|event| event.bytes().len()).unwrap_or(0) + ENTRY_BYTES;
             if let Some(full) = current.take_if(|s| s.last < revision && s.bytes >= segment_bytes) {
-                segments.push(Arc::new(full));
+                segments.push(full.closed());
             }
             let segment =
                 current.get_or_insert_with(|| Segment { events: Vec::new(), last: revision, bytes: 0, events_before });
@@ -124,10 +173,10 @@ impl Window {
             segment.bytes += bytes;
             segment.events.push(event);
         }
-        segments.extend(current.map(Arc::new));
-        let bytes: usize = segments.iter().map(|s| s.bytes).sum();
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.segments.write().extend(segments);
+        segments.extend(current.map(Segment::closed));
+        let mut all = self.segments.write();
+        all.unpacked_bytes += segments.iter().map(|segment| segment.bytes).sum::<usize>();
+        all.list.extend(segments);
     }
 
     /// Evicts the oldest segment if the window exceeds `bytes_max` or the segment ends before revision `below`. Returns
@@ -135,15 +184,18 @@ impl Window {
     pub(crate) fn evict(&self, bytes_max: usize, below: Revision) -> Option<Vec<WindowEvent>> {
         let segment = {
             let segments = self.segments.read();
-            let oldest = segments.front()?;
-            if self.bytes() <= bytes_max && oldest.last >= below {
+            let oldest = segments.list.front()?;
+            if segments.bytes() <= bytes_max && oldest.last >= below {
                 return None;
             }
             oldest.clone()
         };
         self.floor.store(segment.last.0, Ordering::SeqCst);
-        self.segments.write().pop_front();
-        self.bytes.fetch_sub(segment.bytes, Ordering::Relaxed);
+        let mut segments = self.segments.write();
+        segments.list.pop_front();
+        segments.unpacked_bytes -= segment.bytes;
+        segments.packed.evict(&segment);
+        drop(segments);
         // Copies the events only if a reader still holds the segment.
         Some(Arc::unwrap_or_clone(segment).events)
     }
@@ -151,8 +203,7 @@ impl Window {
     /// Empties the window and restarts it at `floor`.
     pub(crate) fn reset(&self, floor: Revision) {
         self.floor.store(floor.0, Ordering::SeqCst);
-        self.segments.write().clear();
-        self.bytes.store(0, Ordering::Relaxed);
+        *self.segments.write() = Segments::default();
     }
 
     /// Returns the matching events from `query.from` on. Returns `None` if the window doesn't go back that far, or if
@@ -184,25 +235,24 @@ impl Window {
             left = left.checked_sub(1)?;
             node.collect(query.from, query.to, &mut left, &mut versions)?;
         }
-        versions.sort_unstable_by_key(|version| point(version));
+        versions.sort_unstable_by_key(|version| version.point());
         // Ranges may overlap.
-        versions.dedup_by_key(|version| point(version));
+        versions.dedup_by_key(|version| version.point());
         Some(versions)
     }
 
     /// Returns the number of events in the segments from `revision` onwards.
     fn events_from(&self, revision: Revision) -> usize {
         let segments = self.segments.read();
-        let at = segments.partition_point(|segment| segment.last < revision);
-        segments.get(at).map_or(0, |first| self.appended.load(Ordering::Relaxed) - first.events_before)
+        let first = segments.starting_at(revision).next();
+        first.map_or(0, |first| self.appended.load(Ordering::Relaxed) - first.events_before)
     }
 
     /// Whether one of the first few events matches, so that a scan is likely to fill its piece quickly.
     fn matches_soon(&self, query: &WindowQuery<'_>) -> bool {
         let segments = self.segments.read();
-        let at = segments.partition_point(|segment| segment.last < query.from.revision);
-        let events = segments.range(at..).flat_map(|segment| segment.events_from(query.from));
-        events.take(PROBED_EVENTS).any(|event| query.matches(event.version.event()))
+        let events = segments.starting_at(query.from.revision).flat_map(|segment| segment.events_from(query.from));
+        events.take(PROBED_EVENTS).any(|event| event.is_matched_by(query))
     }
 
     fn scan(&self, query: &WindowQuery<'_>) -> Option<Piece> {
@@ -212,7 +262,7 @@ impl Window {
         let mut from = query.from;
         while let Some(segment) = self.segment_at(from.revision) {
             for event in segment.events_from(from) {
-                let at = point(&event.version);
+                let at = event.version.point();
                 if at.revision > query.to {
                     return Some(piece);
                 }
@@ -221,17 +271,16 @@ impl Window {
                     return Some(piece);
                 }
                 scanned += 1;
-                let version = &event.version;
-                if !query.matches(version.event()) {
+                if !event.is_matched_by(query) {
                     continue;
                 }
-                let prev = if query.with_prev { version.before() } else { None };
-                if prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
+                let found = history_event(&event.version, query)?;
+                if found.prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
                     event.node.ask();
                     return piece.up_to(at, query);
                 }
-                bytes += event_field_len(version.event(), prev.as_deref());
-                piece.events.push(HistoryEvent { event: version.event().clone(), prev });
+                bytes += event_field_len(&found.event, found.prev.as_deref());
+                piece.events.push(found);
             }
             from = HistoryPoint { revision: segment.last.next(), sub: 0 };
         }
@@ -240,9 +289,7 @@ impl Window {
 
     /// Returns the segment that contains `revision`, or else the first later segment.
     fn segment_at(&self, revision: Revision) -> Option<Arc<Segment>> {
-        let segments = self.segments.read();
-        let at = segments.partition_point(|s| s.last < revision);
-        segments.get(at).cloned()
+        self.segments.read().starting_at(revision).next().cloned()
     }
 }
 
@@ -250,27 +297,30 @@ impl Window {
 fn pick(keys: &KeyTree, versions: Vec<Arc<Version>>, query: &WindowQuery<'_>) -> Option<Piece> {
     let mut piece = Piece { events: Vec::new(), next: None };
     let mut bytes = 0;
-    for version in versions.iter().filter(|version| query.filter.wants(version.event())) {
+    let is_wanted = |version: &Version| !if version.is_put() { query.filter.no_put } else { query.filter.no_delete };
+    for version in versions.iter().filter(|version| is_wanted(version)) {
         if bytes >= query.bytes_max {
-            piece.next = Some(point(version));
+            piece.next = Some(version.point());
             return Some(piece);
         }
-        let prev = if query.with_prev { version.before() } else { None };
-        if prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
-            if let Some(node) = keys.get(version.event().key()) {
+        let found = history_event(version, query)?;
+        if found.prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
+            if let Some(node) = keys.get(found.event.key()) {
                 node.ask();
             }
-            return piece.up_to(point(version), query);
+            return piece.up_to(version.point(), query);
         }
-        bytes += event_field_len(version.event(), prev.as_deref());
-        piece.events.push(HistoryEvent { event: version.event().clone(), prev });
+        bytes += event_field_len(&found.event, found.prev.as_deref());
+        piece.events.push(found);
     }
     Some(piece)
 }
 
-pub(crate) fn point(version: &Version) -> HistoryPoint {
-    let event = version.event();
-    HistoryPoint { revision: event.revision(), sub: event.sub() }
+/// Returns a version's event, and the previous one if `query` asks for it. Returns `None` if it has been evicted.
+fn history_event(version: &Version, query: &WindowQuery<'_>) -> Option<HistoryEvent> {
+    let event = version.event()?;
+    let prev = if query.with_prev { version.before(&event) } else { None };
+    Some(HistoryEvent { event, prev })
 }
 
 #[cfg(test)]

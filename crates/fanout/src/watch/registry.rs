@@ -215,26 +215,27 @@ impl Registry {
         let mut hits = std::mem::take(&mut self.hits);
         let mut builders: BTreeMap<usize, ChunkBuilder> = BTreeMap::new();
         let mut pairs = 0;
-        for event in batch.events {
+        for entry in batch.events {
+            let event = entry.fresh();
             hits.clear();
-            self.find(event.version.event().key(), &mut hits);
+            self.find(event.key(), &mut hits);
             pairs += hits.len();
             for &at in &hits {
                 let key = self.slots[at].as_ref().expect("an indexed slot is in use").key();
-                if !key.filter().wants(event.version.event()) {
+                if !key.filter().wants(&event) {
                     continue;
                 }
-                let with_prev = key.prev_kv() && prev_is_visible(event.version.event(), batch.compacted);
-                let prev = if with_prev { event.version.before() } else { None };
+                let with_prev = key.prev_kv() && prev_is_visible(&event, batch.compacted);
+                let prev = if with_prev { entry.version.before(&event) } else { None };
                 let builder = builders.entry(at).or_default();
                 if prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
                     // The tail thread must not wait for the disk, so watchers fetch the value themselves, on a thread
                     // that may block.
-                    event.node.ask();
-                    builder.drop_from(event.version.revision());
+                    entry.node.ask();
+                    builder.drop_from(event.revision());
                     continue;
                 }
-                builder.push(event.version.event(), prev.as_deref(), &mut bounds);
+                builder.push(&event, prev.as_deref(), &mut bounds);
             }
         }
         self.hits = hits;

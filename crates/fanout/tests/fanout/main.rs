@@ -8,6 +8,7 @@ mod etcd_bugs;
 mod lists;
 mod memory;
 mod old_lists;
+mod packing;
 mod progress;
 mod random;
 mod ranges;

@@ -20,7 +20,9 @@ fn key(rng: &mut StdRng) -> Vec<u8> {
 fn write(rng: &mut StdRng, world: &World) {
     let mut changes = BTreeMap::new();
     for _ in 0..rng.random_range(1..4) {
-        changes.insert(key(rng), rng.random_bool(0.6).then(|| vec![rng.random_range(b'a'..=b'z'); 20]));
+        // Only the longer values are packed.
+        let len = if rng.random() { 20 } else { 400 };
+        changes.insert(key(rng), rng.random_bool(0.6).then(|| vec![rng.random_range(b'a'..=b'z'); len]));
     }
     world.commit(&changes.into_iter().collect::<Vec<_>>());
 }
@@ -183,6 +185,11 @@ fn reads_within_the_window_match_the_model() {
 #[test]
 fn reads_below_the_window_match_the_model() {
     (0..10).for_each(|seed| run(seed, 4000));
+}
+
+#[test]
+fn reads_match_the_model_while_the_window_is_packed() {
+    (0..10).for_each(|seed| run(seed, 60_000));
 }
 
 #[test]

@@ -60,6 +60,7 @@ impl History for Choice {
 }
 
 impl Choice {
+    /// Like a remote source, retries while the node is behind or down.
     fn until_available<T>(&self, ask: impl Fn(&dyn Source) -> Result<T, HistoryError>) -> Result<T, HistoryError> {
         let begin = Instant::now();
         loop {

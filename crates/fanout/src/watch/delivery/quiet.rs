@@ -84,10 +84,10 @@ pub(super) fn skip(hub: &Hub, range: &KeyRange, from: HistoryPoint, to: Revision
 /// Whether `range` has had no events from `start` up to the window's `floor`.
 fn is_quiet_until(published: &Published, range: &KeyRange, start: Revision, floor: Revision) -> bool {
     let mut changed = published.keys.changed_since(range, start);
-    let mut at_floor = changed.by_ref().take(CHANGED_KEYS_MAX).filter_map(|key| key.live_at(floor));
+    let mut at_floor = changed.by_ref().take(CHANGED_KEYS_MAX).filter_map(|key| key.live_revision_at(floor));
     floor <= published.revision()
         && has_deletes(published, range, start) == Some(false)
-        && at_floor.all(|put| put.revision() < start)
+        && at_floor.all(|put| put < start)
         && changed.next().is_none()
 }
 
