@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, DeleteSummary, Event, Fact, Frame, FreshnessReport, History, HistoryChunk, HistoryError, HistoryPoint,
-    KeyRange, LiveChunk, Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
-    TransferPoint,
+    Cursor, DeleteSummary, Event, Fact, Frame, FreshnessReport, History, HistoryChunk, HistoryError, HistoryEvent,
+    HistoryPoint, KeyRange, LiveChunk, Position, Revision, Scope, Source, SourceError, StateChunk, StateQuery,
+    TailError, Term, TransferPoint,
 };
 
 use crate::plan::Bug;
@@ -206,7 +206,13 @@ impl History for Link {
         with_prev: bool,
         bytes_max: usize,
     ) -> Result<HistoryChunk, HistoryError> {
-        self.history(to)?.read(ranges, from, to, with_prev, bytes_max)
+        let mut chunk = self.history(to)?.read(ranges, from, to, with_prev, bytes_max)?;
+        if self.bug == Some(Bug::WrongPrevious) {
+            for HistoryEvent { event, prev } in &mut chunk.events {
+                *prev = prev.take().map(|prev| Arc::new(Event::put(prev.envelope(), prev.key(), event.value())));
+            }
+        }
+        Ok(chunk)
     }
 
     fn state_at(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {

@@ -81,11 +81,13 @@ pub enum Bug {
     LeaseEndsEarly,
     /// A source greets its readers with the leader that its own fanout knows, and neither end checks that again.
     LeaderToldOnce,
+    /// An update that a watcher reads from history comes with its own value as the previous one.
+    WrongPrevious,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -115,6 +117,7 @@ impl Bug {
         Self::ResumesByKey,
         Self::LeaseEndsEarly,
         Self::LeaderToldOnce,
+        Self::WrongPrevious,
     ];
 
     fn is_of_healing(self) -> bool {

@@ -22,6 +22,9 @@
 //! resumes must have missed nothing (`BUG=FollowUpAhead`, `BUG=DeletesForgotten`). The same watchers try each key from
 //! just before its last event, which no fanout may skip.
 //!
+//! Fanouts pack their windows, which are tiny in two of three worlds. Watchers check each previous value
+//! (`BUG=WrongPrevious`).
+//!
 //! One fanout starts again and again, and must have the true keys after each transfer (`BUG=ResumesByKey`). Its link
 //! breaks often, and the next source may have merged more or less, or be a relay. No transfer pauses merging here.
 

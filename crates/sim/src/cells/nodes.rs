@@ -384,7 +384,7 @@ impl Threads {
             self.world.nodes.lock()[self.node].bell.notify_one();
         }
         parts.step_deliver();
-        while parts.step_history() {}
+        while parts.step_history() || parts.step_packing() {}
         if fanout.is_ready() && !std::mem::replace(is_open, true) {
             let plane = Arc::new(SimPlane::new(&self.world, self.node, self.cell));
             let config = gateway_config(self.node, self.cell);

@@ -283,6 +283,8 @@ impl World {
                 }
                 let again = running.link.has_arrived() || !running.fanout.is_ready() && running.upstream.is_some();
                 let reached = running.fanout.snapshot().cursor.position.0;
+                // Packing sometimes keeps up, and sometimes falls behind.
+                while reached % 64 < 48 && running.parts.step_packing() {}
                 self.resumed_transfers += running.link.take_resumed();
                 let may_break =
                     running.link.takes_any_order() && running.upstream.is_some() && self.settle_by.is_none();

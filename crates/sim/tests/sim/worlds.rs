@@ -69,6 +69,7 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::ResumesByKey => 21,
         Bug::LeaseEndsEarly => 4,
         Bug::LeaderToldOnce => 1,
+        Bug::WrongPrevious => 1,
     }
 }
 
