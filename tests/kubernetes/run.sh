@@ -5,6 +5,7 @@
 #   ETCD_BIN       a real etcd, to check the tests themselves; without it only tailwater is run
 #   MIRROR         the absolute path of an etcd; every tailwater is then a mirror of such an etcd
 #   GATEWAY=1      API servers reach the fanouts through a gateway
+#   WINDOW_BYTES=n the --window-bytes of every node
 #   SHORT=1        only requests of each kind, a killed fanout and a killed leader, on tailwater
 #   OBJECTS=n ROUNDS=n SECONDS_OF_LOAD=n   how much: 2000, 1 and 15; in full 50000, 20 and 120 (FULL=1)
 #   OLDER=1        with the older minor of Kubernetes (older.mod) instead of the newest

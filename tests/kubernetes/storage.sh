@@ -80,5 +80,7 @@ if [[ ${GATEWAY:-} == 1 ]]; then
 else
   run_tests 'on a member' FANOUT=0
   run_tests 'on a fanout' FANOUT=1
+  # Most older revisions are then packed, or below the window.
+  run_tests 'on a fanout with a tiny window' FANOUT=1 WINDOW_BYTES=4KiB
 fi
 exit "$failed"

@@ -48,6 +48,9 @@ func startStoreWithProgress(t testing.TB, interval time.Duration, members, fanou
 			fmt.Sprintf("--watch-progress-notify-interval=%dms", interval.Milliseconds())}, args...)
 		if !onEtcd() {
 			args = append([]string{"serve"}, args...)
+			if size := os.Getenv("WINDOW_BYTES"); size != "" {
+				args = append(args, "--window-bytes="+size)
+			}
 		}
 		n := &node{url: url, process: process{
 			name: name, program: program, args: args, log: filepath.Join(place, name+".log")}}
