@@ -140,7 +140,7 @@ bench-quick bench-full bench-long: bench-%: build bench-reference
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' crowd isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
+	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' crowd isolation bound memory 'lists $(if $(HISTORY),--history=$(HISTORY))' topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
 
 bench-scale-out: build bench-reference ## What up to eight fanouts serve, beside etcd's proxies; plots in target/bench. Needs a writable cgroup, and about 15 minutes.

@@ -35,7 +35,7 @@ enum Command {
     Bound(tier::bound::Arguments),
     /// Measure memory per stream, per watch and per key, compared with etcd.
     Memory(tier::memory::Arguments),
-    /// Measure the memory use of large lists and their effect on writes, compared with etcd.
+    /// Measure what large lists cost, and lists and watches at an old revision, compared with etcd.
     Lists(tier::lists::Arguments),
     /// Measure the leader's cost of feeding fanouts.
     Topology(tier::topology::Arguments),

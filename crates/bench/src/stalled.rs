@@ -174,18 +174,22 @@ fn ratio(with: &Histogram<u64>, without: &Histogram<u64>) -> f64 {
 /// Samples the server's metric for the bytes held by watch streams until aborted, and stores the maximum in `most`.
 /// `most` stays 0 if the server has no such metric.
 async fn sample_stream_bytes(endpoint: String, most: Arc<AtomicU64>) -> anyhow::Result<()> {
-    let address = endpoint.trim_start_matches("http://");
     loop {
-        let mut stream = tokio::net::TcpStream::connect(address).await?;
-        let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await?;
-        let held = text.lines().find_map(|line| line.strip_prefix(STREAM_BYTES)?.trim().parse::<u64>().ok());
-        let Some(held) = held else { return Ok(()) };
+        let Some(held) = metric(&endpoint, STREAM_BYTES).await? else { return Ok(()) };
         most.fetch_max(held, Ordering::Relaxed);
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
+}
+
+/// Reads one series of a server's metrics, without TLS. Returns `None` if the server has no such series.
+pub(crate) async fn metric(endpoint: &str, series: &str) -> anyhow::Result<Option<u64>> {
+    let address = endpoint.trim_start_matches("http://");
+    let mut stream = tokio::net::TcpStream::connect(address).await?;
+    let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await?;
+    Ok(text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()))
 }
 
 /// Measures how many puts per second [`SENDERS`] closed-loop writers achieve with one healthy watcher.

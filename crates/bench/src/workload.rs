@@ -8,7 +8,7 @@ mod migrate;
 mod reads;
 mod record;
 mod renewals;
-mod replay;
+pub(crate) mod replay;
 mod watches;
 pub(crate) mod writes;
 

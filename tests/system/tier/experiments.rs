@@ -57,6 +57,32 @@ async fn a_crowd_resumes_on_a_new_fanout() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The clients compare each page and each event with what was written. Only a small window needs the members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_list_and_watch_from_an_old_revision() -> anyhow::Result<()> {
+    let mut recording = b"KVTRACE1".to_vec();
+    for number in 0..200u64 {
+        let is_delete = number % 7 == 6;
+        let key = format!("/registry/pods/default/{:02}", number % 20 + number / 150 * 5);
+        let value = if is_delete { String::new() } else { format!("{number:04}").repeat(1000) };
+        recording.push(is_delete.into());
+        recording.extend([number + 1, number + 2, 0].map(u64::to_le_bytes).concat());
+        recording.extend([u32::try_from(key.len())?, u32::try_from(value.len())?].map(u32::to_le_bytes).concat());
+        recording.extend([key, value].concat().bytes());
+    }
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, recording)?;
+    let history = format!("--history={}", file.path().display());
+    let row = ["--rows=old-revision", &history, "--rounds=1", "--seconds=1", "--members=1", "--rate=20"];
+    let small = ["--store-bytes=1000000", "--age-bytes=16000000", "--page=50"];
+    for (window, sent) in [("--window-bytes=268435456", "kept"), ("--window-bytes=1048576", "MISSED")] {
+        let Some(said) = run("lists", &[&row[..], &small, &[window]].concat()).await? else { return Ok(()) };
+        anyhow::ensure!(said.contains("kept: 3 of 3 clients caught up"), "{said}");
+        anyhow::ensure!(said.contains(&format!("{sent}: the members sent")), "{window}: {said}");
+    }
+    Ok(())
+}
+
 /// Each step fails unless the new node serves the key that was written last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_servers_are_saved_restored_and_copied() -> anyhow::Result<()> {

@@ -3,12 +3,16 @@
 //! Puts run at half the maximum rate against a store with many keys. There are three scenarios: no lists (run twice),
 //! back-to-back unary lists of all keys, and RangeStream lists. Tailwater serves the lists from a fanout, and etcd
 //! serves them from a follower. The RangeStream scenario is skipped for etcd, which may not implement that call.
+//!
+//! That is the row `large`. The module `old_revision` has the other row.
+
+mod old_revision;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::Common;
 use super::clients::{Arguments as Listing, Clients, Mode};
@@ -34,6 +38,9 @@ const WARM_UP: Duration = Duration::from_secs(20);
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
+    /// What to measure.
+    #[arg(long, value_delimiter = ',', default_value = "large,old-revision")]
+    rows: Vec<Row>,
     /// Number of rounds, each with fresh servers.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -49,18 +56,47 @@ pub(crate) struct Arguments {
     /// Number of concurrent lists.
     #[arg(long, default_value_t = 8)]
     lists: usize,
+    #[command(flatten)]
+    old_revision: old_revision::Settings,
 }
 
-/// Runs all rounds and prints the tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Row {
+    /// Lists of all keys, one after another, beside puts.
+    Large,
+    /// Lists in pages at an old revision, and watches from there. It is left out without --history.
+    OldRevision,
+}
+
+/// Runs the rows and prints their tables.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    const NO_HISTORY: &str = "the row old-revision needs --history FILE, from `tailwater bench record`";
     arguments.common.begin()?;
+    let has_large = arguments.rows.contains(&Row::Large);
+    // Read the recording first, so that a bad file doesn't end the run after the other row.
+    let plan = arguments.old_revision.plan()?;
+    if has_large {
+        run_large(&arguments).await?;
+    }
+    if arguments.rows.contains(&Row::OldRevision) {
+        match plan {
+            Some(plan) => old_revision::run(&arguments, &plan).await?,
+            None if has_large => println!("Left out: {NO_HISTORY}."),
+            None => anyhow::bail!(NO_HISTORY),
+        }
+    }
+    Ok(())
+}
+
+#[expect(clippy::print_stdout, reason = "the result of the command")]
+async fn run_large(arguments: &Arguments) -> anyhow::Result<()> {
     let mut figures = Figures::default();
     let mut rates: Vec<u64> = Vec::new();
     for round in 0..arguments.rounds {
         for (at, program) in arguments.common.programs()?.iter().enumerate() {
             eprintln!("round {} of {}: {}", round + 1, arguments.rounds, program.name);
-            let rate = one_round(&arguments, program, rates.get(at).copied(), &mut figures).await?;
+            let rate = one_round(arguments, program, rates.get(at).copied(), &mut figures).await?;
             if rates.len() <= at {
                 rates.push(rate);
             }

@@ -3,9 +3,9 @@
 //! Each run uses its own prefix, which must be empty at the start and is emptied at the end. The run first puts the
 //! keys that existed when the recording began. Then it opens the watches, and measures the changes.
 
-mod plan;
+pub(crate) mod plan;
 mod watchers;
-mod writer;
+pub(crate) mod writer;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;

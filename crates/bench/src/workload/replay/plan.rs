@@ -13,28 +13,28 @@ use crate::history::Record;
 const RESOURCES_MAX: usize = 256;
 
 /// The writes for one copy of a recording.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Puts for the keys that existed at the start, followed by the changes.
-    pub(super) steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
     /// The number of steps that put pre-existing keys.
     pub(super) existing: usize,
-    pub(super) keys: Vec<Key>,
+    pub(crate) keys: Vec<Key>,
     pub(super) resources: usize,
     pub(super) leases: usize,
 }
 
 /// A key as it was recorded.
-pub(super) struct Key {
+pub(crate) struct Key {
     pub(super) name: Bytes,
     pub(super) resource: usize,
 }
 
 /// One transaction.
-pub(super) struct Step {
+pub(crate) struct Step {
     /// An index into [`Plan::keys`].
-    pub(super) key: usize,
+    pub(crate) key: usize,
     /// The value to put, or `None` for a delete.
-    pub(super) value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
     /// The lease's index, which is less than [`Plan::leases`].
     pub(super) lease: Option<usize>,
     /// The time since the first change in the recording.
@@ -45,7 +45,7 @@ pub(super) struct Step {
 
 impl Plan {
     /// Omits deletes of keys that the recording never put, because they would produce no event.
-    pub(super) fn new(records: Vec<Record>) -> Self {
+    pub(crate) fn new(records: Vec<Record>) -> Self {
         let mut plan = Self { steps: Vec::new(), existing: 0, keys: Vec::new(), resources: 0, leases: 0 };
         let mut resources = BTreeMap::new();
         let mut leases = BTreeMap::new();
@@ -96,8 +96,8 @@ fn resource_of(key: &[u8]) -> &[u8] {
 
 /// A step in one copy of the recording. It is ready to be sent, because its key has no write in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
-    pub(super) step: usize,
+pub(crate) struct Turn {
+    pub(crate) step: usize,
     pub(super) copy: usize,
     /// The revision of the key's last put, or 0 if the key doesn't exist.
     pub(super) mod_revision: i64,
@@ -105,13 +105,13 @@ pub(super) struct Turn {
 
 /// Hands out the earliest step that may be sent. A step that is waiting for an earlier write to its key doesn't block
 /// steps for other keys.
-pub(super) struct Turns<'a> {
+pub(crate) struct Turns<'a> {
     plan: &'a Plan,
     ready: BinaryHeap<Reverse<Turn>>,
 }
 
 impl<'a> Turns<'a> {
-    pub(super) fn new(plan: &'a Plan, copies: usize) -> Self {
+    pub(crate) fn new(plan: &'a Plan, copies: usize) -> Self {
         let mut is_seen = vec![false; plan.keys.len()];
         let firsts = (0..plan.steps.len()).filter(|at| !std::mem::replace(&mut is_seen[plan.steps[*at].key], true));
         let ready = firsts.flat_map(|step| (0..copies).map(move |copy| Reverse(Turn { step, copy, mod_revision: 0 })));
@@ -122,12 +122,12 @@ impl<'a> Turns<'a> {
         self.ready.peek().map(|turn| turn.0)
     }
 
-    pub(super) fn take(&mut self) -> Option<Turn> {
+    pub(crate) fn take(&mut self) -> Option<Turn> {
         self.ready.pop().map(|turn| turn.0)
     }
 
     /// Records that a turn was written at `revision`, which unblocks the next step for its key.
-    pub(super) fn on_written(&mut self, turn: Turn, revision: i64) {
+    pub(crate) fn on_written(&mut self, turn: Turn, revision: i64) {
         let written = &self.plan.steps[turn.step];
         let mod_revision = if written.value.is_some() { revision } else { 0 };
         self.ready.extend(written.next.map(|step| Reverse(Turn { step, copy: turn.copy, mod_revision })));

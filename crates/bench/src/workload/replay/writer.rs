@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tokio::sync::OnceCell;
 
-use super::plan::{Plan, Turn};
+use super::plan::{Key, Plan, Turn};
 use crate::connection::Connection;
 use crate::load::{answered, kv, prefix_end};
 use crate::workload::writes::compare_and_put;
@@ -42,11 +42,7 @@ impl<'a> Writer<'a> {
     }
 
     fn key(&self, key: usize, copy: usize) -> Bytes {
-        let key = &self.plan.keys[key];
-        let name = key.name.strip_prefix(b"/").unwrap_or(&key.name);
-        // A name without a leading slash gets a different separator, so that `a` and `/a` remain distinct keys.
-        let separator = if name.len() < key.name.len() { '/' } else { ':' };
-        [format!("{}{}/{copy}{separator}", self.root, key.resource).as_bytes(), name].concat().into()
+        copied_key(&self.root, &self.plan.keys[key], copy)
     }
 
     /// Checks that no key exists under the root prefix, and returns the store's revision.
@@ -117,9 +113,17 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// Returns the name of a recorded key in one copy; see [`Writer`].
+pub(crate) fn copied_key(root: &str, key: &Key, copy: usize) -> Bytes {
+    let name = key.name.strip_prefix(b"/").unwrap_or(&key.name);
+    // A name without a leading slash gets a different separator, so that `a` and `/a` remain distinct keys.
+    let separator = if name.len() < key.name.len() { '/' } else { ':' };
+    [format!("{root}{}/{copy}{separator}", key.resource).as_bytes(), name].concat().into()
+}
+
 /// Builds the transaction that Kubernetes uses for a create (if `mod_revision` is 0), an update, or a delete (if there
 /// is no value). If the comparison fails, an update or delete reads the key, but a create doesn't.
-fn transaction(key: Bytes, mod_revision: i64, value: Option<Bytes>, lease: i64) -> pb::TxnRequest {
+pub(crate) fn transaction(key: Bytes, mod_revision: i64, value: Option<Bytes>, lease: i64) -> pb::TxnRequest {
     use pb::request_op::Request::{RequestDeleteRange, RequestPut};
     let mut request = compare_and_put(key.clone(), mod_revision, Bytes::new());
     request.success[0].request = Some(match value {
