@@ -64,11 +64,13 @@ async fn clients_list_and_watch_from_an_old_revision() -> anyhow::Result<()> {
     for number in 0..200u64 {
         let is_delete = number % 7 == 6;
         let key = format!("/registry/pods/default/{:02}", number % 20 + number / 150 * 5);
-        let value = if is_delete { String::new() } else { format!("{number:04}").repeat(1000) };
+        // The values don't compress, so no small window can hold them.
+        let word = |at: u64| (number * 500 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
+        let value: Vec<u8> = (0..if is_delete { 0 } else { 500 }).flat_map(word).collect();
         recording.push(is_delete.into());
         recording.extend([number + 1, number + 2, 0].map(u64::to_le_bytes).concat());
         recording.extend([u32::try_from(key.len())?, u32::try_from(value.len())?].map(u32::to_le_bytes).concat());
-        recording.extend([key, value].concat().bytes());
+        recording.extend(key.bytes().chain(value));
     }
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, recording)?;
