@@ -172,6 +172,20 @@ async fn kubernetes_1_38_has_gets_and_no_previous_values() -> anyhow::Result<()>
     Ok(())
 }
 
+#[tokio::test]
+async fn kubernetes_lists_its_resources_periodically() -> anyhow::Result<()> {
+    let kube = ["kube", "--nodes=1", "--pods=20", "--prefixes=3", "--list-period=1"];
+    let server = Server::start(Kind::Tailwater, &Options::default()).await?;
+    // On a busy machine, a short run may end before the pods are listed.
+    for seconds in ["--seconds=2", "--seconds=30"] {
+        let report = passes(server.url(), &[&kube[..], &[seconds]].concat()).await?;
+        if figure(&report, "periodic lists")? >= 9.0 && figure(&report, "periodic list MB/s")? > 0.0 {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("three API servers didn't list their three resources")
+}
+
 /// A write that met a conflict was counted but dropped. So after a stall, the model created pods and updated none.
 #[tokio::test]
 async fn kubernetes_makes_every_write_although_they_conflict() -> anyhow::Result<()> {

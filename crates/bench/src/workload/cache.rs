@@ -48,6 +48,11 @@ pub(super) struct Feed {
 }
 
 impl Cache {
+    /// Returns the revision up to which the watch has delivered all events.
+    pub(super) fn revision(&self) -> i64 {
+        *self.reached.borrow()
+    }
+
     /// Performs one consistent read, and returns once the cache is fresh enough to serve it.
     ///
     /// # Errors

@@ -2,8 +2,9 @@
 //!
 //! Rates and sizes follow those of Kubernetes. Each node renews a lease every 10 s and reports its status every 5
 //! minutes. Pods are created, bound, updated and deleted. Each pod generates events, and up to 1000 events share an
-//! etcd lease. Each API server watches about 60 prefixes with progress notifications, and runs paged lists on its own
-//! schedule. Every 5 minutes, one API server compacts the history that is older than 5 minutes.
+//! etcd lease. Each API server watches about 60 prefixes with progress notifications, and lists the pods every 10 s. Every
+//! 5 to 7.5 minutes, it lists each resource at the revision of its cache, as Kubernetes does to check that cache. Every 5
+//! minutes, one API server compacts the history that is older than 5 minutes.
 //!
 //! Up to Kubernetes 1.37, the watches request previous versions. From 1.38 onwards they don't, and the model adds pod
 //! gets, which wait for the API server's watch cache.
@@ -46,6 +47,8 @@ const EVENTS_PER_LEASE: u64 = 1000;
 const COMPACTION_PERIOD: Duration = Duration::from_secs(300);
 const LIST_PERIOD: Duration = Duration::from_secs(10);
 const PAGE: i64 = 500;
+/// The page of the lists that check a cache: `storageWatchListPageSize` in k8s.io/apiserver.
+const PERIODIC_PAGE: i64 = 10_000;
 /// Object sizes.
 const LEASE_BYTES: usize = 510;
 const STATUS_BYTES: usize = 12 << 10;
@@ -59,6 +62,8 @@ const CLIENTS_PER_SERVER: usize = 128;
 const WRITTEN: [&str; 4] = ["leases", "minions", "pods", "events"];
 /// The index of pods in `WRITTEN`.
 const PODS: usize = 2;
+/// The index of events in `WRITTEN`. An API server has no cache of them to check.
+const EVENTS: usize = 3;
 
 /// A model of Kubernetes.
 #[derive(Args, Clone, Debug)]
@@ -78,6 +83,9 @@ pub(super) struct Kube {
     /// Number of pods that exist at a time.
     #[arg(long, default_value_t = 1000)]
     pods: u64,
+    /// Each API server lists each resource at the revision of its cache, every 1 to 1.5 times this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    list_period: u32,
     /// Version of the API servers. 1.37 watches with prev_kv; 1.38 doesn't, and its gets wait for watch progress.
     #[arg(long, value_enum, value_name = "VERSION", default_value_t = Version::V1_38)]
     #[expect(clippy::doc_markdown, reason = "the comment is the flag's help")]
@@ -304,29 +312,60 @@ async fn watch(
     }
 }
 
+/// Lists a resource in pages at `revision`, or at the first page's if that is 0. Returns the bytes of keys and values.
+async fn list(kv: &mut Kv, resource: &str, limit: i64, mut revision: i64) -> anyhow::Result<u64> {
+    let (mut key, range_end) = range_of(resource);
+    let mut bytes = 0;
+    loop {
+        let page = pb::RangeRequest { key, range_end: range_end.clone(), limit, revision, ..Default::default() };
+        let answer = kv.range(page).await?.into_inner();
+        if revision == 0 {
+            revision = answer.header.as_ref().context("a response has no header")?.revision;
+        }
+        bytes += answer.kvs.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64).sum::<u64>();
+        let Some(last) = answer.kvs.last().filter(|_| answer.more) else { return Ok(bytes) };
+        key = [&last.key[..], &[0]].concat().into();
+    }
+}
+
 /// Periodically lists all pods in pages.
 async fn list_pods(mut kv: Kv) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(LIST_PERIOD);
     loop {
         ticks.tick().await;
-        let (mut key, range_end) = range_of(&resource(PODS));
-        let mut revision = 0;
-        loop {
-            let page = pb::RangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                limit: PAGE,
-                revision,
-                ..Default::default()
-            };
-            let answer = kv.range(page).await?.into_inner();
-            revision = answer.header.as_ref().context("a response has no header")?.revision.min(match revision {
-                0 => i64::MAX,
-                first => first,
-            });
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else { break };
-            key = [&last.key[..], &[0]].concat().into();
+        list(&mut kv, &resource(PODS), PAGE, 0).await?;
+    }
+}
+
+/// What the lists that check the caches have read.
+#[derive(Default)]
+struct Listed {
+    lists: AtomicU64,
+    bytes: AtomicU64,
+}
+
+/// Lists a resource at the revision of its cache, every 1 to 1.5 periods.
+async fn list_periodically(
+    mut kv: Kv,
+    resource: String,
+    cache: Arc<Cache>,
+    period: Duration,
+    listed: Arc<Listed>,
+) -> anyhow::Result<()> {
+    let pause = || period.mul_f64(rand::random_range(1.0..1.5));
+    // Begin in the middle of a pause, so that a short run gets its share of the lists.
+    tokio::time::sleep(pause().mul_f64(rand::random())).await;
+    loop {
+        match list(&mut kv, &resource, PERIODIC_PAGE, cache.revision()).await {
+            Ok(bytes) => {
+                listed.lists.fetch_add(1, Ordering::Relaxed);
+                listed.bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+            // An idle cache only advances with progress notifications, so a compaction may have passed it.
+            Err(error) if error.downcast_ref().map(tonic::Status::code) == Some(tonic::Code::OutOfRange) => {}
+            Err(error) => return Err(error),
         }
+        tokio::time::sleep(pause()).await;
     }
 }
 
@@ -373,11 +412,17 @@ impl Kube {
             .collect();
         let mut beside = JoinSet::new();
         let mut pod_caches = Vec::new();
+        let listed = Arc::new(Listed::default());
+        let period = Duration::from_secs(self.list_period.into());
         for server in 0..self.api_servers {
             for number in 0..self.prefixes {
                 let feed = Feed::open(&watch_channels[server], &resource(number), prev_kv).await?;
                 if number == PODS {
                     pod_caches.push((Arc::clone(&feed.cache), kv(&channels[server])));
+                }
+                if number != EVENTS {
+                    let (kv, cache) = (kv(&channels[server]), Arc::clone(&feed.cache));
+                    beside.spawn(list_periodically(kv, resource(number), cache, period, Arc::clone(&listed)));
                 }
                 let checked = validator
                     .as_ref()
@@ -443,6 +488,8 @@ impl Kube {
         let seconds = report.seconds.max(f64::EPSILON);
         figures.push(("events/s".to_owned(), watched.events.load(Ordering::Relaxed) as f64 / seconds));
         figures.push(("watch MB/s".to_owned(), watched.bytes.load(Ordering::Relaxed) as f64 / seconds / 1e6));
+        figures.push(("periodic lists".to_owned(), listed.lists.load(Ordering::Relaxed) as f64));
+        figures.push(("periodic list MB/s".to_owned(), listed.bytes.load(Ordering::Relaxed) as f64 / seconds / 1e6));
         report.figures.extend(figures);
         Ok(report)
     }
