@@ -35,6 +35,10 @@ const WINDOW_BYTES: u64 = 256 << 20;
 const SENT_PERCENT_MAX: f64 = 5.0;
 /// The most CPU time for the lists and watches, as a fraction of etcd's.
 const CPU_MAX: f64 = 0.6;
+/// A client gives up after this long. By then Kubernetes may have compacted its revision.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// The pause before a call that was refused is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const MIB: f64 = 1024.0 * 1024.0;
 
 const ALONE: &str = "writes alone";
@@ -282,12 +286,13 @@ impl Phase {
         if scenario == ALONE {
             return;
         }
-        let times_as_long = self.seconds / alone.seconds;
-        add(READ_CPU, self.work.cpu_seconds() - alone.work.cpu_seconds() * times_as_long);
+        // Count the writes and not the time, because a server that is held up makes fewer.
+        let times_as_many = self.writes.latency.len() as f64 / alone.writes.latency.len().max(1) as f64;
+        add(READ_CPU, self.work.cpu_seconds() - alone.work.cpu_seconds() * times_as_many);
         add(FINISHED, self.outcome.times.len() as f64);
         add(RECEIVED, self.outcome.bytes as f64 / 1e6);
         if server == "tailwater" {
-            add(MEMBERS_CPU, self.work.members_cpu_seconds - alone.work.members_cpu_seconds * times_as_long);
+            add(MEMBERS_CPU, self.work.members_cpu_seconds - alone.work.members_cpu_seconds * times_as_many);
             add(SENT, self.work.sent_bytes as f64 / 1e6);
             add(SENT_PERCENT, self.work.sent_bytes as f64 * 100.0 / self.outcome.bytes.max(1) as f64);
         }

@@ -14,14 +14,11 @@ use tailwater_api::mvccpb::{Event, KeyValue};
 use tokio::task::JoinHandle;
 
 use super::store::{Model, ROOT};
+use super::{PATIENCE, RETRY_PAUSE};
 use crate::connection::Access;
 use crate::load::{connect, kv, prefix_end, watch};
 
 pub(super) const CLIENTS: usize = 3;
-/// A client gives up after this long. By then Kubernetes may have compacted its revision.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// The pause before a client repeats a page that was refused for lack of memory.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What all clients share.
 #[derive(Clone)]

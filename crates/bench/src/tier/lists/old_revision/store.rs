@@ -16,7 +16,9 @@ use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::event::EventType;
 use tailwater_api::mvccpb::{Event, KeyValue};
+use tonic::Code;
 
+use super::{PATIENCE, RETRY_PAUSE};
 use crate::drive::{Measured, Pace};
 use crate::load::{Kv, answered, connect, kv, micros, micros_between};
 use crate::workload::replay::plan::{Plan, Turn, Turns};
@@ -123,7 +125,7 @@ impl<'a> Store<'a> {
                 let step = &self.plan.steps[turn.step];
                 let key = copied_key(ROOT, &self.plan.keys[step.key], copy);
                 let known = self.live.get(&key).map_or(0, |pair| pair.mod_revision);
-                let answer = commit(self.kv.clone(), transaction(key.clone(), known, step.value.clone(), 0));
+                let answer = change(self.kv.clone(), key.clone(), known, step.value.clone(), self.model.newest());
                 measured.lateness.saturating_record(micros_between(due, Instant::now()));
                 in_flight.push(async move { (copy, turn, key, due, answer.await) });
                 count += 1;
@@ -192,11 +194,52 @@ fn batches(puts: Vec<pb::PutRequest>) -> Vec<Vec<pb::PutRequest>> {
     batches
 }
 
-/// Sends a transaction that must succeed, and returns its revision.
 async fn commit(mut kv: Kv, request: pb::TxnRequest) -> anyhow::Result<i64> {
-    let answer = answered(kv.txn(request)).await?.into_inner();
-    ensure!(answer.succeeded, "a key's revision isn't that of its last write");
-    Ok(answer.header.context("a response has no header")?.revision)
+    Ok(answered(kv.txn(request)).await?.into_inner().header.context("a response has no header")?.revision)
+}
+
+/// Puts or deletes a key whose `mod_revision` is `known` at revision `before`. Returns the revision of the write.
+///
+/// Late watches can hold up etcd until writes time out, so those are repeated. The comparison lets only one apply.
+async fn change(kv: Kv, key: Bytes, known: i64, value: Option<Bytes>, mut before: i64) -> anyhow::Result<i64> {
+    let request = transaction(key.clone(), known, value, 0);
+    let (answer, was_repeated) = repeated(async || kv.clone().txn(request.clone()).await).await?;
+    let mut after = answer.header.context("a response has no header")?.revision;
+    if answer.succeeded {
+        return Ok(after);
+    }
+    ensure!(was_repeated, "a key's revision isn't that of its last write");
+    // An earlier attempt was applied. A deleted key doesn't show when, so search for the revision.
+    while after - before > 1 {
+        let revision = before.midpoint(after);
+        let read = pb::RangeRequest { key: key.clone(), revision, keys_only: true, ..Default::default() };
+        let (found, _) = repeated(async || kv.clone().range(read.clone()).await).await?;
+        if found.kvs.first().map_or(0, |pair| pair.mod_revision) == known {
+            before = revision;
+        } else {
+            after = revision;
+        }
+    }
+    Ok(after)
+}
+
+/// Repeats a call while the server is overloaded. Returns the response, and whether there were earlier attempts.
+async fn repeated<T>(call: impl AsyncFn() -> tonic::Result<tonic::Response<T>>) -> anyhow::Result<(T, bool)> {
+    let begin = Instant::now();
+    let mut was_repeated = false;
+    loop {
+        match answered(call()).await {
+            Ok(response) => return Ok((response.into_inner(), was_repeated)),
+            Err(error) => {
+                let code = error.downcast_ref().map(tonic::Status::code);
+                if !matches!(code, Some(Code::Unavailable | Code::ResourceExhausted)) || begin.elapsed() > PATIENCE {
+                    return Err(error);
+                }
+            }
+        }
+        was_repeated = true;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Applies a put, or a delete if there is no value. Returns the event that a watch with `prev_kv` must get.
