@@ -2,9 +2,9 @@
 //!
 //! Rates and sizes follow those of Kubernetes. Each node renews a lease every 10 s and reports its status every 5
 //! minutes. Pods are created, bound, updated and deleted. Each pod generates events, and up to 1000 events share an
-//! etcd lease. Each API server watches about 60 prefixes with progress notifications, and lists the pods every 10 s. Every
-//! 5 to 7.5 minutes, it lists each resource at the revision of its cache, as Kubernetes does to check that cache. Every 5
-//! minutes, one API server compacts the history that is older than 5 minutes.
+//! etcd lease. Each API server watches about 60 prefixes with progress notifications, and lists the pods every 10 s.
+//! Every 5 to 7.5 minutes, it lists each resource at the revision of its cache, as Kubernetes does to check that cache.
+//! Every 5 minutes, one API server compacts the history that is older than 5 minutes.
 //!
 //! Up to Kubernetes 1.37, the watches request previous versions. From 1.38 onwards they don't, and the model adds pod
 //! gets, which wait for the API server's watch cache.

@@ -1,8 +1,9 @@
 //! Measures API servers that start in a large, busy cluster: they list at an old revision, and watch from there.
 //!
 //! A round fills the store, notes the revision, and writes a recorded history at full speed until that revision is old.
-//! From then on the history continues at a fixed rate, at the leader. It runs alone in the first phase, beside the lists
-//! in the second, and beside the watches in the third. The first phase gives the CPU time to subtract from the others.
+//! From then on the history continues at a fixed rate, at the leader. It runs alone in the first phase, beside the
+//! lists in the second, and beside the watches in the third. The first phase gives the CPU time to subtract from the
+//! others.
 
 mod clients;
 mod store;
