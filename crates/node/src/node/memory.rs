@@ -1,5 +1,7 @@
 //! Decides when a member's fanout loads and drops values, so that the data set can exceed the available memory.
 
+use std::cell::Cell;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,16 +25,18 @@ const MARGIN_BYTES: u64 = 32 << 20;
 /// `SEARCH_PAUSE_MIN`.
 const SEARCH_PAUSE_FACTOR: u32 = 100;
 const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// A container's limit may change while it runs, so a check reads it again once it is this old.
+const LIMIT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Compares the process's memory use with `limit`, which defaults to three quarters of the available memory. Never
 /// returns.
 pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
-    let limit = soft_limit(limit);
+    let mut soft_limit = SoftLimit::new(limit);
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let mut has_warned = false;
     let mut dropping = Dropping::default();
     loop {
-        let resident = resident_bytes();
+        let (limit, resident) = (soft_limit.bytes(), resident_bytes());
         fanout.set_memory_short(resident > limit);
         if resident > limit && !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(
@@ -89,11 +93,50 @@ fn pause(room: u64, cores: u64) -> Duration {
     PERIOD * (room / PERIOD_BYTES / cores).clamp(1, PERIODS_MAX) as u32
 }
 
-/// Returns the value of `--soft-memory-bytes` or its default, and exports it as a metric.
-pub(super) fn soft_limit(flag: Option<u64>) -> u64 {
-    let limit = flag.unwrap_or_else(|| available_bytes(|path| std::fs::read_to_string(path).ok()) / 4 * 3);
+/// The value of `--soft-memory-bytes`, or its default, which follows the available memory. It is exported as a metric.
+pub(super) struct SoftLimit {
+    bytes: u64,
+    /// When the available memory was last read. `None` if the flag is set.
+    read_at: Option<Instant>,
+}
+
+impl SoftLimit {
+    pub(super) fn new(flag: Option<u64>) -> Self {
+        let bytes = flag.unwrap_or_else(|| default_bytes(|path| std::fs::read_to_string(path).ok()));
+        export(bytes);
+        Self { bytes, read_at: flag.is_none().then(Instant::now) }
+    }
+
+    pub(super) fn bytes(&mut self) -> u64 {
+        self.update(Instant::now(), |path| std::fs::read_to_string(path));
+        self.bytes
+    }
+
+    fn update(&mut self, now: Instant, read: impl Fn(&Path) -> io::Result<String>) {
+        let Some(read_at) = self.read_at.as_mut().filter(|at| now - **at >= LIMIT_AGE_MAX) else { return };
+        *read_at = now;
+        // A process that is out of file descriptors must not conclude that it has no limit.
+        let has_failed = Cell::new(false);
+        let note = |error: &io::Error| {
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) {
+                has_failed.set(true);
+            }
+        };
+        let bytes = default_bytes(|path| read(path).inspect_err(note).ok());
+        if bytes != self.bytes && !has_failed.get() {
+            tracing::info!(before = self.bytes, limit = bytes, "--soft-memory-bytes follows a new memory limit");
+            self.bytes = bytes;
+            export(bytes);
+        }
+    }
+}
+
+fn export(limit: u64) {
     metrics::gauge!("tailwater_soft_memory_bytes").set(limit as f64);
-    limit
+}
+
+fn default_bytes(read: impl Fn(&Path) -> Option<String>) -> u64 {
+    available_bytes(read) / 4 * 3
 }
 
 /// Returns the machine's total memory, or the lowest limit among this process's cgroups. `read` returns a file's
@@ -129,6 +172,26 @@ mod tests {
     fn checks_come_closer_as_the_memory_fills() {
         let millis = |room, cores| pause(room, cores).as_millis();
         assert_eq!([millis(1 << 40, 2), millis(1 << 30, 2), millis(1 << 30, 16), millis(0, 1)], [2000, 500, 100, 100]);
+    }
+
+    /// Updates `limit` in a cgroup whose `memory.max` reads as `max`.
+    fn updated(limit: &mut SoftLimit, now: Instant, max: Result<&str, ErrorKind>) -> u64 {
+        limit.update(now, |path| match path.to_str() {
+            Some("/proc/self/cgroup") => Ok("0::/\n".into()),
+            Some("/sys/fs/cgroup/memory.max") => Ok(max?.into()),
+            _ => Err(ErrorKind::NotFound.into()),
+        });
+        limit.bytes
+    }
+
+    #[test]
+    fn the_default_follows_a_limit_that_changes_and_the_flag_does_not() {
+        let start = Instant::now();
+        let mut limit = SoftLimit { bytes: 3000, read_at: Some(start) };
+        let steps = [(4, Ok("400")), (5, Ok("400")), (9, Ok("800")), (10, Err(ErrorKind::Other)), (15, Ok("800"))];
+        let seen = steps.map(|(second, max)| updated(&mut limit, start + Duration::from_secs(second), max));
+        assert_eq!(seen, [3000, 300, 300, 300, 600]);
+        assert_eq!(updated(&mut SoftLimit::new(Some(7)), start + Duration::from_hours(1), Ok("400")), 7);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tailwater_transport::{LinkConfig, RemoteSource, fetch_report};
 use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::metrics::process::resident_bytes;
-use crate::node::memory::soft_limit;
+use crate::node::memory::SoftLimit;
 use crate::peers::upstream::{Found, TELL_INTERVAL};
 
 /// Memory overhead per key, in addition to its row.
@@ -20,7 +20,7 @@ const KEY_BYTES: u64 = 200;
 const RELIEF_PERCENT: u64 = 95;
 
 pub(in crate::node) struct Loading {
-    limit: u64,
+    limit: SoftLimit,
     counter: KeyCounter,
     /// The number of keys in the transfer that is under way, once the upstream has said it.
     keys: Option<Arc<OnceLock<u64>>>,
@@ -45,25 +45,26 @@ impl Loading {
             link: config.link(),
             ranges: config.ranges.clone(),
         };
-        let limit = soft_limit(config.soft_memory_bytes);
+        let limit = SoftLimit::new(config.soft_memory_bytes);
         Self { limit, counter, keys: None, progress: Progress::new(0, 0), told: Instant::now() }
     }
 
     /// Checks the memory, and describes the transfer.
     pub(super) fn look(&mut self, health: &Health, remote: &RemoteSource, is_loading: bool) -> Specifics {
         let (rows, bytes) = remote.transferred();
+        let limit = self.limit.bytes();
         if !is_loading || bytes < self.progress.done() {
             self.progress = Progress::new(bytes, 0);
         }
         if !is_loading {
             self.keys = None;
-            self.check_memory(health, "about", 0);
+            check_memory(health, limit, "about", 0);
             return Specifics::default();
         }
         let total = self.keys.get_or_insert_with(|| self.counter.start()).get().copied();
         match total {
-            Some(total) => self.check_memory(health, "about", still_needed(rows, bytes, total, self.limit)),
-            None => self.check_memory(health, "more than", 0),
+            Some(total) => check_memory(health, limit, "about", still_needed(rows, bytes, total, limit)),
+            None => check_memory(health, limit, "more than", 0),
         }
         let progress = &mut self.progress;
         progress.add(bytes - progress.done());
@@ -75,17 +76,6 @@ impl Loading {
         }
         let share = percent.map(|percent| format!("{percent}% of the keys, ")).unwrap_or_default();
         Specifics::default().summary(format!("copying the state: {share}{progress}"))
-    }
-
-    fn check_memory(&self, health: &Health, about: &str, still_needed: u64) {
-        let needed = resident_bytes().saturating_add(still_needed);
-        let was_short = health.last_seen().has(Condition::Memory);
-        let is_short = needed > if was_short { self.limit / 100 * RELIEF_PERCENT } else { self.limit };
-        let summary = || {
-            let (needed, limit) = (binary(needed), binary(self.limit));
-            format!("this fanout needs {about} {needed} of memory, and should stay below {limit}")
-        };
-        health.report(Condition::Memory, is_short.then(|| Specifics::default().summary(summary())));
     }
 }
 
@@ -100,6 +90,17 @@ impl KeyCounter {
         });
         keys
     }
+}
+
+fn check_memory(health: &Health, limit: u64, about: &str, still_needed: u64) {
+    let needed = resident_bytes().saturating_add(still_needed);
+    let was_short = health.last_seen().has(Condition::Memory);
+    let is_short = needed > if was_short { limit / 100 * RELIEF_PERCENT } else { limit };
+    let summary = || {
+        let (needed, limit) = (binary(needed), binary(limit));
+        format!("this fanout needs {about} {needed} of memory, and should stay below {limit}")
+    };
+    health.report(Condition::Memory, is_short.then(|| Specifics::default().summary(summary())));
 }
 
 /// Estimates the memory needed for the remaining keys. Returns 0 until enough rows have arrived for a reliable
