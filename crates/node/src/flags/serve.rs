@@ -124,7 +124,7 @@ pub struct Flags {
     /// Memory use above which a member drops values from memory, and reads them from its disk; a fanout warns [default: three quarters of the container's or machine's memory]
     #[arg(long, value_parser = size::parse::<u64>)]
     pub(crate) soft_memory_bytes: Option<u64>,
-    /// Bytes per second for sending the state to new fanouts and members; with 0, the rate rises from 128MiB while writes don't slow down
+    /// Bytes per second for sending the state to new fanouts and members; with 0, the rate rises from 128MiB while writes don't slow down, and that of history for fanouts from 64MiB
     #[arg(long, default_value = "0", value_parser = size::parse::<u64>)]
     pub(crate) transfer_rate_bytes: u64,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]

@@ -391,6 +391,25 @@ impl TailService {
         self.inner.transfer_rate.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
 
+    /// Waits until the rate limit has delayed a history read since the last call. Only one caller may wait at a time.
+    #[doc(hidden)]
+    pub async fn history_held_back(&self) {
+        self.inner.history_rate.held_back.notified().await;
+    }
+
+    /// Returns the bytes of all history reads so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_bytes(&self) -> u64 {
+        self.inner.history_rate.taken_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Overrides [`TailServiceConfig::history_bytes_per_second`].
+    #[doc(hidden)]
+    pub fn set_history_rate(&self, bytes_per_second: u64) {
+        self.inner.history_rate.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+    }
+
     /// Returns the number of open streams.
     #[must_use]
     pub fn streams(&self) -> usize {
