@@ -34,6 +34,25 @@ pub(crate) struct HistoryRequest {
     pub(crate) is_recent: bool,
 }
 
+impl HistoryRequest {
+    /// Returns the answer if an earlier read has fetched it. A read fetches many of a stream's chunks, and on a busy node
+    /// a history thread would take milliseconds to get to each.
+    ///
+    /// A member leaves even these to its history threads, so that late watchers get only the CPU that writes leave.
+    pub(crate) fn answer_at_once(&self, hub: &Hub) -> Option<Result<HistoryChunk, HistoryError>> {
+        if hub.config.is_beside_writes {
+            return None;
+        }
+        let (key, span) = self.clone().into_parts();
+        hub.reads.try_kept(&key, span, hub.published.load().snapshot.compacted)
+    }
+
+    fn into_parts(self) -> (ReadKey, ReadSpan) {
+        let Self { range, from, to, with_prev, bytes_max, is_recent } = self;
+        (ReadKey { ranges: vec![range], with_prev, is_recent }, ReadSpan { from, to, bytes_max })
+    }
+}
+
 /// Receives the result of a history read.
 #[derive(Debug, Default)]
 pub(crate) struct HistorySlot {
@@ -120,9 +139,9 @@ impl HistoryQueue {
     /// started. A stream has at most one read at a time.
     pub(crate) fn submit(&self, request: HistoryRequest, inbox: &Arc<Inbox>) -> Arc<HistorySlot> {
         let slot = Arc::new(HistorySlot::default());
-        let HistoryRequest { range, from, to, with_prev, bytes_max, is_recent } = request;
-        let key = Arc::new(ReadKey { ranges: vec![range], with_prev, is_recent });
-        let job = Job { span: ReadSpan { from, to, bytes_max }, slot: slot.clone(), inbox: inbox.clone() };
+        let (key, span) = request.into_parts();
+        let key = Arc::new(key);
+        let job = Job { span, slot: slot.clone(), inbox: inbox.clone() };
         let mut queue = self.queue.lock();
         if queue.count >= queue.purge_at {
             queue.purge();

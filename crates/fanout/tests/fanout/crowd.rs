@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig};
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, assemble};
 use tailwater_model::KeyRange;
 
 use crate::support::{Client, World, config, start, watch};
@@ -87,4 +88,31 @@ fn a_quiet_range_of_any_width_resumes_after_a_compaction() {
     world.compact(world.put("other", b""));
     assert_eq!(resume(&world, &fanout, 2, from, false), 0);
     fanout.stop();
+}
+
+/// On a busy node, each turn of a history thread comes milliseconds late. A turn for each chunk would keep a watcher
+/// from gaining on the writes. A member wants just that, while its writes need the CPU.
+#[test]
+fn a_late_watcher_waits_for_a_history_thread_once_for_each_read() {
+    for is_beside_writes in [false, true] {
+        let world = World::new();
+        for key in 0..3000 {
+            world.put(&format!("pods/{key}"), &[1; 1000]);
+        }
+        let config = FanoutConfig { is_beside_writes, ..config() };
+        let (fanout, mut parts) = assemble(config, world.clone(), Box::new(Instant::now));
+        while !fanout.is_ready() {
+            parts.step_tail(Duration::ZERO);
+        }
+        let mut client = Client::new(&world, &fanout);
+        client.create(watch(KeyRange::prefixed("pods/".into()), 2));
+        let mut turns = 0;
+        client.poll_until("the watcher has caught up", |client| {
+            turns += usize::from(parts.step_history());
+            client.is_complete()
+        });
+        let reads = world.reads.load(Ordering::SeqCst);
+        assert!((3..=4).contains(&reads), "{reads}");
+        assert!(if is_beside_writes { turns > 500 } else { turns == reads }, "{turns} turns for {reads} reads");
+    }
 }

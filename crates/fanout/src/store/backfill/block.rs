@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use tailwater_model::{History, HistoryError, HistoryEvent, HistoryPoint, Revision};
 
 use crate::hub::Hub;
+use crate::metrics;
 use crate::store::window::{ENTRY_BYTES, EVENTS_PER_KEY, Piece, SCAN_EVENTS_MAX, WindowQuery};
 use crate::watch::history::shared::{bytes_of, point};
 
@@ -33,6 +34,7 @@ impl Block {
         let mut next = Some(HistoryPoint { revision: *revisions.start(), sub: 0 });
         while let Some(from) = next {
             let asked = (bytes_max - bytes).clamp(1, READ_BYTES);
+            metrics::history_read();
             let chunk = History::read(&*hub.source, hub.scope.spans(), from, *revisions.end(), with_prev, asked)?;
             if from.revision < chunk.compacted {
                 return Err(HistoryError::Compacted(chunk.compacted));

@@ -9,7 +9,6 @@ use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
 
 use super::{Delivery, Step, UNAVAILABLE, Watcher, answer_at, before, first_of, quiet, text};
 use crate::StreamEnd;
-use crate::metrics;
 use crate::store::Published;
 use crate::store::window::{Piece, WindowQuery};
 use crate::watch::encode::{HEAD_BYTES_MAX, Head, event_field_len, event_field_parts, put_event_field};
@@ -307,11 +306,13 @@ impl Delivery {
                 return Ok(Fetch::Waits);
             }
         }
-        metrics::history_read();
         // If all values stay in memory, a miss can only mean that the events are older than the window.
         let leaves_values = self.hub.config.unread_value_bytes_min.is_some();
         let is_recent = leaves_values && self.hub.window.floor() < from.revision;
         let request = HistoryRequest { range, from, to, with_prev, bytes_max, is_recent };
+        if let Some(answer) = request.answer_at_once(&self.hub) {
+            return history_answer(answer, wanted, to);
+        }
         let slot = self.hub.read_history(request, &self.inbox);
         self.job = Some(Job { watch_id, from, to, slot });
         Ok(Fetch::Waits)

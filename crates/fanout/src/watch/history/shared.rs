@@ -8,8 +8,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tailwater_model::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, Source};
+
+use crate::metrics;
 
 /// Number of event bytes to fetch per source read.
 const READ_BYTES: usize = 1 << 20;
@@ -135,14 +137,17 @@ impl SharedReads {
         span: ReadSpan,
         compacted: Revision,
     ) -> Option<Result<HistoryChunk, HistoryError>> {
-        if span.from.revision < compacted {
-            return Some(Err(HistoryError::Compacted(compacted)));
-        }
-        let mut state = self.state.lock();
-        let kept = state.find(key, span.from)?;
-        state.used = true;
-        drop(state);
-        Some(Ok(kept.slice(span, compacted)))
+        look_up(self.state.lock(), key, span, compacted)
+    }
+
+    /// Like [`SharedReads::kept`], but doesn't wait for a thread that is using the cache.
+    pub(crate) fn try_kept(
+        &self,
+        key: &ReadKey,
+        span: ReadSpan,
+        compacted: Revision,
+    ) -> Option<Result<HistoryChunk, HistoryError>> {
+        look_up(self.state.try_lock()?, key, span, compacted)
     }
 
     /// Reads from the cache, or from the source on a miss. Waits while another thread is reading for the same key.
@@ -164,6 +169,7 @@ impl SharedReads {
             self.ended.wait(&mut state);
         };
         let ReadSpan { from, to, bytes_max } = span;
+        metrics::history_read();
         let chunk = History::read(source, &key.ranges, from, to, key.with_prev, bytes_max.max(READ_BYTES))?;
         let end = chunk.next.unwrap_or(HistoryPoint { revision: to.next(), sub: 0 });
         let bytes = chunk.events.iter().map(|found| bytes_of(found) + EVENT_OVERHEAD_BYTES).sum();
@@ -193,6 +199,21 @@ impl SharedReads {
         state.kept.clear();
         state.bytes = 0;
     }
+}
+
+fn look_up(
+    mut state: MutexGuard<'_, State>,
+    key: &ReadKey,
+    span: ReadSpan,
+    compacted: Revision,
+) -> Option<Result<HistoryChunk, HistoryError>> {
+    if span.from.revision < compacted {
+        return Some(Err(HistoryError::Compacted(compacted)));
+    }
+    let kept = state.find(key, span.from)?;
+    state.used = true;
+    drop(state);
+    Some(Ok(kept.slice(span, compacted)))
 }
 
 #[cfg(test)]
