@@ -388,6 +388,13 @@ impl Fanout {
         self.hub.load(slowest_max).0
     }
 
+    /// Returns roughly how old the window's oldest event is, or zero if it has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn window_reach(&self) -> Duration {
+        self.hub.window_reach()
+    }
+
     /// Like [`Fanout::node_load`], but returns the legacy type.
     #[must_use]
     pub fn load(&self, slowest_max: usize) -> FanoutLoad {

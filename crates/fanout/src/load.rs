@@ -54,6 +54,22 @@ impl Hub {
         let age = oldest.map_or(Duration::ZERO, |oldest| self.times.since(oldest, self.now()));
         (load, Lag { streams: behind.len(), age })
     }
+
+    /// Returns roughly how old the window's oldest event is, or zero if it has none.
+    pub(crate) fn window_reach(&self) -> Duration {
+        self.times.since(self.window.floor().next(), self.now())
+    }
+
+    /// Counts a watcher, or a step of a list, that needs `revision` from the source, if a larger window would have had
+    /// that revision. Returns whether it was counted. A member counts nothing, because it reads its own disk.
+    pub(crate) fn count_window_miss(&self, revision: Revision) -> bool {
+        let is_miss =
+            !self.config.is_beside_writes && revision <= self.window.floor() && self.times.has_followed(revision);
+        if is_miss {
+            self.flow.missed_window();
+        }
+        is_miss
+    }
 }
 
 /// Returns `None` if the stream has since caught up or ended.

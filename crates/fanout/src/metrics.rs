@@ -49,6 +49,12 @@ pub const CATCH_UP_EVENTS_TOTAL: &str = "tailwater_fanout_catch_up_events_total"
 pub const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
 /// Gauge: size of the window in bytes, including bookkeeping.
 pub const WINDOW_BYTES: &str = "tailwater_fanout_window_bytes";
+/// Gauge: age of the window's oldest event, in seconds.
+const WINDOW_SECONDS: &str = "tailwater_fanout_window_seconds";
+/// Gauge: the oldest revision that can be read from the window.
+const WINDOW_OLDEST_REVISION: &str = "tailwater_fanout_window_oldest_revision";
+/// Counter: watchers, and steps of lists, that needed a revision which had left the window. Always 0 on a member.
+const WINDOW_MISSES_TOTAL: &str = "tailwater_fanout_window_misses_total";
 /// Gauge: size in bytes of the recent frames kept for other fanouts and for the archive writer.
 const RECENT_FRAMES_BYTES: &str = "tailwater_fanout_recent_frames_bytes";
 /// Gauge: bytes that streams hold for their clients.
@@ -73,7 +79,7 @@ pub const REVISION: &str = "tailwater_fanout_revision";
 pub const TAIL_EVENTS_TOTAL: &str = "tailwater_fanout_tail_events_total";
 /// Counter: matches between an event and a group. Divide by [`TAIL_EVENTS_TOTAL`] to get matches per event.
 pub const MATCHES_TOTAL: &str = "tailwater_fanout_matches_total";
-/// Counter: history chunks requested from the source.
+/// Counter: reads of history from the source.
 pub const HISTORY_READS_TOTAL: &str = "tailwater_fanout_history_reads_total";
 
 /// Sets a gauge to a count. Exact up to 2^53.
@@ -191,6 +197,7 @@ pub(crate) struct Flow {
     ended: [AtomicU64; Ended::ALL.len()],
     compacted_starts: [AtomicU64; Since::ALL.len()],
     follow_ups: AtomicU64,
+    window_misses: AtomicU64,
 }
 
 impl Flow {
@@ -220,6 +227,10 @@ impl Flow {
         self.follow_ups.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn missed_window(&self) {
+        self.window_misses.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Total number of events sent, both live and during catch-up.
     pub(crate) fn events(&self) -> u64 {
         self.live_events.load(Ordering::Relaxed) + self.catch_up_events.load(Ordering::Relaxed)
@@ -241,6 +252,7 @@ impl Flow {
         // No range has too many keys, but queries may still select this series.
         counter!(COMPACTED_STARTS_TOTAL, "outcome" => "too_many_keys").absolute(0);
         counter!(FOLLOW_UPS_TOTAL).absolute(count(&self.follow_ups));
+        counter!(WINDOW_MISSES_TOTAL).absolute(count(&self.window_misses));
         let labels = BUCKETS.iter().map(|(_, label)| *label).chain(["+Inf"]);
         let mut sum = 0;
         for (bucket, label) in self.delays.iter().zip(labels) {
@@ -263,6 +275,8 @@ pub(crate) fn report(hub: &Hub) {
     gauge!(STREAM_BYTES_MAX).set(load.held_bytes_max as f64);
     set(SOCKET_BYTES, hub.memory.sockets.load(Ordering::Relaxed));
     set(RECENT_FRAMES_BYTES, hub.ring.load().as_ref().map_or(0, |ring| ring.hot_bytes()));
+    gauge!(WINDOW_SECONDS).set(hub.window_reach().as_secs_f64());
+    gauge!(WINDOW_OLDEST_REVISION).set(hub.window.floor().0 as f64);
     set(STREAMS_BEHIND, lag.streams);
     set(POLLING_STREAMS, hub.wakeups.count_polling(hub.now()));
     let suspended = hub.published.load().deletes.lock().summary().reuse_left(SystemTime::now());

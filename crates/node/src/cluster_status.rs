@@ -240,7 +240,7 @@ impl Lately {
             cluster_status.nodes.iter().filter(|listed_node| !listed_node.is_only_remembered && !listed_node.is_member)
         {
             // Don't remember the load, because the clients may move to other nodes.
-            let node = Node { load: NodeLoad::default(), ..listed_node.node.clone() };
+            let node = Node { load: NodeLoad::default(), window_seconds: None, ..listed_node.node.clone() };
             self.nodes.insert(node.id.clone(), (node, now));
         }
         self.nodes.retain(|_, (_, found)| now.duration_since(*found) < LATELY);
@@ -271,8 +271,9 @@ pub(crate) async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Statu
 }
 
 async fn ask_at_peer_url(client: &DescribeClient, url: &str, patience: Duration) -> Result<Status, String> {
-    let (report, store) = client.report_with_store(url, patience).await.map_err(|error| error.to_string())?;
-    Ok(Status::from(report).with_store(store))
+    let (report, store, window_seconds) =
+        client.report_in_full(url, patience).await.map_err(|error| error.to_string())?;
+    Ok(Status::from(report).with_store(store).with_window(window_seconds))
 }
 
 /// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over

@@ -132,6 +132,9 @@ pub struct Node {
     pub(crate) has_audit_log: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) store: Option<Store>,
+    /// The age of the oldest event in the node's window, if the node has one and reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) window_seconds: Option<u64>,
 }
 
 /// A member's store; see [`StoreLoad`].
@@ -287,6 +290,11 @@ impl Status {
         self
     }
 
+    pub(crate) fn with_window(mut self, seconds: Option<u64>) -> Self {
+        self.node.window_seconds = seconds;
+        self
+    }
+
     /// Removes keys and client addresses, for callers that may not read keys.
     pub(crate) fn without_keys(mut self) -> Self {
         for cell in self.cells.iter_mut().chain(&mut self.restored_cells) {
@@ -417,6 +425,7 @@ impl From<NodeReport> for Node {
             tier: None,
             has_audit_log: false,
             store: None,
+            window_seconds: None,
             problems: node.problems.into_iter().map(Problem::from).collect(),
         }
     }

@@ -21,8 +21,11 @@ impl CommitTimes {
     /// Records that `revision` was applied at `at`.
     pub(crate) fn note(&self, revision: Revision, at: Instant) {
         let mut moments = self.moments.lock();
-        if moments.back().is_some_and(|(last, since)| *last >= revision || at.saturating_duration_since(*since) < STEP)
+        if let Some((last, since)) = moments.back_mut()
+            && (*last >= revision || at.saturating_duration_since(*since) < STEP)
         {
+            // The next sample may come much later, so the last one stands for this revision too.
+            *last = revision.max(*last);
             return;
         }
         if moments.len() >= MOMENTS_MAX {
@@ -34,6 +37,11 @@ impl CommitTimes {
     /// Forgets all samples, because revision numbers may now be reused.
     pub(crate) fn clear(&self) {
         self.moments.lock().clear();
+    }
+
+    /// Whether `revision` came through the tail, and not with the first transfer. The first batch may not count.
+    pub(crate) fn has_followed(&self, revision: Revision) -> bool {
+        self.moments.lock().front().is_some_and(|(first, _)| *first < revision)
     }
 
     /// Returns roughly how long ago `revision` was applied, or zero if unknown.
@@ -63,6 +71,16 @@ fn thin(moments: &mut VecDeque<(Revision, Instant)>, now: Instant) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_end_of_a_burst_keeps_its_time() {
+        let (times, start) = (CommitTimes::default(), Instant::now());
+        let later = start + Duration::from_secs(60);
+        for (revision, at) in [(1, start), (2, start + STEP / 2), (3, later)] {
+            times.note(Revision(revision), at);
+        }
+        assert_eq!(times.since(Revision(2), later), Duration::from_secs(60));
+    }
 
     #[test]
     fn times_are_approximated_in_bounded_memory() {

@@ -89,6 +89,8 @@ struct Watcher {
     queued: bool,
     /// Whether to send the watcher a progress notification with its own ID as soon as it is up to date.
     is_owed_progress: bool,
+    /// Whether the watcher was counted as one that a larger window would have served.
+    has_missed_window: bool,
 }
 
 impl Watcher {
@@ -274,6 +276,7 @@ impl Delivery {
             sent: false,
             queued: true,
             is_owed_progress: false,
+            has_missed_window: false,
         };
         self.hub.memory.watcher_added(watcher.state);
         self.watchers.insert(watch_id, watcher);

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Versio
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
-use tailwater_fanout::SocketShare;
+use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
     AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, answer_probe, serve_batch, tell_whether_ready,
     version_without_store,
@@ -67,6 +67,7 @@ pub(crate) struct Front {
     pub(super) send_away: SendAway,
     description: Arc<OnceLock<Describe>>,
     cells: Arc<OnceLock<Cells>>,
+    fanout: Arc<OnceLock<Fanout>>,
     pub(super) inheritance: Arc<Inheritance>,
     ui: Ui,
     metrics: PrometheusHandle,
@@ -140,6 +141,7 @@ impl Front {
             send_away: SendAway::default(),
             description,
             cells: Arc::default(),
+            fanout: Arc::default(),
             inheritance: shared.inheritance.clone(),
             ui,
             metrics,
@@ -184,8 +186,11 @@ impl Front {
     /// # Panics
     /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> ClusterReport + Send + Sync + 'static) {
-        let (cells, plain) = (self.cells.clone(), self.plain.clone());
-        let describe = move || Status::with_cells(describe(), cells.get()).with_store(plain.store());
+        let (cells, plain, fanout) = (self.cells.clone(), self.plain.clone(), self.fanout.clone());
+        let describe = move || {
+            let window_seconds = fanout.get().map(|fanout| fanout.window_reach().as_secs());
+            Status::with_cells(describe(), cells.get()).with_store(plain.store()).with_window(window_seconds)
+        };
         assert!(self.description.set(Box::new(describe)).is_ok(), "the status callback is set only once");
     }
 
@@ -203,6 +208,14 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn show(&self, cells: Cells) {
         assert!(self.cells.set(cells).is_ok(), "the cells are set only once");
+    }
+
+    /// Adds the reach of the window to `/status`.
+    ///
+    /// # Panics
+    /// Panics if called twice.
+    pub(crate) fn show_window(&self, fanout: Fanout) {
+        assert!(self.fanout.set(fanout).is_ok(), "the fanout is set only once");
     }
 
     /// Starts routing requests to `gateway`.

@@ -117,6 +117,7 @@ fn put_nodes(out: &mut String, cluster_status: &ClusterStatus) {
             "WATCHERS",
             "BEHIND",
             "HELD",
+            "WINDOW",
             "KEYS",
             "RSS",
             "CLIENT URL",
@@ -234,10 +235,20 @@ fn row(listed_node: &ListedNode) -> Vec<String> {
     ];
     row.extend([load.streams, load.watchers, load.watchers_behind].map(|count| count.to_string()));
     row.push(held);
+    row.push(node.window_seconds.map_or_else(|| "-".into(), reach));
     row.push(load.keys.to_string());
     row.push(size::binary(load.resident_bytes));
     row.push(node.client_urls.first().cloned().unwrap_or_else(|| "-".into()));
     row
+}
+
+/// Formats how far back a window reaches, as one word.
+fn reach(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7200 => format!("{}min", seconds / 60),
+        _ => format!("{}h", seconds / 3600),
+    }
 }
 
 /// Formats a slow stream. Shows a dash for the client and range if the node withheld them.
@@ -269,7 +280,12 @@ fn put_line(out: &mut String, line: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::put_columns;
+    use super::{put_columns, reach};
+
+    #[test]
+    fn the_reach_of_a_window_is_rounded_down() {
+        assert_eq!([0, 119, 179, 7199, 90_000].map(reach), ["0s", "119s", "2min", "119min", "25h"]);
+    }
 
     #[test]
     fn a_name_can_neither_start_a_line_nor_control_the_terminal() {

@@ -552,6 +552,14 @@ conditions! {
         remedy: "add fanouts, or raise --list-memory-bytes",
         section: "Refused lists",
     }
+    ShortWindow {
+        kind: "short-window",
+        effect: Warns,
+        logged: Warning,
+        summary: "this fanout keeps asking its source for history that has left its window",
+        remedy: "raise --window-bytes and the memory limit, until the window outlasts the longest list",
+        section: "A window is too short",
+    }
     OpenFiles {
         kind: "open-files",
         effect: Warns,

@@ -281,6 +281,7 @@ impl FanoutNode {
         }
         let cells = Cells::beside(&gateway, Some(self.config.tls.client_dialer.clone()));
         self.front.show(cells.clone());
+        self.front.show_window(fanout.clone());
         checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
         checks::observe_read_plane(&self.shared, fanout.clone());
         let source = remote.clone();

@@ -101,6 +101,8 @@ pub(crate) fn serve(
     tail.report_quota_with(move || remote.quota_bytes());
     let remote = describer.remote.clone();
     tail.report_route_with(move || remote.route());
+    let fanout = describer.fanout.clone();
+    tail.report_window_with(move || fanout.window_reach());
     tail.share_neighbors(describer.inheritance.neighbors.clone());
     let inheritance = describer.inheritance.clone();
     tail.report_settings_with(move || inheritance.report());

@@ -27,6 +27,7 @@ function rowOf(group) {
   const row = { id: `below ${parent}`, name: plural(group.length, 'fanout'), kind: 'group', state: 'ready', is_leader: false, depth, version };
   for (const field of SUMMED) row[field] = group.reduce((total, node) => total + (node[field] ?? 0), 0);
   for (const field of WORST) row[field] = Math.max(...group.map((node) => node[field]));
+  row.window_seconds = Math.min(...group.map((node) => node.window_seconds ?? Infinity));
   return row;
 }
 

@@ -195,6 +195,12 @@ function age(milliseconds) {
   return milliseconds < 10000 ? `${whole.format(milliseconds)} ms` : `${whole.format(Math.round(milliseconds / 1000))} s`;
 }
 
+function reach(seconds) {
+  if (!Number.isFinite(seconds)) return '–';
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${whole.format(Math.floor(seconds / 3600))} h`;
+}
+
 const stateOf = (node) => (node.state === 'ready' && node.is_sick ? 'has a warning' : node.state);
 
 function showNode(row, series, node, writesPerSecond) {
@@ -228,6 +234,7 @@ function showNode(row, series, node, writesPerSecond) {
   meter.value = node.held_bytes_max ? node.held_bytes / node.held_bytes_max : 0;
   meter.title = `${bytes(node.held_bytes)} of ${bytes(node.held_bytes_max)}`;
   text(row.querySelector('.held span'), known && node.held_bytes_max ? bytes(node.held_bytes) : '–');
+  cell('window', reach(node.window_seconds));
   cell('keys', node.keys ? count(node.keys) : '–');
   cell('memory', node.resident_bytes ? bytes(node.resident_bytes) : '–');
   text(row.querySelector('.url'), node.kind === 'group' ? '' : node.client_url || 'none');

@@ -22,6 +22,7 @@ mod serving;
 mod settings;
 mod snapshots;
 mod sources;
+mod window;
 
 /// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

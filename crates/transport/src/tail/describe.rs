@@ -113,19 +113,20 @@ impl DescribeClient {
         self.fetch(url, cluster_id, timeout).await.map(ClusterReport::from_wire)
     }
 
-    /// Like [`DescribeClient::report`], for a node of any cluster. A member also reports the load on its store.
+    /// Like [`DescribeClient::report`], for a node of any cluster. Also returns the load on a member's store, and how many
+    /// seconds the node's window reaches back.
     ///
     /// # Errors
     /// See [`DescribeFailed`].
     #[doc(hidden)]
-    pub async fn report_with_store(
+    pub async fn report_in_full(
         &self,
         url: &str,
         timeout: Duration,
-    ) -> Result<(ClusterReport, Option<wire::StoreLoad>), DescribeFailed> {
+    ) -> Result<(ClusterReport, Option<wire::StoreLoad>, Option<u64>), DescribeFailed> {
         let answer = self.fetch(url, 0, timeout).await?;
-        let store = answer.store;
-        Ok((ClusterReport::from_wire(answer), store))
+        let (store, window_seconds) = (answer.store, answer.window_seconds);
+        Ok((ClusterReport::from_wire(answer), store, window_seconds))
     }
 
     pub(super) async fn fetch(&self, url: &str, cluster_id: u64, timeout: Duration) -> Fetched {

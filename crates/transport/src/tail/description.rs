@@ -241,6 +241,7 @@ impl ClusterReport {
             store: None,
             lacks_route: false,
             neighbors: Vec::new(),
+            window_seconds: None,
         }
     }
 

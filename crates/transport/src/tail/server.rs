@@ -153,6 +153,7 @@ struct Inner {
     description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
     settings: OnceLock<Box<dyn Fn() -> wire::CellSettings + Send + Sync>>,
     store: OnceLock<Box<dyn Fn() -> wire::StoreLoad + Send + Sync>>,
+    window: OnceLock<Box<dyn Fn() -> Duration + Send + Sync>>,
     route: OnceLock<Box<dyn Fn() -> RouteVerdict + Send + Sync>>,
     neighbors: OnceLock<Neighbors>,
     hashes: OnceLock<HashForwarder>,
@@ -202,6 +203,7 @@ impl TailService {
             description: OnceLock::new(),
             settings: OnceLock::new(),
             store: OnceLock::new(),
+            window: OnceLock::new(),
             route: OnceLock::new(),
             neighbors: OnceLock::new(),
             hashes: OnceLock::new(),
@@ -289,6 +291,15 @@ impl TailService {
     #[doc(hidden)]
     pub fn report_store_with(&self, report: impl Fn() -> wire::StoreLoad + Send + Sync + 'static) {
         assert!(self.inner.store.set(Box::new(report)).is_ok(), "the store reporter is already set");
+    }
+
+    /// Sets the function that reports how far back this node's window reaches.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn report_window_with(&self, report: impl Fn() -> Duration + Send + Sync + 'static) {
+        assert!(self.inner.window.set(Box::new(report)).is_ok(), "the window reporter is already set");
     }
 
     /// Sets the handler that forwards Hash requests if this node has no log.
@@ -611,7 +622,9 @@ impl Tail for TailService {
         let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
         let store = self.inner.store.get().map(|report| report());
         let lacks_route = self.inner.route.get().is_some_and(|route| route().is_failing);
-        Ok(Response::new(wire::DescribeResponse { reader_count, store, lacks_route, ..description.to_wire() }))
+        let window_seconds = self.inner.window.get().map(|report| report().as_secs());
+        let answer = description.to_wire();
+        Ok(Response::new(wire::DescribeResponse { reader_count, store, lacks_route, window_seconds, ..answer }))
     }
 
     async fn maintain(

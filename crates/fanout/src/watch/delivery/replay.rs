@@ -306,6 +306,7 @@ impl Delivery {
                 return Ok(Fetch::Waits);
             }
         }
+        self.count_miss(watch_id, from.revision);
         // If all values stay in memory, a miss can only mean that the events are older than the window.
         let leaves_values = self.hub.config.unread_value_bytes_min.is_some();
         let is_recent = leaves_values && self.hub.window.floor() < from.revision;
@@ -316,6 +317,13 @@ impl Delivery {
         let slot = self.hub.read_history(request, &self.inbox);
         self.job = Some(Job { watch_id, from, to, slot });
         Ok(Fetch::Waits)
+    }
+
+    /// Counts a watcher only once, so that a single late one can't make the window look too short.
+    fn count_miss(&mut self, watch_id: i64, revision: Revision) {
+        if let Some(watcher) = self.watchers.get_mut(watch_id).filter(|watcher| !watcher.has_missed_window) {
+            watcher.has_missed_window = self.hub.count_window_miss(revision);
+        }
     }
 
     /// Whether the job's watcher still needs its result.

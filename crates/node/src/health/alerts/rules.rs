@@ -79,6 +79,12 @@ pub(super) const RULES: &[Rule] = &[
         tests: &[Rises { counter: "tailwater_fanout_lists_refused_total", by: 1.0, within: minutes(2) }],
         lasts: minutes(5),
     },
+    // Kubernetes repeats its long lists after at most 7.5 minutes.
+    Rule {
+        condition: Condition::ShortWindow,
+        tests: &[Rises { counter: "tailwater_fanout_window_misses_total", by: 1.0, within: minutes(10) }],
+        lasts: minutes(20),
+    },
     Rule {
         condition: Condition::LeaderChanges,
         tests: &[Rises { counter: "etcd_server_leader_changes_seen_total", by: 1.0, within: minutes(15) }],

@@ -66,6 +66,7 @@ fn rendered(condition: Condition, count: u32, is_bad: bool) -> String {
         Condition::SlowWatchers => slow("tailwater_fanout_delivery_seconds"),
         Condition::CallsFail => format!("grpc_server_handled_total{{a=\"b\",grpc_code=\"Unavailable\"}} {count}"),
         Condition::ListsRefused => format!("tailwater_fanout_lists_refused_total {count}"),
+        Condition::ShortWindow => format!("tailwater_fanout_window_misses_total {count}"),
         Condition::LeaderChanges => format!("etcd_server_leader_changes_seen_total {count}"),
         Condition::SourceChanges => format!("tailwater_tail_sources_left_total {count}"),
         Condition::CleanupBehind => format!("tailwater_eventlog_fold_lag_revisions {flag}"),
@@ -114,6 +115,18 @@ fn a_burst_and_a_lost_quorum_raise_nothing() {
         assert_eq!(run(&health, *condition, 4), BTreeSet::new());
         health.set(Condition::NoLeader, true);
         assert_eq!(run(&health, *condition, 3 * SAMPLES_PER_HOUR), BTreeSet::new());
+    }
+}
+
+#[test]
+fn periodic_lists_below_the_window_warn_and_one_long_list_does_not() {
+    assert_eq!(run(&Health::default(), Condition::ShortWindow, SAMPLES_PER_HOUR / 8), BTreeSet::new());
+    let (health, start) = (Health::default(), Instant::now());
+    let mut alerts = Alerts::new(start);
+    for sample in 1..=SAMPLES_PER_HOUR {
+        let lists = sample.div_ceil(SAMPLES_PER_HOUR / 8);
+        alerts.look(&health, &rendered(Condition::ShortWindow, lists, true), start + SLOW_ROUND * sample);
+        assert_eq!(health.last_seen().has(Condition::ShortWindow), sample > SAMPLES_PER_HOUR / 3, "{sample}");
     }
 }
 

@@ -138,6 +138,10 @@ impl MemberNode {
         checks::member::observe_serving(health, consensus.clone(), peer.age(&consensus));
         let age = peer.age(&consensus);
         checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
+        if let Some((fanout, _)) = read.clone() {
+            front.show_window(fanout.clone());
+            tail.report_window_with(move || fanout.window_reach());
+        }
         checks::member::enforce(health, tail, read.clone(), told);
         let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
         if let Some((fanout, gateway)) = &read {
