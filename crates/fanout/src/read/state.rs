@@ -46,6 +46,7 @@ impl StateRead<'_> {
             return Ok(known);
         }
         metrics::history_read();
+        self.hub.count_window_miss(query.at.next());
         let range = match &known.resume_after {
             Some(last) => KeyRange::Span(query.range.start().clone(), successor(last)),
             None => query.range.clone(),

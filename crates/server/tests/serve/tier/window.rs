@@ -28,7 +28,7 @@ async fn misses_after_watch(server: &Server, start: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_watcher_is_one_miss_unless_a_larger_window_would_not_help() {
+async fn a_late_watcher_or_read_is_one_miss_unless_a_larger_window_would_not_help() {
     let member = Server::start(&["--window-bytes=1MiB"]);
     let copied = write(&member).await;
     let home = tempfile::tempdir().unwrap();
@@ -41,6 +41,11 @@ async fn a_late_watcher_is_one_miss_unless_a_larger_window_would_not_help() {
     write(&node).await;
     assert_eq!(misses_after_watch(&node, copied + 10).await, "1");
     assert_eq!(misses_after_watch(&member, copied + 10).await, "0");
+
+    let old = pb::RangeRequest { key: "k99".into(), revision: copied + 10, ..Default::default() };
+    let found = node.kv().await.range(old).await.unwrap().into_inner();
+    assert_eq!(found.kvs[0].mod_revision, copied);
+    wait_until("the read counts as a miss too", || node.metric(MISSES) > 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
