@@ -152,7 +152,12 @@ async fn one_round(arguments: &Arguments, plan: &Plan, program: &Program, figure
     let cluster = start(&arguments.common, program, settings.window_bytes).await?;
     let begin = Instant::now();
     let mut store = Store::fill(plan, &cluster.members.endpoint, settings.store_bytes).await?;
-    let readers = Readers { endpoints: cluster.readers(), page: settings.page, model: store.model() };
+    let readers = Readers {
+        endpoints: cluster.readers(),
+        page: settings.page,
+        yields: arguments.common.pin,
+        model: store.model(),
+    };
     eprintln!("  {:.0?}: {} keys at revision {}", begin.elapsed(), readers.model.listed.len(), readers.model.revision);
     store.age(settings.age_bytes).await?;
     eprintln!("  {:.0?}: {} revisions since", begin.elapsed(), readers.model.newest() - readers.model.revision);

@@ -26,6 +26,8 @@ pub(super) struct Readers {
     pub(super) endpoints: Vec<String>,
     /// Number of keys per page.
     pub(super) page: u32,
+    /// Whether the clients run at the lowest priority, because they share one CPU with the writer.
+    pub(super) yields: bool,
     pub(super) model: Arc<Model>,
 }
 
@@ -56,6 +58,9 @@ impl Readers {
     ) -> JoinHandle<anyhow::Result<Outcome>> {
         let readers = self.clone();
         tokio::task::spawn_blocking(move || {
+            if readers.yields {
+                rustix::process::nice(19)?;
+            }
             let bytes = AtomicU64::new(0);
             let begin = Instant::now();
             let timed = async |client| match tokio::time::timeout(PATIENCE, read(&readers, client, &bytes)).await {
