@@ -76,7 +76,7 @@ impl LocalSource {
     /// that does not reach the end of the tail keeps the cursor's position. The last frame carries the tail's end
     /// position and all facts.
     fn follow_log(&self, cursor: Cursor, bytes_max: usize) -> Result<Vec<Arc<Frame>>, TailError> {
-        let (end, facts) = self.snapshot();
+        let (end, facts, noticed) = self.tail.snapshot_noticing();
         if cursor.revision > end.revision {
             // The reader switched from another source that is ahead of this one.
             return Ok(Vec::new());
@@ -97,6 +97,8 @@ impl LocalSource {
         if events.is_empty() && cursor.revision < end.revision && !log.has_jumps() {
             return Err(TailError::Behind(cursor));
         }
+        // Only this frame has the facts of the notices.
+        self.noticed.store(noticed, Ordering::Relaxed);
         let Cursor { position, term, revision, .. } = end;
         Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })])
     }

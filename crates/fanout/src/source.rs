@@ -64,7 +64,7 @@ impl RelaySource {
     /// log read, a frame that doesn't reach the end of the ring keeps the cursor's position. The last frame carries the
     /// ring's end position and all facts.
     fn follow_history(&self, ring: &Tail, cursor: Cursor, bytes_max: usize) -> Result<Vec<Arc<Frame>>, TailError> {
-        let (end, facts) = self.snapshot(ring);
+        let (end, facts, noticed) = ring.snapshot_noticing();
         if cursor.revision > end.revision {
             // The reader's previous source was ahead of this fanout.
             return Ok(Vec::new());
@@ -89,6 +89,8 @@ impl RelaySource {
                 return Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })]);
             }
         }
+        // Only this frame has the facts of the notices.
+        self.noticed.store(noticed, Ordering::Relaxed);
         let revision = end.revision;
         // A reader at a later position was previously following a faster source, and already has these facts or newer
         // ones. The table is the exception, because this fanout may have read it from a log, ahead of its position.

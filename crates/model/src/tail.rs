@@ -92,6 +92,8 @@ struct Hot {
     bytes: usize,
     /// The place before the oldest frame kept. A reader at or after this place can continue from memory.
     begin: Place,
+    /// The number of the notice at `begin` if that is no longer kept, or else 0.
+    begin_notice: u64,
     end: Cursor,
     facts: LatestFacts,
     terms: Terms,
@@ -114,6 +116,7 @@ impl Tail {
             notices: 0,
             bytes: 0,
             begin: place(start),
+            begin_notice: 0,
             end: start,
             facts: latest,
             terms,
@@ -335,6 +338,7 @@ impl Tail {
         let dropped = std::mem::take(&mut hot.frames);
         hot.bytes = 0;
         hot.begin = place(start);
+        hot.begin_notice = 0;
         hot.end = start;
         match begun {
             [] => hot.terms.note(start.position, start.term),
@@ -442,6 +446,7 @@ impl Hot {
             let slot = self.frames.pop_front().expect("there are at least two");
             self.bytes -= slot.bytes;
             self.begin = (slot.frame.position, slot.frame.revision);
+            self.begin_notice = slot.notice;
             dropped.push(slot.frame);
         }
         dropped
@@ -453,7 +458,8 @@ impl Hot {
         if self.is_of_other_log_history(cursor) {
             return Err(TailError::OtherHistory);
         }
-        if cursor.position < self.begin.0 || cursor.revision < self.begin.1 {
+        let lacks_notice = cursor.position == self.begin.0 && noticed < self.begin_notice;
+        if cursor.position < self.begin.0 || cursor.revision < self.begin.1 || lacks_notice {
             return Err(TailError::Behind(cursor));
         }
         let first = self.frames.partition_point(|slot| slot.is_behind(cursor, noticed));

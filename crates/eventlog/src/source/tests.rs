@@ -321,6 +321,27 @@ fn an_older_state_is_read_in_pieces_and_counted() {
     assert!(counted.events.is_empty() && counted.rest > 0);
 }
 
+/// The notice's position was still in memory, so the reader went on from there and never learned of the leader.
+#[test]
+fn a_reader_gets_a_notice_that_has_left_the_tail_before_it_was_read() {
+    for bytes_max in [1, 1 << 20] {
+        let mut world = World::new(5000);
+        world.record(&[("first", Some("v"))]);
+        let cursor = world.source.tail.end();
+        let leader = Fact::Leader(Some(crate::MemberId(4)), crate::Term(9));
+        world.publish(vec![leader.clone()]);
+        let large = "v".repeat(2000);
+        while world.source.tail.read(cursor, usize::MAX).unwrap().len() < 2 {
+            world.record(&[("later", Some(&large))]);
+        }
+        while world.source.tail.wait_noticing(cursor, 0, 1, Duration::ZERO).is_ok() {
+            world.record(&[]);
+        }
+        assert!(world.source.tail.read(cursor, 1).is_ok(), "only the notice is gone");
+        assert!(world.follow(cursor, bytes_max).unwrap().2.contains(&leader), "{bytes_max}");
+    }
+}
+
 #[test]
 fn an_older_state_can_be_limited_to_the_keys_that_changed_since() {
     let mut world = World::new(4000);
