@@ -111,6 +111,10 @@ impl World {
                 continue;
             }
             let Some(running) = &member.running else { return Err(format!("member {index} is not running")) };
+            // A disk that is saved now would come back recovering, and wait for voters that the scenario keeps down.
+            if self.plan.undone.is_some() && !self.undo.has_begun() && member.is_recovering() {
+                return Err(format!("member {index} is recovering"));
+            }
             let Some(source) = &running.source else { return Err(format!("member {index} has no history")) };
             let state = source.log.state();
             if state.revision < truth.revision() {
