@@ -105,7 +105,7 @@ impl Gateway {
             limit: if plan.sort_after.is_some() { plan.limit + 1 } else { plan.limit },
             sort: plan.sort,
             count_only: request.count_only,
-            keys_only: request.keys_only,
+            keys_only: request.keys_only && plan.sort_after != Some(SortBy::Value),
             revision_bounds: (
                 request.min_mod_revision,
                 request.max_mod_revision,
