@@ -6,6 +6,7 @@
 use tailwater_api::errors;
 use tailwater_api::grpc::FrameError;
 use tailwater_fanout::ReadError;
+use tailwater_model::HistoryError;
 use tailwater_plane::ProposeError;
 use tailwater_state::{ApplyError, AuthError, LimitError};
 
@@ -401,6 +402,10 @@ impl From<ReadError> for Fault {
                 Self::Other(Code::ResourceExhausted, Self::TooManyRequests.status().1.to_owned())
             }
             ReadError::OutOfScope => Self::Other(Code::Unavailable, format!("tailwater: {error}")),
+            // Another node may have the revision, or reach a source.
+            ReadError::History(error @ HistoryError::Unavailable(_)) => {
+                Self::Other(Code::Unavailable, error.to_string())
+            }
             ReadError::History(error) => Self::Other(Code::Unknown, error.to_string()),
         }
     }

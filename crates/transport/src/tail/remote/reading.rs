@@ -66,7 +66,8 @@ pub(super) async fn state_at(
 async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<T, Failed>) -> Result<T, HistoryError> {
     let mut reason = "no source can be reached".to_owned();
     let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
-    let until = Instant::now() + shared.config.silence_max;
+    let mut until = Instant::now() + shared.config.silence_max;
+    let mut has_left = false;
     while let Some(source) = shared.uplink.connected_within(until.saturating_duration_since(Instant::now())).await {
         match ask(&source).await {
             Ok(chunk) => return Ok(chunk),
@@ -83,6 +84,10 @@ async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<
                     Failed::Silent | Failed::Compacted(_) => (Departure::Failed, "the source is not responding".into()),
                 };
                 shared.uplink.leave(&source, departure, &reason);
+                // A source that hangs uses up all the time, so the others get theirs from here on.
+                if !std::mem::replace(&mut has_left, true) {
+                    until = Instant::now() + shared.config.silence_max;
+                }
             }
         }
         if Instant::now() >= until {
