@@ -42,7 +42,8 @@ impl StateRead<'_> {
             return self.hub.source.state_at(query).map(|chunk| self.adopt(chunk));
         };
         let floor = self.hub.window.floor();
-        if floor <= query.at {
+        let has_only_key = matches!(query.range, KeyRange::Key(_)) && !known.events.is_empty();
+        if floor <= query.at || has_only_key {
             return Ok(known);
         }
         metrics::history_read();

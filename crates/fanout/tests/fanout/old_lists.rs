@@ -75,6 +75,18 @@ fn only_changed_deleted_and_recreated_keys_come_from_the_source() {
 }
 
 #[test]
+fn a_single_unchanged_key_needs_no_source() {
+    let (world, at) = filled();
+    change_some(&world);
+    let fanout = start(&world, config());
+    for (number, asked) in [(5, 0), (0, 1), (1, 2)] {
+        assert_eq!(read(&world, &fanout, &page_of(KeyRange::Key(key(number).into()), Some(at), 0)).events.len(), 1);
+        assert_eq!(world.states[0].load(Ordering::SeqCst), asked);
+    }
+    fanout.stop();
+}
+
+#[test]
 fn a_streamed_list_takes_only_changed_keys_and_counts_once() {
     let (world, at) = filled();
     change_some(&world);
