@@ -1,4 +1,5 @@
-//! A fanout says how far back its window reaches, and counts the watchers that a larger one would have served.
+//! A fanout says how far back its window reaches, and counts the clients that a larger one would have served. Lists
+//! below the window still get the right answer, or an error that clients retry.
 
 use tailwater_testkit::wait_until;
 
@@ -28,7 +29,7 @@ async fn misses_after_watch(server: &Server, start: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_watcher_or_read_is_one_miss_unless_a_larger_window_would_not_help() {
+async fn a_late_watcher_or_list_is_one_miss_unless_a_larger_window_would_not_help() {
     let member = Server::start(&["--window-bytes=1MiB"]);
     let copied = write(&member).await;
     let home = tempfile::tempdir().unwrap();
@@ -42,10 +43,11 @@ async fn a_late_watcher_or_read_is_one_miss_unless_a_larger_window_would_not_hel
     assert_eq!(misses_after_watch(&node, copied + 10).await, "1");
     assert_eq!(misses_after_watch(&member, copied + 10).await, "0");
 
-    let old = pb::RangeRequest { key: "k99".into(), revision: copied + 10, ..Default::default() };
+    let old =
+        pb::RangeRequest { key: "k99".into(), range_end: "l".into(), revision: copied + 10, ..Default::default() };
     let found = node.kv().await.range(old).await.unwrap().into_inner();
     assert_eq!(found.kvs[0].mod_revision, copied);
-    wait_until("the read counts as a miss too", || node.metric(MISSES) > 1.0);
+    wait_until("the list counts as a miss too", || node.metric(MISSES) > 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,4 +72,50 @@ async fn the_reach_of_the_window_shows_in_the_metrics_and_the_status() {
     let row = table.lines().find(|line| line.contains("└ reach")).unwrap();
     let shown: String = row.chars().skip(column).take_while(|letter| *letter != ' ').collect();
     assert!(shown.strip_suffix('s').is_some_and(|seconds| seconds.parse::<u64>().is_ok()), "{table}");
+}
+
+/// Without a sort order, the values are compared after the read, which had dropped them as unwanted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_below_the_window_are_sorted_by_their_values() {
+    let member = Server::start(&[]);
+    let mut kv = member.kv().await;
+    for (key, value) in [("a", "3"), ("b", "1"), ("a", "0"), ("b", "2")] {
+        kv.put(put(key, value)).await.unwrap();
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut node = fanout(home.path(), "new", &member.arguments[4].replace("--listen-peer-urls=", ""), &[]);
+    node.wait_ready();
+    let request = pb::RangeRequest {
+        key: "a".into(),
+        range_end: "c".into(),
+        revision: 3,
+        limit: 1,
+        keys_only: true,
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        ..Default::default()
+    };
+    let found = node.kv().await.range(request).await.unwrap().into_inner().kvs;
+    assert_eq!((&found[0].key[..], &found[0].value[..]), (&b"b"[..], &b""[..]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_whose_source_hangs_gets_an_error_that_clients_retry() {
+    let member = Server::start(&[]);
+    for value in ["old", "new"] {
+        member.kv().await.put(put("k", value)).await.unwrap();
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut node = fanout(home.path(), "new", &member.arguments[4].replace("--listen-peer-urls=", ""), &[]);
+    node.wait_ready();
+    let mut kv = node.kv().await;
+    member.signal("STOP");
+    let old = pb::RangeRequest { key: "k".into(), revision: 2, serializable: true, ..Default::default() };
+    // The signal may take a moment.
+    let status = loop {
+        if let Err(status) = kv.range(old.clone()).await {
+            break status;
+        }
+    };
+    member.signal("CONT");
+    assert_eq!(status.code(), Code::Unavailable, "{status}");
 }
