@@ -14,16 +14,16 @@ async fn write(server: &Server) -> i64 {
     let (mut kv, mut revision) = (server.kv().await, 0);
     for key in 0..KEYS {
         let value: String = (0..30_000).map(|_| char::from(rand::random_range(b'!'..=b'~'))).collect();
-        revision = kv.put(put(&format!("k{key}"), &value)).await.unwrap().into_inner().header.unwrap().revision;
+        revision = kv.put(put(&format!("kk{key}"), &value)).await.unwrap().into_inner().header.unwrap().revision;
     }
     revision
 }
 
 /// Watches from `start` for a while, and returns the misses once the metrics include that watch.
-async fn misses_after_watch(server: &Server, start: i64) -> String {
+async fn misses_after_watch(server: &Server, prefix: &str, start: i64) -> String {
     wait_until("the node reports", || server.find_metric(CAUGHT_UP).is_some());
     let before = server.metric(CAUGHT_UP);
-    revisions(&mut watch(server, "k", start).await, KEYS / 2).await;
+    revisions(&mut watch(server, prefix, start).await, KEYS / 2).await;
     wait_until("the node reports again", || server.metric(CAUGHT_UP) > before);
     server.metric(MISSES).to_string()
 }
@@ -36,15 +36,16 @@ async fn a_late_watcher_or_list_is_one_miss_unless_a_larger_window_would_not_hel
     let upstream = member.arguments[4].replace("--listen-peer-urls=", "");
     let mut node = fanout(home.path(), "small", &upstream, &["--window-bytes=1MiB"]);
     node.wait_ready();
-    assert_eq!(misses_after_watch(&node, 2).await, "0", "the window never had these");
+    assert_eq!(misses_after_watch(&node, "k", 2).await, "0", "the window never had these");
     assert_eq!(node.metric("tailwater_fanout_window_oldest_revision").to_string(), copied.to_string());
 
     write(&node).await;
-    assert_eq!(misses_after_watch(&node, copied + 10).await, "1");
-    assert_eq!(misses_after_watch(&member, copied + 10).await, "0");
+    // With the first watcher's prefix, this one could get the events from that watcher's group.
+    assert_eq!(misses_after_watch(&node, "kk", copied + 10).await, "1");
+    assert_eq!(misses_after_watch(&member, "k", copied + 10).await, "0");
 
     let old =
-        pb::RangeRequest { key: "k99".into(), range_end: "l".into(), revision: copied + 10, ..Default::default() };
+        pb::RangeRequest { key: "kk99".into(), range_end: "l".into(), revision: copied + 10, ..Default::default() };
     let found = node.kv().await.range(old).await.unwrap().into_inner();
     assert_eq!(found.kvs[0].mod_revision, copied);
     wait_until("the list counts as a miss too", || node.metric(MISSES) > 1.0);
