@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 
 const PERIOD: Duration = Duration::from_millis(100);
 const RATE_MAX: u64 = 2 << 30;
-/// The rate is halved when the delay exceeds twice its lowest value plus this allowance for timer and scheduling
-/// jitter.
+/// A transfer's rate is halved when the delay exceeds twice its lowest value plus this allowance for timer and
+/// scheduling jitter. History has no allowance: with one, it raised the p99 of writes by a fifth.
 const SLACK: Duration = Duration::from_millis(3);
 /// History keeps its rate through fewer than this many quiet periods in a row.
 const QUIET_PERIODS_MAX: u32 = 10;
@@ -25,6 +25,7 @@ const QUIET_PERIODS_MAX: u32 = 10;
 struct Pace {
     bytes_per_second: u64,
     rate_min: u64,
+    slack: Duration,
     lowest_delay: Duration,
 }
 
@@ -38,26 +39,27 @@ struct HistoryPace {
 
 impl Pace {
     /// Starts at the lowest rate.
-    fn new(rate_min: u64) -> Self {
-        Self { bytes_per_second: rate_min, rate_min, lowest_delay: PERIOD * 10 }
+    fn new(rate_min: u64, slack: Duration) -> Self {
+        Self { bytes_per_second: rate_min, rate_min, slack, lowest_delay: PERIOD * 10 }
     }
 
     /// Without a delay, the barrier has failed, and the pace starts again.
     fn on_delay(&mut self, delay: Option<Duration>) {
         let Some(delay) = delay else {
-            *self = Self::new(self.rate_min);
+            *self = Self::new(self.rate_min, self.slack);
             return;
         };
         self.lowest_delay = self.lowest_delay.min(delay);
         let rate = self.bytes_per_second;
-        let next = if delay > 2 * self.lowest_delay + SLACK { rate / 2 } else { rate + self.rate_min };
+        let next = if delay > 2 * self.lowest_delay + self.slack { rate / 2 } else { rate + self.rate_min };
         self.bytes_per_second = next.clamp(self.rate_min, RATE_MAX);
     }
 }
 
 impl HistoryPace {
     fn new() -> Self {
-        Self { pace: Pace::new(TailServiceConfig::default().history_bytes_per_second), used: 0, quiet_periods: 0 }
+        let pace = Pace::new(TailServiceConfig::default().history_bytes_per_second, Duration::ZERO);
+        Self { pace, used: 0, quiet_periods: 0 }
     }
 
     /// Notes the bytes per second of the last period. Returns whether the delay must be measured.
@@ -66,7 +68,7 @@ impl HistoryPace {
         let is_busy = self.uses_most_of(self.pace.rate_min);
         self.quiet_periods = if is_busy { 0 } else { self.quiet_periods + 1 };
         if self.quiet_periods >= QUIET_PERIODS_MAX {
-            self.pace = Pace::new(self.pace.rate_min);
+            self.pace = Pace::new(self.pace.rate_min, self.pace.slack);
         }
         is_busy
     }
@@ -98,7 +100,7 @@ pub(crate) async fn run(tail: TailService, fixed: u64, plane: Arc<dyn Plane>, la
 }
 
 async fn pace_transfers(tail: &TailService, plane: &dyn Plane, last_sync: impl Fn() -> Duration) {
-    let mut pace = Pace::new(TailServiceConfig::default().transfer_bytes_per_second);
+    let mut pace = Pace::new(TailServiceConfig::default().transfer_bytes_per_second, SLACK);
     loop {
         tail.transfer_begun().await;
         let due = Instant::now() + PERIOD;
@@ -145,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_rate_rises_until_the_write_path_slows_down() {
-        let mut pace = Pace::new(128 << 20);
+        let mut pace = Pace::new(128 << 20, SLACK);
         let mib = [20, 25, 20, 60, 60, 60, 30].map(|millis| {
             pace.on_delay(Some(Duration::from_millis(millis)));
             pace.bytes_per_second >> 20
@@ -156,7 +158,7 @@ mod tests {
     #[test]
     fn history_rises_as_far_as_its_readers_need_and_gives_way_to_writes() {
         let mut history = HistoryPace::new();
-        let mib = [2, 2, 2, 2, 2, 2, 9, 9, 9, 2].map(|millis| period(&mut history, 200, millis));
+        let mib = [2, 2, 2, 2, 2, 2, 5, 5, 5, 2].map(|millis| period(&mut history, 200, millis));
         assert_eq!(mib, [128, 192, 256, 320, 320, 320, 160, 80, 64, 128]);
         history.on_delay(None);
         assert_eq!(history.pace.bytes_per_second, 64 << 20);
