@@ -218,3 +218,6 @@ async fn inflating<F: Future<Output = Response<Body>>>(
     inflate::tell(response.headers_mut());
     response
 }
+
+#[cfg(test)]
+mod tests;

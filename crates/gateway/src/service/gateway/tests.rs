@@ -44,7 +44,7 @@ impl Plane for Confirms {
     }
 }
 
-fn config() -> GatewayConfig {
+pub(crate) fn config() -> GatewayConfig {
     GatewayConfig {
         cluster_id: 1,
         member_id: 1,
@@ -79,13 +79,19 @@ pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDi
 
 /// Like [`gateway`], with the tail that its fanout follows.
 pub(crate) async fn gateway_with_tail(plane: Arc<dyn Plane>) -> (Gateway, Tail, tempfile::TempDir) {
+    let (fanout, tail, dir) = fanout_with_facts(Vec::new()).await;
+    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
+}
+
+/// Starts a fanout at position 10. The directory must outlive it.
+pub(crate) async fn fanout_with_facts(facts: Vec<Fact>) -> (Fanout, Tail, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(&dir);
     let begin = Cursor { history: HistoryId(1), revision: Revision(1), position: Position(10), ..Cursor::default() };
-    let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, Vec::new());
+    let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, facts);
     let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail.clone())));
     fanout.ready().await;
-    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
+    (fanout, tail, dir)
 }
 
 #[tokio::test]
