@@ -213,6 +213,20 @@ fn no_layer_of_the_gateway_reaches_up() {
     }
 }
 
+/// Whoever audits what a client can claim reads only that list.
+#[test]
+fn each_of_our_headers_is_listed_with_the_sender() {
+    let list = fs::read_to_string(root().join("crates/gateway/src/wire/sender.rs")).expect("the list of headers");
+    let mut files = vec![root().join("crates/api/src/grpc.rs")];
+    rust_files(&root().join("crates/gateway/src"), &mut files);
+    for file in files {
+        for rest in code(&file).split("\"tailwater-").skip(1) {
+            let name = format!("`tailwater-{}`", rest.split('"').next().unwrap_or_default());
+            assert!(list.contains(&name), "wire/sender.rs doesn't list {name}, which {} uses", file.display());
+        }
+    }
+}
+
 /// The compiler then demands each property of a new method.
 #[test]
 fn methods_are_named_by_their_paths_once_and_have_no_default_property() {

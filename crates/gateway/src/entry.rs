@@ -1,31 +1,35 @@
-//! The single entry point for requests. A gRPC call is parsed once, and is then served here, forwarded to a replica, or
-//! routed to the cells that hold its keys.
+//! The single entry point for requests. A gRPC call takes three steps:
+//!
+//! 1. [`Sender`] reads who has sent it, and checks what its headers claim.
+//! 2. [`way`] decides who serves it: this node, a replica, or the cells that hold its keys.
+//! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`.
+//!
+//! The first two steps hold all rules about what a client can't make a node believe.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::body::Body;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
-use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_fanout::TextMemory;
-use tailwater_plane::route::Step;
 
-use crate::route::{Forwarder, LaterWrite, member_list, own_health};
+use crate::route::{Forwarder, LaterWrite, Routes, member_list, own_health};
 use crate::service::stall::Interrupted;
 use crate::service::tenants::take_note;
-use crate::wire::call;
 use crate::wire::call::{Answering, Input, refusal};
 use crate::wire::call_notes::{self, TAKES_NOTES};
-use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::Method;
-use crate::wire::origin::{JsonCertificate, Origin, Via, name_peer, peer_of};
-use crate::wire::position::POSITION_MIN;
+use crate::wire::origin::peer_of;
 use crate::wire::request_id::{self, TAKES_IDS};
-use crate::wire::routing_header::ROUTING_HEADER;
+use crate::wire::sender::{Sender, name_sender};
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::UNREADY;
-use crate::wire::{headers, inflate, json, node_header};
+use crate::wire::{call, inflate, json, node_header, routing_header};
 use crate::{AccessControl, Gateway};
+use way::{GatewayWay, Way};
+
+mod way;
 
 impl Gateway {
     /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
@@ -46,83 +50,146 @@ impl Gateway {
         let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
             Ok(method) => method,
-            Err(_) if head.uri.path() == call_notes::PATH => return Box::pin(take_note(self, head, body)).await,
+            Err(_) if head.uri.path() == call_notes::PATH => return Box::pin(self.serve_note(peer, head, body)).await,
             Err(refused) => return *refused,
         };
-        if let Some(urls) = self.client_urls()
-            && member_list::claim(method, &mut head.headers)
-        {
-            let response = Box::pin(self.serve_from(peer, Request::from_parts(head, body))).await;
-            return Box::pin(member_list::complete(response, urls)).await;
-        }
-        let is_forwarded = headers::has(&head.headers, &POSITION_MIN);
-        let is_from_node = is_forwarded && self.name_key().is_some_and(|key| key.is_from_node(&head.headers));
-        let origin = if is_from_node { Origin::named(&head.headers) } else { Origin { peer, via: Via::Direct } };
-        if is_forwarded && let Err(fault) = request_id::accept(&mut head, self.name_key()) {
-            return refusal(&fault);
-        }
-        if !is_from_node && head.extensions.get::<Step>().is_some() {
-            return refusal(&Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
-        }
-        if method == Method::HealthCheck && headers::has(&head.headers, &node_header::NODE) {
-            let mut response = Box::pin(self.call_here(origin, method, &head, Input::Unread(body))).await;
-            node_header::tell(response.headers_mut(), self.config().member_id);
-            response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
-            if self.write_plane().settler().is_some() {
-                response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
-            }
-            return response;
-        }
-        if headers::has(&head.headers, &SIGNATURE)
-            && let Err(fault) = self.accept_signed_name(method, &mut head)
-        {
-            return refusal(&fault);
-        }
-        if headers::has(&head.headers, &ROUTING_HEADER) {
-            return self.call_forwarded(origin, method, head, body).await;
-        }
-        let routes = self.routes();
-        // A member routes watches only with cells or in a stall, both through its own cell's forwarder.
-        let watch_router = match self.forwarder() {
-            None if routes.is_some() || self.stall().is_on() => self.stall_forwarder(),
-            forwarder => forwarder.cloned(),
-        };
-        let write = match &watch_router {
+        let sender = self.read_sender(&mut head, peer);
+        let way = self.way_of(method, &sender);
+
+        let own_urls = self.client_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let write = match self.watch_router(&way).filter(|_| !sender.is_forwarded()) {
             Some(router) => router.watching_connections().on_call(peer, method, &mut body).await,
             None => None,
         };
-        let response = match (routes, self.forwarder()) {
-            // Refuse a call that was forwarded without a routing header, because its sender doesn't have the table of
-            // cells. Such a node sends no revision floors, so its clients could see revisions go backwards.
-            (Some(_), _) if is_forwarded => return refusal(&Fault::other_cell()),
-            (Some(routes), _) => {
-                name_peer(&mut head.headers, peer);
-                JsonCertificate::pass_on(&mut head);
-                routes.route(method, &head, body).await.unwrap_or_else(|fault| refusal(&fault))
+        let response = match way {
+            Way::Here => {
+                let mut response = self.call_here(&sender, method, &head, Input::Unread(body)).await;
+                match response.extensions_mut().remove().filter(|_| !sender.is_forwarded()) {
+                    None => response,
+                    // The disk has stalled while the call waited, and the call had no effect.
+                    Some(Interrupted(message)) => {
+                        Box::pin(self.call_in_stall(peer, method, head, call::with_prefix(&message).into())).await
+                    }
+                }
             }
-            // Never forward a call that has already been forwarded, because that could cause a loop.
-            (None, Some(forwarder)) if !is_forwarded && method.is_routed_by_keys() => {
-                self.add_token_for_certificate(&mut head);
-                Box::pin(forwarder.serve(peer, method, head, body)).await
-            }
-            (None, _) if self.stall().is_on() && !is_forwarded && !method.is_about_the_node() => {
-                Box::pin(self.forward_in_stall(peer, method, head, body)).await
-            }
-            (None, _) => {
-                let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
-                let Some(Interrupted(message)) = response.extensions_mut().remove().filter(|_| !is_forwarded) else {
-                    return LaterWrite::observe(write, response);
-                };
-                Box::pin(self.forward_in_stall(peer, method, head, call::with_prefix(&message).into())).await
-            }
+            Way::Routed => self.call_routed(&sender, method, &head, body).await,
+            Way::Probe => Box::pin(self.answer_probe(&sender, &head, body)).await,
+            Way::Cells(routes) => self.call_cells(routes, peer, method, &mut head, body).await,
+            Way::Replica(forwarder) => Box::pin(self.call_replica(forwarder, peer, method, head, body)).await,
+            Way::Stall => Box::pin(self.call_in_stall(peer, method, head, body)).await,
+            Way::Refused(fault) => refusal(&fault),
         };
-        self.highest_term().apply(method, LaterWrite::observe(write, response))
+        match own_urls {
+            Some(urls) => Box::pin(member_list::complete(response, urls)).await,
+            None => LaterWrite::observe(write, response),
+        }
     }
 
     /// Serves one HTTP request on a listener that only offers metrics and health checks.
     pub async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
         let (head, _) = request.into_parts();
         crate::service::http::serve_metrics(self, &head.method, &head.uri).await
+    }
+
+    /// Serves a call that this process's forwarder has chosen this node for.
+    pub(crate) async fn serve_own_forwarder(&self, method: Method, mut head: Parts, body: Body) -> Response<Body> {
+        let (sender, checked) = {
+            let snapshot = self.fanout().peek();
+            let sender = Sender::own_forwarder(&mut head, snapshot.cells.as_deref());
+            (sender, way::check_routing(&sender, snapshot.cells.as_deref()))
+        };
+        match checked {
+            Err(fault) => refusal(&fault),
+            Ok(()) if sender.routed().is_some() => self.call_routed(&sender, method, &head, body).await,
+            Ok(()) => self.call_here(&sender, method, &head, Input::Unread(body)).await,
+        }
+    }
+
+    async fn serve_note(&self, peer: SocketAddr, mut head: Parts, body: Body) -> Response<Body> {
+        let sender = self.read_sender(&mut head, peer);
+        let has_auth = self.fanout().peek().auth.enabled;
+        match way::check_note(&sender, has_auth) {
+            Ok(()) => take_note(self, sender, head, body).await,
+            Err(fault) => refusal(&fault),
+        }
+    }
+
+    fn read_sender(&self, head: &mut Parts, peer: SocketAddr) -> Sender {
+        Sender::read(head, peer, self.name_key(), self.fanout().peek().cells.as_deref())
+    }
+
+    fn way_of(&self, method: Method, sender: &Sender) -> Way<'_> {
+        let snapshot = self.fanout().peek();
+        let node = way::Node {
+            table: snapshot.cells.as_deref(),
+            routes: self.routes(),
+            forwarder: self.forwarder(),
+            is_stalled: self.stall().is_on(),
+            has_auth: snapshot.auth.enabled,
+        };
+        way::at_server(method, sender, node)
+    }
+
+    /// Returns the forwarder that routes this node's watches, if any does. A member routes them only with cells or in a
+    /// stall, both through its own cell's forwarder.
+    fn watch_router(&self, way: &Way<'_>) -> Option<Forwarder> {
+        match way {
+            Way::Here | Way::Replica(_) => self.forwarder().cloned(),
+            Way::Cells(_) | Way::Stall => self.stall_forwarder(),
+            Way::Routed | Way::Probe | Way::Refused(_) => None,
+        }
+    }
+
+    /// Serves a call with a valid routing header. The node that has routed it learns this cell's revision and table.
+    async fn call_routed(&self, sender: &Sender, method: Method, head: &Parts, body: Body) -> Response<Body> {
+        if let Some(routing) = sender.routed() {
+            self.seen().raise(routing.floor);
+        }
+        let mut response = self.call_here(sender, method, head, Input::Unread(body)).await;
+        routing_header::tell(response.headers_mut(), self.current_header().revision, self.table_changes());
+        response
+    }
+
+    async fn answer_probe(&self, sender: &Sender, head: &Parts, body: Body) -> Response<Body> {
+        let mut response = self.call_here(sender, Method::HealthCheck, head, Input::Unread(body)).await;
+        node_header::tell(response.headers_mut(), self.config().member_id);
+        response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
+        if self.write_plane().settler().is_some() {
+            response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
+        }
+        response
+    }
+
+    async fn call_cells(
+        &self,
+        routes: Arc<Routes>,
+        peer: SocketAddr,
+        method: Method,
+        head: &mut Parts,
+        body: Body,
+    ) -> Response<Body> {
+        name_sender(head, peer);
+        let response = routes.route(method, head, body).await.unwrap_or_else(|fault| refusal(&fault));
+        self.highest_term().apply(method, response)
+    }
+
+    async fn call_replica(
+        &self,
+        forwarder: &Forwarder,
+        peer: SocketAddr,
+        method: Method,
+        mut head: Parts,
+        body: Body,
+    ) -> Response<Body> {
+        self.add_token_for_certificate(&mut head);
+        let response = forwarder.serve(peer, method, head, body).await;
+        self.highest_term().apply(method, response)
+    }
+
+    async fn call_in_stall(&self, peer: SocketAddr, method: Method, head: Parts, body: Body) -> Response<Body> {
+        let Some(forwarder) = self.stall_forwarder() else { return refusal(&Fault::disk_stalls()) };
+        let response = forwarder.serve(peer, method, head, body).await;
+        self.highest_term().apply(method, response)
     }
 }
 
@@ -140,29 +207,32 @@ impl Forwarder {
         }
         let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
-            Ok(_) if headers::has(&head.headers, &POSITION_MIN) => return refuse_forwarded(),
-            Ok(method @ (Method::HealthCheck | Method::HealthWatch)) => {
-                return Box::pin(own_health::answer(self, method, body)).await.unwrap_or_else(|fault| refusal(&fault));
-            }
             Ok(method) => method,
             Err(refused) => return *refused,
         };
-        if let Some(fault) = self.unready_fault(method, &head.headers) {
-            return refusal(&fault);
-        }
-        if let Some(urls) = self.client_urls()
-            && member_list::claim(method, &mut head.headers)
-        {
-            let response = Box::pin(self.call_from(peer, Request::from_parts(head, body))).await;
-            return Box::pin(member_list::complete(response, urls)).await;
-        }
-        let write = self.watching_connections().on_call(peer, method, &mut body).await;
-        let response = if method.uses_queue() {
-            Box::pin(self.serve_queue_call(peer, method, head, body)).await
-        } else {
-            self.serve(peer, method, head, body).await
+        // A gateway has no secret of its own, so it believes nothing.
+        let sender = Sender::unproven(&head.headers, peer);
+        let way = way::at_gateway(method, &sender, self.unready_fault(method, &sender, &head.headers));
+
+        let own_urls = self.client_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let write = match way {
+            GatewayWay::PassOn => self.watching_connections().on_call(peer, method, &mut body).await,
+            _ => None,
         };
-        self.highest_term().apply(method, LaterWrite::observe(write, response))
+        let response = match way {
+            GatewayWay::PassOn => self.serve(peer, method, head, body).await,
+            GatewayWay::Queue => Box::pin(self.serve_queue_call(peer, method, head, body)).await,
+            GatewayWay::OwnHealth => {
+                Box::pin(own_health::answer(self, method, body)).await.unwrap_or_else(|fault| refusal(&fault))
+            }
+            GatewayWay::Loop => refuse_forwarded(),
+            GatewayWay::Refused(fault) => refusal(&fault),
+        };
+        let response = self.highest_term().apply(method, response);
+        match own_urls {
+            Some(urls) => Box::pin(member_list::complete(response, urls)).await,
+            None => LaterWrite::observe(write, response),
+        }
     }
 
     /// Serves a request to the JSON API.
@@ -184,7 +254,7 @@ impl Forwarder {
     }
 }
 
-/// Answers a call that another node meant for a replica. Passing it on could return it to that node, or to this one.
+/// Answers a call that another node meant for a replica.
 fn refuse_forwarded() -> Response<Body> {
     let text = "tailwater: a gateway answers at a replica's address; check the replica's --advertise-client-urls";
     let mut response = refusal(&Fault::Other(Code::Unavailable, text.to_owned()));

@@ -18,10 +18,10 @@
 //!
 //! | layer | what it does |
 //! |---|---|
-//! | `entry` | parses a call once, and chooses who serves it |
+//! | `entry` | reads a call's sender once, and chooses who serves it |
 //! | `route` | sends it to a replica, or to several cells |
 //! | `service` | serves it on this node |
-//! | `wire` | methods, errors, headers and formats |
+//! | `wire` | methods, errors and formats; `sender` lists the headers, and which ones a node believes |
 //!
 //! Invariants:
 //!
@@ -52,7 +52,7 @@ pub use deprecated::{VouchForwarder, Voucher};
 pub use metrics::tell_whether_ready;
 #[doc(hidden)]
 pub use route::ExpectedCell;
-pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded, is_forwarded_for_client};
+pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Cells, Forwarder, ReplicaInfo};
 #[doc(hidden)]
 pub use service::auth::DelegatedJwts;
@@ -77,4 +77,5 @@ pub use wire::cors::{AccessControl, OverTls};
 pub use wire::identity::PeerIdentity;
 pub use wire::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
 pub use wire::open_watches::OpenWatches;
+pub use wire::sender::{is_forwarded, is_forwarded_for_client};
 pub use wire::status::{Code, Fault};

@@ -38,15 +38,12 @@ use tokio::sync::{Notify, watch as signal};
 use crate::Gateway;
 use crate::config::{ElectionTimeout, MessageLimit};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::service::auth::Credentials;
 use crate::service::unready::Unready;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
-use crate::wire::forwarded::name_client;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{JsonCertificate, name_peer};
 use crate::wire::position::Answered;
-use crate::wire::routing_header::ROUTING_HEADER;
+use crate::wire::sender::{Sender, name_sender};
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 
@@ -83,7 +80,7 @@ mod watch;
 use attempts::Attempts;
 use body::ForwardedBody;
 pub use cells::Cells;
-pub(crate) use cells::WeakCells;
+pub(crate) use cells::{Routes, WeakCells};
 use channel::Memory;
 pub use expected::ExpectedCell;
 use health::Health;
@@ -418,7 +415,7 @@ impl Forwarder {
         self.shared.replicas.read().iter().any(|replica| replica.is_ready())
     }
 
-    fn routes(&self) -> Option<Arc<cells::Routes>> {
+    fn routes(&self) -> Option<Arc<Routes>> {
         self.shared.cells.get()?.upgrade()?.routes()
     }
 
@@ -439,9 +436,9 @@ impl Forwarder {
     }
 
     /// Returns the error for a client's call, if this node refuses calls.
-    pub(crate) fn unready_fault(&self, method: Method, headers: &HeaderMap) -> Option<Fault> {
+    pub(crate) fn unready_fault(&self, method: Method, sender: &Sender, headers: &HeaderMap) -> Option<Fault> {
         let Shared { unready, election_timeout, .. } = &*self.shared;
-        Some(unready.fault(unready.reason()?, method, headers, election_timeout.get()))
+        Some(unready.fault(unready.reason()?, method, sender, headers, election_timeout.get()))
     }
 
     /// Tells the leader how many connections each address has. See [`Gateway::report_activity`].
@@ -577,15 +574,6 @@ impl Forwarder {
         }
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))
     }
-}
-
-/// Writes the client's address and certificate into its headers, replacing whatever the client claims there.
-fn name_sender(head: &mut Parts, peer: SocketAddr) {
-    let credentials = Credentials::of(head);
-    name_peer(&mut head.headers, peer);
-    JsonCertificate::pass_on(head);
-    crate::wire::headers::take(&mut head.headers, &ROUTING_HEADER);
-    name_client(&mut head.headers, credentials.common_name());
 }
 
 fn no_replica() -> Fault {

@@ -1,6 +1,6 @@
 //! The wire format of calls: methods, errors, headers, JSON, and the extensions that nodes use with each other.
 //!
-//! Nothing here depends on the store or on a replica. Start at [`methods`] and [`status`].
+//! Nothing here depends on the store or on a replica. Start at [`methods`], [`status`] and [`sender`].
 
 pub(crate) mod answers;
 pub(crate) mod batch;
@@ -23,6 +23,7 @@ pub(crate) mod polling;
 pub(crate) mod position;
 pub(crate) mod request_id;
 pub(crate) mod routing_header;
+pub(crate) mod sender;
 pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod verdict;

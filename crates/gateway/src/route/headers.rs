@@ -39,16 +39,3 @@ fn encoded_bytes_max(byte: u8) -> usize {
         4
     }
 }
-
-/// Whether a call is marked as forwarded by another node.
-#[must_use]
-pub fn is_forwarded(headers: &HeaderMap) -> bool {
-    headers.contains_key(crate::wire::position::POSITION_MIN)
-}
-
-/// Whether a call was forwarded for one client. A gateway's shared watch is not.
-#[doc(hidden)]
-#[must_use]
-pub fn is_forwarded_for_client(headers: &HeaderMap) -> bool {
-    is_forwarded(headers) && headers.contains_key(crate::wire::origin::REMOTE)
-}

@@ -32,12 +32,11 @@ use crate::Gateway;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, timeout};
 use crate::wire::call_notes::TAKES_NOTES;
-use crate::wire::forwarded::{NameKey, believe_name, needs_signature};
+use crate::wire::forwarded::{NameKey, needs_signature};
 use crate::wire::headers;
 use crate::wire::identity::PROXIED;
 use crate::wire::methods::Method;
 use crate::wire::node_header;
-use crate::wire::origin::Origin;
 use crate::wire::request_id::TakesIds;
 use crate::wire::verdict::{NO_ROUTE, Verdict};
 
@@ -468,11 +467,7 @@ impl Replica {
     ) -> Result<Response<Body>, Unanswered> {
         let (mut head, body) = request.into_parts();
         match &self.link {
-            Link::Here(gateway) => {
-                // The client's name doesn't need to be signed within the same process.
-                believe_name(&mut head);
-                Ok(Box::pin(gateway.call_forwarded(Origin::named(&head.headers), method, head, body)).await)
-            }
+            Link::Here(gateway) => Ok(Box::pin(gateway.serve_own_forwarder(method, head, body)).await),
             Link::Served { simulated: Some(it), .. } if !(it.is_listening)() => Err(Unanswered::Unsent),
             Link::Served { serve, .. } => {
                 self.mark_forwarded(&mut head.headers);

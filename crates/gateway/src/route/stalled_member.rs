@@ -8,18 +8,10 @@
 //! replica. A long stall ends the local watches, and its end the forwarded ones. Their clients resume on the same
 //! connections, and so get to the other side.
 
-use std::net::SocketAddr;
-
-use axum::body::Body;
-use http::Response;
-use http::request::Parts;
 use tailwater_model::KeyRange;
 
 use super::{Forwarder, Replica, WeakCells};
 use crate::Gateway;
-use crate::wire::call::refusal;
-use crate::wire::methods::Method;
-use crate::wire::status::Fault;
 
 impl Gateway {
     /// Returns the forwarder whose replicas must be kept up to date during a stall. It exists once
@@ -51,19 +43,6 @@ impl Gateway {
         if self.stall().is_on() {
             self.stall().mark_as_long();
             self.fanout().end_streams();
-        }
-    }
-
-    pub(crate) async fn forward_in_stall(
-        &self,
-        peer: SocketAddr,
-        method: Method,
-        head: Parts,
-        body: Body,
-    ) -> Response<Body> {
-        match self.stall_forwarder() {
-            Some(forwarder) => forwarder.serve(peer, method, head, body).await,
-            None => refusal(&Fault::disk_stalls()),
         }
     }
 }

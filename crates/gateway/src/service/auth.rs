@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, request};
-use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{AuthFacts, Stages};
 use tailwater_plane::route::Step;
@@ -19,11 +18,10 @@ use tailwater_state::{Auth, AuthError};
 
 use crate::Gateway;
 use crate::service::tenants::AuditNotes;
-use crate::wire::forwarded::{SIGNATURE, believe_name};
-use crate::wire::identity::{PROXIED, PeerIdentity, TOKEN, token_of};
+use crate::wire::identity::{TOKEN, certificate_name, token_of};
 use crate::wire::methods::{Access, Method};
 use crate::wire::origin::Origin;
-use crate::wire::status::{Code, Fault};
+use crate::wire::status::Fault;
 
 mod config;
 mod delegated_auth;
@@ -57,19 +55,15 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Reads a request's credentials: the token, from either of etcd's two headers, and the certificate's common name.
-    /// The certificate is ignored for calls that came through a JSON gateway, because it belongs to that gateway.
     pub(crate) fn of(head: &request::Parts) -> Self {
         Self::with_origin(head, Origin::default())
     }
 
     #[inline]
     pub(crate) fn with_origin(head: &request::Parts, origin: Origin) -> Self {
-        let token = token_of(&head.headers).cloned();
-        let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
-        let common_name = peer.and_then(|peer| peer.common_name.clone());
         Self {
-            token,
-            common_name,
+            token: token_of(&head.headers).cloned(),
+            common_name: certificate_name(head),
             origin,
             stages: Stages::default(),
             notes: None,
@@ -203,20 +197,6 @@ impl Gateway {
         }
     }
 
-    /// Accepts the forwarded user name of a call if its [`SIGNATURE`] is valid.
-    pub(crate) fn accept_signed_name(&self, method: Method, head: &mut request::Parts) -> Result<(), Fault> {
-        if self.name_key().is_some_and(|key| key.has_signed(&head.headers)) {
-            believe_name(head);
-        } else if self.auth().rules.is_enabled()
-            && token_of(&head.headers).is_none()
-            && method.access() != Access::Anybody
-        {
-            return Err(Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
-        }
-        head.headers.remove(SIGNATURE);
-        Ok(())
-    }
-
     /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to a replica
     /// that is too old for [forwarded](crate::wire::forwarded) names.
     pub(crate) fn add_token_for_certificate(&self, head: &mut request::Parts) {
@@ -285,6 +265,7 @@ impl Gateway {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PeerIdentity;
 
     fn credentials(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> Credentials {
         let mut request = http::Request::new(());

@@ -25,14 +25,11 @@ use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::wire::checks;
 use crate::wire::methods::Method;
-use crate::wire::routing_header;
+use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 
 /// How long a health report waits for the state of the leader's links to other cells.
 const LINKS_WITHIN: Duration = Duration::from_secs(1);
-/// The routing node passes this error on to its client, which may then try another endpoint.
-const OLDER_ROUTER: &str =
-    "tailwater: keys have moved between cells, which this endpoint's release doesn't support; upgrade it";
 
 /// The highest revision that a node has sent to a client or received from any cell. It is the floor of the node's
 /// requests, and stays 0 in a standalone cell.
@@ -60,19 +57,6 @@ type Close = BoxFuture<'static, Result<(), Fault>>;
 pub(crate) struct Closing(Mutex<Option<WeakShared<Close>>>);
 
 impl Gateway {
-    /// Checks the routing header of a call that another node has routed here, and adopts the call's floor and client
-    /// name.
-    pub(crate) fn accept_routing_header(&self, head: &mut Parts) -> Result<(), Fault> {
-        let snapshot = self.fanout().peek();
-        let floor = snapshot.cells.as_ref().and_then(|table| routing_header::accept(table, head));
-        self.seen().raise(floor.ok_or_else(|| detached(&snapshot).map_or_else(Fault::other_cell, unavailable))?);
-        let has_moves = snapshot.cells.as_ref().is_some_and(|table| table.has_moves());
-        if has_moves && !routing_header::knows_moves(&head.headers) {
-            return Err(unavailable(OLDER_ROUTER));
-        }
-        Ok(())
-    }
-
     /// See [`cells::Table::changes`].
     pub(crate) fn table_changes(&self) -> usize {
         self.fanout().peek().cells.as_ref().map_or(0, |table| table.message().changes())
@@ -196,8 +180,13 @@ impl Gateway {
     }
 
     /// `Cells.Consult`.
-    pub(crate) async fn consult(&self, head: &Parts, request: ConsultRequest) -> Result<ConsultResponse, Fault> {
-        if !head.headers.contains_key(routing_header::ROUTING_HEADER) {
+    pub(crate) async fn consult(
+        &self,
+        sender: &Sender,
+        head: &Parts,
+        request: ConsultRequest,
+    ) -> Result<ConsultResponse, Fault> {
+        if sender.routed().is_none() {
             return Err(only_for_nodes());
         }
         if self.fanout().peek().cells.as_ref().is_none_or(|table| table.slot_of(self.config().cluster_id).is_none()) {
@@ -305,13 +294,9 @@ pub(crate) fn detached(snapshot: &ReadSnapshot) -> Option<&'static str> {
 #[inline]
 pub(crate) fn check_attached(snapshot: &ReadSnapshot, method: Method) -> Result<(), Fault> {
     match detached(snapshot) {
-        Some(reason) if !method.is_served_detached() => Err(unavailable(reason)),
+        Some(reason) if !method.is_served_detached() => Err(Fault::Other(Code::Unavailable, reason.to_owned())),
         _ => Ok(()),
     }
-}
-
-fn unavailable(reason: &str) -> Fault {
-    Fault::Other(Code::Unavailable, reason.to_owned())
 }
 
 fn new_secret() -> bytes::Bytes {

@@ -29,9 +29,9 @@ use crate::service::stall::Stall;
 use crate::service::tenants::Tenants;
 use crate::service::unready::Unready;
 use crate::wire::forwarded::NameKey;
-use crate::wire::headers;
 use crate::wire::methods::Method;
-use crate::wire::position::{MAY_REFUSE, Place};
+use crate::wire::position::Place;
+use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use answered::Answered;
@@ -257,8 +257,8 @@ impl Gateway {
     }
 
     /// Returns the error for a call that is rejected for `reason`.
-    pub(crate) fn unready_fault(&self, reason: &str, method: Method, headers: &HeaderMap) -> Fault {
-        self.shared.unready.fault(reason, method, headers, self.config().election_timeout())
+    pub(crate) fn unready_fault(&self, reason: &str, method: Method, sender: &Sender, headers: &HeaderMap) -> Fault {
+        self.shared.unready.fault(reason, method, sender, headers, self.config().election_timeout())
     }
 
     /// Sets whether this fanout's calls don't reach the leader. Gateways then prefer any other replica.
@@ -469,9 +469,9 @@ impl Gateway {
     }
 
     /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
-    /// wait if that position belongs to another history or was discarded by a rollback. `headers` say whether to give
-    /// up when this node makes no progress.
-    pub(crate) async fn reach_place(&self, place: Place, headers: &HeaderMap) -> Result<(), Fault> {
+    /// wait if that position belongs to another history or was discarded by a rollback. If the sender allows it with
+    /// `may_refuse`, gives up when this node makes no progress.
+    pub(crate) async fn reach_place(&self, place: Place, may_refuse: bool) -> Result<(), Fault> {
         let here = self.fanout().peek().cursor;
         if here.history != place.history || place.is_given_up(here) || self.is_visible(place.position) {
             return Ok(());
@@ -485,7 +485,7 @@ impl Gateway {
             tokio::select! {
                 biased;
                 reached = self.reach(place.position) => reached,
-                () = self.stands_still(), if headers::has(headers, &MAY_REFUSE) => Err(Fault::behind()),
+                () = self.stands_still(), if may_refuse => Err(Fault::behind()),
             }
         })
         .await

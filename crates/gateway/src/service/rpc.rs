@@ -29,58 +29,41 @@ use crate::wire::call::{CLIENT_VERSION, Decoded, Input, decode, mark_as_grpc, re
 use crate::wire::headers;
 use crate::wire::marks::KNOWS_FORWARDER;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::node_header::NODE;
 use crate::wire::origin::{JsonCertificate, Origin, Via};
-use crate::wire::position::{MAY_REFUSE, POSITION_MIN, Place};
 use crate::wire::request_id;
-use crate::wire::routing_header;
+use crate::wire::sender::Sender;
 use crate::wire::status::Fault;
 use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, NO_ROUTE, UNREADY};
 
 impl Gateway {
-    /// Serves a call that another node has routed to this one. In a multi-cell cluster, the call has a routing header.
-    pub(crate) async fn call_forwarded(
+    /// Serves a call using the local fanout and the write plane. The sender's claims have already been checked.
+    pub(crate) async fn call_here(
         &self,
-        origin: Origin,
+        sender: &Sender,
         method: Method,
-        mut head: Parts,
-        body: Body,
+        head: &Parts,
+        input: Input,
     ) -> Response<Body> {
-        let has_routing_header = headers::has(&head.headers, &routing_header::ROUTING_HEADER);
-        if has_routing_header && let Err(fault) = self.accept_routing_header(&mut head) {
-            return refusal(&fault);
-        }
-        let mut response = self.call_here(origin, method, &head, Input::Unread(body)).await;
-        if has_routing_header {
-            routing_header::tell(response.headers_mut(), self.current_header().revision, self.table_changes());
-        }
-        response
-    }
-
-    /// Serves a call using the local fanout and the write plane. The call's routing header, if it needs one, has
-    /// already been checked.
-    pub(crate) async fn call_here(&self, origin: Origin, method: Method, head: &Parts, input: Input) -> Response<Body> {
         let limit = match call::timeout(&head.headers) {
             Ok(limit) => limit,
             Err(reason) => return call::malformed_timeout(&reason),
         };
-        let mut observation = Observation::start(self.clone(), method, head, origin);
+        let mut observation = Observation::start(self.clone(), method, head, sender.origin);
         let is_rescue = || method == Method::Snapshot && Asked::of(&head.headers).is_ok_and(Asked::is_served_unready);
         let unready = self.unready().filter(|_| !method.is_served_unready() && !is_rescue());
         // A call about this node isn't forwarded, and must not be checked against roles that are older than its answers.
         let is_outdated = || method.is_about_the_node() && !self.is_visible(self.answered());
-        let is_for_another = self.stall().is_on()
-            && !method.is_served_unready()
-            && (headers::has(&head.headers, &POSITION_MIN) || is_outdated());
+        let is_for_another =
+            self.stall().is_on() && !method.is_served_unready() && (sender.is_forwarded() || is_outdated());
         let answer = match (self.count_client(method, &head.headers), unready, limit) {
             (Err(fault), ..) => Err(fault),
             (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),
-            (Ok(()), Some(reason), _) => Err(self.unready_fault(reason, method, &head.headers)),
+            (Ok(()), Some(reason), _) => Err(self.unready_fault(reason, method, sender, &head.headers)),
             (Ok(()), None, Some(limit)) if method.kind() == Kind::Unary => {
-                let answer = self.answer(method, head, input, &mut observation);
+                let answer = self.answer(sender, method, head, input, &mut observation);
                 tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
             }
-            (Ok(()), None, _) => self.answer(method, head, input, &mut observation).await,
+            (Ok(()), None, _) => self.answer(sender, method, head, input, &mut observation).await,
         };
         let mut response = match answer {
             Ok(answer) => {
@@ -89,10 +72,10 @@ impl Gateway {
                 let limit = limit.filter(|_| method.kind() != Kind::Unary);
                 let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
                 mark_as_grpc(response.headers_mut());
-                if headers::has(&head.headers, &POSITION_MIN) {
-                    self.place().tell(response.headers_mut(), &head.headers, self.fanout().peek().cursor);
+                if let Some(asked) = sender.position {
+                    self.place().tell(response.headers_mut(), asked, &head.headers, self.fanout().peek().cursor);
                 }
-                if method == Method::Watch && origin.via != Via::Direct {
+                if method == Method::Watch && sender.origin.via != Via::Direct {
                     response.headers_mut().insert(KNOWS_FORWARDER, HeaderValue::from_static("true"));
                 }
                 response
@@ -121,7 +104,7 @@ impl Gateway {
                 response
             }
         };
-        if self.lacks_route() && [POSITION_MIN, NODE].iter().any(|name| headers::has(&head.headers, name)) {
+        if self.lacks_route() && (sender.is_forwarded() || sender.asks_who) {
             response.headers_mut().insert(NO_ROUTE, HeaderValue::from_static("true"));
         }
         response
@@ -130,6 +113,7 @@ impl Gateway {
     /// Checks the call's metadata, then runs the method.
     async fn answer(
         &self,
+        sender: &Sender,
         method: Method,
         head: &Parts,
         input: Input,
@@ -137,7 +121,7 @@ impl Gateway {
     ) -> Result<Answer, Fault> {
         let headers = &head.headers;
         // Gateways of all releases take this refusal as a reason to try another replica first.
-        if self.lacks_route() && headers::has(headers, &MAY_REFUSE) {
+        if self.lacks_route() && sender.may_refuse {
             return Err(Fault::behind());
         }
         let requires_leader = call::requires_leader(headers);
@@ -155,10 +139,12 @@ impl Gateway {
             return Err(Fault::NotSupportedForLearner);
         }
         // The client may have seen a newer state on another replica.
-        match Place::asked(headers) {
+        match sender.position {
             // A gateway makes this check before it passes on a request of an open watch stream.
-            Some(place) if method == Method::HealthCheck => for_stream(self.reach_place(place, headers)).await?,
-            Some(place) => self.reach_place(place, headers).await?,
+            Some(place) if method == Method::HealthCheck => {
+                for_stream(self.reach_place(place, sender.may_refuse)).await?
+            }
+            Some(place) => self.reach_place(place, sender.may_refuse).await?,
             None => {}
         }
         let credentials = &observation.credentials;
@@ -169,7 +155,7 @@ impl Gateway {
                 observation.opens_watch()?;
                 let peer = head.extensions.get::<SocketAddr>().copied();
                 let call = WatchCall::open(self.clone(), observation.credentials.clone(), body, requires_leader, peer);
-                return Ok(Answer::Stream(Box::new(call.sent_with(head))));
+                return Ok(Answer::Stream(Box::new(call.sent_by(sender, head))));
             }
             Input::Unread(body) if method == Method::LeaseKeepAlive => {
                 return Ok(Answer::Stream(Box::new(KeepAliveCall::open(self.clone(), credentials.clone(), body))));
@@ -193,13 +179,20 @@ impl Gateway {
             Decoded::Txn(txn) => self.txn(by, txn).await?,
             // Less common methods are boxed, because every call allocates and copies a future that is large enough for
             // any method.
-            Decoded::Nothing => Box::pin(self.dispatch(method, head, by, message.clone())).await?,
+            Decoded::Nothing => Box::pin(self.dispatch(sender, method, head, by, message.clone())).await?,
         })
     }
 
     /// Runs one of the less common methods.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    async fn dispatch(&self, method: Method, head: &Parts, by: &Credentials, message: Bytes) -> Result<Answer, Fault> {
+    async fn dispatch(
+        &self,
+        sender: &Sender,
+        method: Method,
+        head: &Parts,
+        by: &Credentials,
+        message: Bytes,
+    ) -> Result<Answer, Fault> {
         let client = || Caller::of(Arc::new(self.clone()), &on_behalf(head, by.origin));
         let member = || named_member(&head.headers);
         Ok(match method {
@@ -265,7 +258,7 @@ impl Gateway {
                 Answer::message(&self.ask_leader::<Box<MoveResponse>>(plane::Request::Move(decode(message)?)).await?)?
             }
             Method::Repair => Answer::message(&self.repair(decode(message)?).await?)?,
-            Method::Consult => Answer::message(&self.consult(head, decode(message)?).await?)?,
+            Method::Consult => Answer::message(&self.consult(sender, head, decode(message)?).await?)?,
             Method::Steer => Answer::message(&self.steer(decode(message)?).await?)?,
             Method::Top => Answer::message(&self.top(decode(message)?).await?)?,
             Method::Usage => Answer::message(&self.usage(by, decode(message)?).await?)?,

@@ -12,9 +12,8 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use crate::wire::call::requires_leader;
-use crate::wire::headers;
 use crate::wire::methods::Method;
-use crate::wire::position::POSITION_MIN;
+use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 
 /// The grace period, in election timeouts. The error makes Kubernetes list again, so this outlasts a quick restart of
@@ -37,11 +36,18 @@ impl Unready {
     }
 
     /// Returns the error for a call that is refused for `reason`.
-    pub(crate) fn fault(&self, reason: &str, method: Method, sent: &HeaderMap, election_timeout: Duration) -> Fault {
+    pub(crate) fn fault(
+        &self,
+        reason: &str,
+        method: Method,
+        sender: &Sender,
+        sent: &HeaderMap,
+        election_timeout: Duration,
+    ) -> Fault {
         let time = self.0.read().map_or(Duration::ZERO, |(_, since)| since.elapsed());
         let is_for_watch = matches!(method, Method::Watch | Method::Authenticate);
         // A gateway may have other replicas, and judges for itself.
-        if is_for_watch && !headers::has(sent, &POSITION_MIN) && must_tell(sent, time, election_timeout) {
+        if is_for_watch && !sender.is_forwarded() && must_tell(sent, time, election_timeout) {
             return Fault::NoLeader;
         }
         Fault::Other(Code::Unavailable, reason.to_owned())
@@ -60,6 +66,7 @@ mod tests {
 
     use super::*;
     use crate::wire::call::HAS_LEADER;
+    use crate::wire::position::POSITION_MIN;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -69,8 +76,9 @@ mod tests {
         let mut forwarded = requiring.clone();
         forwarded.insert(POSITION_MIN, HeaderValue::from_static("1"));
         let unready = Unready::default();
-        let is_told =
-            |method, sent: &HeaderMap, timeout| unready.fault("why", method, sent, timeout) == Fault::NoLeader;
+        let is_told = |method, sent: &HeaderMap, timeout| {
+            unready.fault("why", method, &Sender::in_process(sent), sent, timeout) == Fault::NoLeader
+        };
         unready.set(Some("one reason"));
         sleep(11 * SECOND).await;
         unready.set(Some("another reason"));

@@ -29,14 +29,12 @@ use crate::service::auth::{AuthView, Credentials};
 use crate::service::body::Chunks;
 use crate::service::stall::for_stream;
 use crate::service::tenants::WatchCount;
-use crate::wire::headers;
 use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
 use crate::wire::methods::Method;
 use crate::wire::open_watches::{Entered, OpenWatches};
 use crate::wire::origin::Via;
 use crate::wire::polling::Polling;
-use crate::wire::position::POSITION_MIN;
-use crate::wire::routing_header::ROUTING_HEADER;
+use crate::wire::sender::Sender;
 use crate::wire::status::Fault;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
@@ -145,10 +143,9 @@ impl WatchCall {
         }
     }
 
-    /// Records what the call's headers say about the sender.
-    pub(crate) fn sent_with(self, head: &Parts) -> Self {
-        let sent = &head.headers;
-        let is_forwarded = headers::has(sent, &POSITION_MIN);
+    /// Records who has opened the stream.
+    pub(crate) fn sent_by(self, sender: &Sender, head: &Parts) -> Self {
+        let is_forwarded = sender.is_forwarded();
         let last_told_id = if is_forwarded { FIRST_SWAPPED - 1 } else { i64::MAX };
         let polling = self.polling.filter(|_| !is_forwarded);
         let entered = head.extensions.get::<OpenWatches>().map(|open| {
@@ -156,7 +153,7 @@ impl WatchCall {
             // Only the forwarding node knows which revisions its clients have seen.
             open.enter(move |gets_last_progress| !is_forwarded && can_resume(gets_last_progress))
         });
-        Self { has_floors: headers::has(sent, &ROUTING_HEADER), last_told_id, polling, _entered: entered, ..self }
+        Self { has_floors: sender.routed().is_some(), last_told_id, polling, _entered: entered, ..self }
     }
 
     /// Reads and handles the available requests.

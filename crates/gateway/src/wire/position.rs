@@ -42,9 +42,8 @@ impl Place {
         Some(Self { term: term_in(headers).unwrap_or_default(), ..place })
     }
 
-    /// Adds this position to the response headers if the request specified a minimum. `here` is the replica's cursor.
-    pub(crate) fn tell(self, answer: &mut HeaderMap, request: &HeaderMap, here: Cursor) {
-        let Some(asked) = Self::asked(request) else { return };
+    /// Adds this position to the response to a `request` that has `asked` for a minimum. `here` is the replica's cursor.
+    pub(crate) fn tell(self, answer: &mut HeaderMap, asked: Self, request: &HeaderMap, here: Cursor) {
         answer.insert(POSITION, self.to_header());
         // Only send the remaining headers if the request has a term. Gateways from earlier releases don't recognize
         // them, and would pass them on to clients.
@@ -167,12 +166,12 @@ mod tests {
         assert!(!asked.is_given_up(at(60, 5)) && !asked.is_given_up(at(300, 8)));
         assert!(asked.is_given_up(at(60, 8)));
         let mut answer = HeaderMap::new();
-        place(60, 8).tell(&mut answer, &request, at(60, 8));
+        place(60, 8).tell(&mut answer, asked, &request, at(60, 8));
         answered.remember(&mut answer);
         assert_eq!((answered.place(), answer.len()), (place(60, 8), 0));
         // Gateways from earlier releases only get the header that they know.
         request.remove(TERM);
-        place(60, 8).tell(&mut answer, &request, at(60, 8));
+        place(60, 8).tell(&mut answer, asked, &request, at(60, 8));
         assert_eq!(answer.len(), 1);
     }
 

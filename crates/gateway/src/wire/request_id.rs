@@ -9,14 +9,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_api::grpc;
 use tailwater_api::write::RequestId;
 use tailwater_plane::route::Step;
 
 use crate::wire::forwarded::NameKey;
 use crate::wire::headers;
-use crate::wire::status::{Code, Fault};
 
 /// The ID's six numbers in the order of their fields, big endian and in base64.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("tailwater-request-id");
@@ -62,25 +60,24 @@ pub(crate) fn frame(message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Gives such a write the [`Step`] that a batched call has.
-///
-/// # Errors
-/// Fails if the call wasn't made for this process by a node.
-pub(crate) fn accept(head: &mut Parts, key: Option<&NameKey>) -> Result<(), Fault> {
+/// Gives such a write the [`Step`] that a batched call has. Returns `false` if the call is such a write, but wasn't made
+/// for this process by a node.
+#[must_use]
+pub(crate) fn accept(head: &mut Parts, key: Option<&NameKey>) -> bool {
     let to_propose = headers::take(&mut head.headers, &TO_PROPOSE);
     let to_settle = headers::take(&mut head.headers, &TO_SETTLE);
     if to_propose.is_none() && to_settle.is_none() {
-        return Ok(());
+        return true;
     }
     let is_proven = |shown: &Option<HeaderValue>| shown.as_ref().zip(key).is_some_and(|(it, key)| key.is_proof(it));
     let step = match find(&head.headers) {
         Some(id) if is_proven(&to_settle) => Step::Settle(id),
         Some(id) if is_proven(&to_propose) && to_settle.is_none() => Step::SendWithId(id),
-        _ => return Err(Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned())),
+        _ => return false,
     };
     head.extensions.insert(step);
     head.extensions.insert(Framed);
-    Ok(())
+    true
 }
 
 /// Returns the client's own message of any call.
@@ -119,13 +116,13 @@ mod tests {
             let (mut head, ()) = http::Request::new(()).into_parts();
             put(&mut head.headers, id);
             head.headers.insert(name, proof.clone());
-            accept(&mut head, Some(&own)).map(|()| head)
+            accept(&mut head, Some(&own)).then_some(head)
         };
         let grant = pb::LeaseGrantRequest { ttl: 5, id: 0 }.encode_to_vec();
         let message = frame(&grant).slice(grpc::PREFIX_BYTES..);
         assert!(pb::LeaseGrantRequest::decode(message.clone()).is_err());
         for (name, step) in [(TO_PROPOSE, Step::SendWithId(id)), (TO_SETTLE, Step::Settle(id))] {
-            assert!(head(name.clone(), &earlier.proof).is_err());
+            assert!(head(name.clone(), &earlier.proof).is_none());
             let accepted = head(name, &own.proof).expect("it has the proof");
             assert_eq!(
                 (accepted.extensions.get(), &unframe(&accepted, message.clone())[..]),

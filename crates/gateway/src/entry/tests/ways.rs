@@ -3,9 +3,11 @@
 use tailwater_api::errors::{BAD_SIGNATURE, OTHER_CELL};
 
 use super::*;
+use crate::entry::way::Way;
 use crate::wire::call::{TIMEOUT, call_of, with_prefix};
 use crate::wire::identity::TOKEN;
 use crate::wire::methods::Method::{self, *};
+use crate::wire::origin::Origin;
 use crate::wire::{node_header, routing_header};
 use crate::{Cells, Forwarder};
 
@@ -23,8 +25,11 @@ enum End {
     Routed,
     /// The node answers a health check, and says who it is.
     Probe,
-    /// The node passes the call on to a cell or a replica.
+    /// The node passes the call on. A client can't tell where, but the next three say so for members and fanouts.
     PassedOn,
+    ToCells,
+    ToReplica,
+    InStall,
     Refused(&'static str),
 }
 
@@ -67,8 +72,9 @@ fn at_server(call: Call, node: Node) -> End {
         (.., Routing::Proven | Routing::Older, _)                                => End::Routed,
         (PositionAndGuess | PositionAndProof, .., Cells | Moved)                 => End::Refused(OTHER_CELL),
         (PositionAndGuess | PositionAndProof, ..)                                => End::Here,
-        (Nothing | Proof, .., Cells | Moved)                                     => End::PassedOn,
-        (Nothing | Proof, ..) if needs_other_keys || waits_for_disk              => End::PassedOn,
+        (Nothing | Proof, .., Cells | Moved)                                     => End::ToCells,
+        (Nothing | Proof, ..) if needs_other_keys                                => End::ToReplica,
+        (Nothing | Proof, ..) if waits_for_disk                                  => End::InStall,
         (Nothing | Proof, ..)                                                    => End::Here,
     }
 }
@@ -150,6 +156,17 @@ fn end_of(response: &Response<Body>) -> End {
     }
 }
 
+async fn end_at(server: &Gateway, method: Method, head: &http::request::Parts) -> End {
+    let end = end_of(&server.serve(again(head)).await);
+    let sender = server.read_sender(&mut head.clone(), Origin::default().peer);
+    match (end, server.way_of(method, &sender)) {
+        (End::PassedOn, Way::Cells(_)) => End::ToCells,
+        (End::PassedOn, Way::Replica(_)) => End::ToReplica,
+        (End::PassedOn, Way::Stall) => End::InStall,
+        _ => end,
+    }
+}
+
 #[tokio::test]
 async fn each_call_at_a_member_or_fanout_ends_as_its_row_says() {
     let requests = requests();
@@ -167,7 +184,7 @@ async fn each_call_at_a_member_or_fanout_ends_as_its_row_says() {
                     server.stall().begin();
                 }
                 for (call, head) in &requests {
-                    assert_eq!(end_of(&server.serve(again(head)).await), at_server(*call, node), "{call:?} {node:?}");
+                    assert_eq!(end_at(&server, call.method, head).await, at_server(*call, node), "{call:?} {node:?}");
                 }
             }
             fanout.stop();

@@ -38,8 +38,8 @@ use crate::wire::answers::{Answers, status_of};
 use crate::wire::call::{Decoded, Input, decode, with_prefix};
 use crate::wire::checks;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::Origin;
 use crate::wire::routing_header::TableChanges;
+use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::Verdict;
 
@@ -100,7 +100,7 @@ impl Routes {
             return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, head.extensions.get(), body));
         }
         if let Some(gateway) = self.here(Slot::HOME) {
-            return Ok(gateway.call_here(Origin::named(&head.headers), method, head, Input::Unread(body)).await);
+            return Ok(gateway.call_here(&Sender::in_process(&head.headers), method, head, Input::Unread(body)).await);
         }
         let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
         answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
@@ -486,7 +486,8 @@ impl Call<'_> {
     async fn send_decoded(&self, slot: Slot, mut request: Decoded) -> Result<Response<Body>, Fault> {
         if let Some(gateway) = self.routes.here(slot) {
             let input = Input::Read(self.message.clone(), request);
-            let response = gateway.call_here(Origin::named(&self.head.headers), self.method, self.head, input).await;
+            let response =
+                gateway.call_here(&Sender::in_process(&self.head.headers), self.method, self.head, input).await;
             if response.extensions().get::<Interrupted>().is_none() {
                 return Ok(response);
             }
@@ -519,7 +520,7 @@ impl Call<'_> {
             shared.here.as_ref().filter(|here| self.method.is_about_the_node() || !here.stall().is_on())
         {
             return Ok(gateway
-                .call_here(Origin::named(&self.head.headers), self.method, self.head, Input::Unread(body))
+                .call_here(&Sender::in_process(&self.head.headers), self.method, self.head, Input::Unread(body))
                 .await);
         }
         let client = self.client()?;

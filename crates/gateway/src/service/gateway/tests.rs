@@ -193,7 +193,7 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     gateway.remember();
     assert_eq!(gateway.answered(), Position(0));
     assert!(!gateway.is_visible(Position(60)), "the discarded state passes no barrier");
-    assert_eq!(gateway.reach_place(served, &HeaderMap::new()).await, Err(Fault::Stopped));
+    assert_eq!(gateway.reach_place(served, false).await, Err(Fault::Stopped));
     members.refuses_transfers.store(false, Ordering::SeqCst);
     while fanout.snapshot().cursor.position != Position(60) {
         tokio::time::sleep(Duration::from_millis(1)).await;

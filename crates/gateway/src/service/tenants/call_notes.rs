@@ -13,46 +13,39 @@ use super::CallRecord;
 use crate::Gateway;
 use crate::service::auth::Credentials;
 use crate::service::body::{framed, streaming};
-use crate::service::cell::only_for_nodes;
 use crate::wire::call::{decode, refusal, requires_leader};
 use crate::wire::call_notes::{ADDED_BYTES_MAX, CallEnd, CallNote, Noted};
-use crate::wire::forwarded::SIGNATURE;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{JsonCertificate, Origin};
-use crate::wire::position::Place;
+use crate::wire::origin::JsonCertificate;
+use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 
 /// The call that a note is about.
 struct NotedCall<'a> {
     gateway: &'a Gateway,
     method: Method,
+    sender: Sender,
     head: Parts,
     credentials: Credentials,
     request: Bytes,
 }
 
-/// Serves one note.
-pub(crate) async fn take_note(gateway: &Gateway, head: Parts, body: Body) -> Response<Body> {
-    match take(gateway, head, body).await {
+/// Serves one note from a proven node.
+pub(crate) async fn take_note(gateway: &Gateway, sender: Sender, head: Parts, body: Body) -> Response<Body> {
+    match take(gateway, sender, head, body).await {
         Ok(user) => streaming(futures_util::stream::iter([Ok(framed(&Noted { user }))])),
         Err(fault) => refusal(&fault),
     }
 }
 
-async fn take(gateway: &Gateway, mut head: Parts, body: Body) -> Result<String, Fault> {
-    if !gateway.name_key().is_some_and(|key| key.is_from_node(&head.headers)) {
-        return Err(only_for_nodes());
-    }
+async fn take(gateway: &Gateway, sender: Sender, head: Parts, body: Body) -> Result<String, Fault> {
     let bytes_max = gateway.config().message_bytes_max().saturating_add(ADDED_BYTES_MAX);
     let CallNote { method, request, end } = decode(grpc::collect_unary(body, bytes_max).await?)?;
     let method = Method::find(&method).ok().filter(|method| method.uses_queue());
     let method =
         method.ok_or_else(|| Fault::Other(Code::Unimplemented, "tailwater: no notes for this method".into()))?;
-    if head.headers.contains_key(SIGNATURE) {
-        gateway.accept_signed_name(method, &mut head)?;
-    }
-    let credentials = Credentials::with_origin(&head, Origin::named(&head.headers));
-    let call = NotedCall { gateway, method, head, credentials, request };
+    let credentials = Credentials::with_origin(&head, sender.origin);
+    let call = NotedCall { gateway, method, sender, head, credentials, request };
     match end {
         Some(end) => Ok(call.end(end)),
         None => call.begin().await,
@@ -62,15 +55,15 @@ async fn take(gateway: &Gateway, mut head: Parts, body: Body) -> Result<String, 
 impl NotedCall<'_> {
     /// Returns the user, unless this node would refuse the call. The calls that it makes check the user's rights.
     async fn begin(&self) -> Result<String, Fault> {
-        let Self { gateway, head, credentials, .. } = self;
+        let Self { gateway, sender, head, credentials, .. } = self;
         if self.request.len() > gateway.config().message_bytes_max() {
             return Err(Fault::RequestTooLarge);
         }
         if requires_leader(&head.headers) {
             gateway.await_leader().await?;
         }
-        if let Some(place) = Place::asked(&head.headers) {
-            gateway.reach_place(place, &head.headers).await?;
+        if let Some(place) = sender.position {
+            gateway.reach_place(place, sender.may_refuse).await?;
         }
         gateway.learn(credentials).await?;
         let user = gateway.user_of(credentials);
