@@ -56,7 +56,7 @@ impl Gateway {
         let sender = self.read_sender(&mut head, peer);
         let way = self.way_of(method, &sender);
 
-        let own_urls = self.client_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let own_urls = self.members().client_urls().filter(|_| member_list::claim(method, &mut head.headers));
         let write = match self.watch_router(&way).filter(|_| !sender.is_forwarded()) {
             Some(router) => router.watching_connections().on_call(peer, method, &mut body).await,
             None => None,

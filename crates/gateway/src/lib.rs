@@ -47,6 +47,7 @@ pub use config::MessageLimit;
 pub use config::{AutoCompaction, GatewayConfig};
 #[expect(deprecated, reason = "it was released")]
 pub use deprecated::run_auto_compaction;
+pub use deprecated::{HashForwarder, MemberAsker, SnapshotForwarder};
 #[expect(deprecated, reason = "these names were released")]
 pub use deprecated::{VouchForwarder, Voucher};
 pub use metrics::tell_whether_ready;
@@ -62,10 +63,10 @@ pub use service::auth::{
 pub use service::compactor::auto_compact;
 #[doc(hidden)]
 pub use service::current_config::CurrentConfig;
-pub use service::gateway::{Gateway, HashForwarder, SnapshotForwarder};
+pub use service::gateway::{Asking, Gateway, Members};
 #[doc(hidden)]
 pub use service::http::version_without_store;
-pub use service::member_tasks::{MemberAsker, maintain};
+pub use service::member_tasks::maintain;
 #[doc(hidden)]
 pub use service::probe::{ProbeFailure, answer_probe, probe_without_store};
 pub use service::snapshot::{

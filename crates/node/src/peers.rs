@@ -12,6 +12,7 @@ pub(crate) mod in_turn;
 pub(crate) mod logins;
 pub(crate) mod maintenance;
 pub(crate) mod member_plane;
+pub(crate) mod members;
 pub(crate) mod no_source;
 pub(crate) mod pacing;
 pub(crate) mod peer_server;

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -12,7 +11,7 @@ use http::HeaderMap;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::{EventLog, StoreHash};
+use tailwater_eventlog::EventLog;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
 use tokio::sync::watch;
@@ -20,11 +19,10 @@ use tokio::sync::watch;
 use crate::GatewayConfig;
 use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
-use crate::service::auth::{AuthView, Credentials, LoginForwarder, Passwords, Tokens, is_stale};
+use crate::service::auth::{AuthView, Credentials, Passwords, Tokens, is_stale};
 use crate::service::cell::{Closing, Seen};
 use crate::service::current_config::CurrentConfig;
-use crate::service::member_tasks::MemberAsker;
-use crate::service::snapshot::{SnapshotPieces, Snapshots};
+use crate::service::snapshot::Snapshots;
 use crate::service::stall::Stall;
 use crate::service::tenants::Tenants;
 use crate::service::unready::Unready;
@@ -35,10 +33,12 @@ use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use answered::Answered;
+pub use members::{Asking, Members};
 use tailwater_plane::{Plane, Proposal, ProposeError, Reply, Request, Response, flow_of};
 use tailwater_state::{Answer, Applied, ApplyError, check_limits};
 
 mod answered;
+mod members;
 
 /// Serves the etcd API on top of the write and read planes. Clones share their state, none of which survives a restart.
 ///
@@ -50,32 +50,13 @@ pub struct Gateway {
     shared: Arc<Shared>,
 }
 
-/// Asks a member for the hash of its store up to a revision. `None` means the newest revision.
-pub type HashForwarder =
-    Box<dyn Fn(Option<Revision>) -> Pin<Box<dyn Future<Output = Result<StoreHash, Fault>> + Send>> + Send + Sync>;
-
-/// Asks a member for its snapshot.
-pub type SnapshotForwarder =
-    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotPieces, Fault>> + Send>> + Send + Sync>;
-
-/// What a node that isn't a member needs to answer as a member would.
-struct ForMembers {
-    client_urls: Vec<String>,
-    quota_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-}
-
 struct Shared {
     write_plane: Arc<dyn Plane>,
     fanout: Fanout,
     storage: Option<EventLog>,
     snapshots: Option<Snapshots>,
-    hashes: OnceLock<HashForwarder>,
-    member_asker: OnceLock<MemberAsker>,
-    snapshots_elsewhere: OnceLock<SnapshotForwarder>,
-    stale_snapshots_elsewhere: OnceLock<SnapshotForwarder>,
-    logins: OnceLock<LoginForwarder>,
+    members: Box<dyn Members>,
     name_key: OnceLock<NameKey>,
-    for_members: OnceLock<ForMembers>,
     /// Forwards requests for keys that the local fanout doesn't hold.
     forwarder: OnceLock<Forwarder>,
     /// Routes calls once the cluster has several cells.
@@ -106,11 +87,13 @@ impl Gateway {
     ///
     /// # Panics
     /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
+    #[doc(hidden)]
     #[must_use]
-    pub fn with_plane(
+    pub fn with_members(
         write_plane: Arc<dyn Plane>,
         fanout: Fanout,
         storage: Option<EventLog>,
+        members: Box<dyn Members>,
         config: GatewayConfig,
         render_metrics: Box<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
@@ -123,13 +106,8 @@ impl Gateway {
                 fanout,
                 snapshots: storage.clone().map(Snapshots::new),
                 storage,
-                hashes: OnceLock::new(),
-                member_asker: OnceLock::new(),
-                snapshots_elsewhere: OnceLock::new(),
-                stale_snapshots_elsewhere: OnceLock::new(),
-                logins: OnceLock::new(),
+                members,
                 name_key: OnceLock::new(),
-                for_members: OnceLock::new(),
                 forwarder: OnceLock::new(),
                 cells: OnceLock::new(),
                 seen: Arc::default(),
@@ -151,67 +129,17 @@ impl Gateway {
         }
     }
 
-    /// Sets the forwarder for hash requests, for a process that has no store.
-    ///
-    /// # Panics
-    /// If called more than once.
-    pub fn forward_hashes(&self, forwarder: HashForwarder) {
-        assert!(self.shared.hashes.set(forwarder).is_ok(), "the hash forwarder is already set");
-    }
-
-    /// Sets the function that forwards maintenance calls to members.
-    ///
-    /// # Panics
-    /// If called more than once.
-    #[doc(hidden)]
-    pub fn ask_members_with(&self, asker: MemberAsker) {
-        assert!(self.shared.member_asker.set(asker).is_ok(), "the member asker is already set");
-    }
-
-    /// Sets the forwarder for snapshot requests, for a process that has no store.
-    ///
-    /// # Panics
-    /// If called more than once.
-    pub fn forward_snapshots(&self, forwarder: SnapshotForwarder) {
-        assert!(self.shared.snapshots_elsewhere.set(forwarder).is_ok(), "the snapshot forwarder is already set");
-    }
-
-    /// Like [`Gateway::forward_snapshots`], but for clients that accept a snapshot that may be missing the latest
-    /// writes.
-    ///
-    /// # Panics
-    /// If called more than once.
-    #[doc(hidden)]
-    pub fn forward_stale_snapshots(&self, forwarder: SnapshotForwarder) {
-        assert!(self.shared.stale_snapshots_elsewhere.set(forwarder).is_ok(), "the snapshot forwarder is already set");
-    }
-
-    /// For a process that has no store: sets the URLs to list for members that serve no clients, and the function that
-    /// returns the members' quota if it is known. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn answer_for_members(
-        &self,
-        client_urls: Vec<String>,
-        quota_bytes: impl Fn() -> Option<u64> + Send + Sync + 'static,
-    ) {
-        self.shared.for_members.get_or_init(|| ForMembers { client_urls, quota_bytes: Box::new(quota_bytes) });
-    }
-
-    pub(crate) fn client_urls(&self) -> Option<&[String]> {
-        self.shared.for_members.get().map(|own| own.client_urls.as_slice())
+    pub(crate) fn members(&self) -> &dyn Members {
+        &*self.shared.members
     }
 
     /// Returns the quota of the member whose size the write plane reports.
     pub(crate) fn quota_bytes(&self) -> u64 {
-        self.shared.for_members.get().and_then(|own| (own.quota_bytes)()).unwrap_or(self.config().quota_bytes)
+        self.members().quota_bytes().unwrap_or(self.config().quota_bytes)
     }
 
     pub(crate) fn snapshots(&self) -> Option<&Snapshots> {
         self.shared.snapshots.as_ref()
-    }
-
-    pub(crate) fn snapshot_forwarder(&self, may_be_stale: bool) -> Option<&SnapshotForwarder> {
-        if may_be_stale { self.shared.stale_snapshots_elsewhere.get() } else { self.shared.snapshots_elsewhere.get() }
     }
 
     /// Returns the share of send buffer memory for a new client connection.
@@ -287,11 +215,6 @@ impl Gateway {
         self.shared.config.tokens.load()
     }
 
-    /// Returns the forwarder for logins, which is used when this node has only redacted secrets.
-    pub(crate) fn logins(&self) -> &OnceLock<LoginForwarder> {
-        &self.shared.logins
-    }
-
     pub(crate) fn passwords(&self) -> &Passwords {
         &self.shared.config.passwords
     }
@@ -318,14 +241,6 @@ impl Gateway {
 
     pub(crate) fn storage(&self) -> Option<&EventLog> {
         self.shared.storage.as_ref()
-    }
-
-    pub(crate) fn hashes(&self) -> Option<&HashForwarder> {
-        self.shared.hashes.get()
-    }
-
-    pub(crate) fn member_asker(&self) -> &OnceLock<MemberAsker> {
-        &self.shared.member_asker
     }
 
     pub(crate) fn tenants(&self) -> &Tenants {

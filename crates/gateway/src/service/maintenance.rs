@@ -47,10 +47,9 @@ impl Gateway {
     async fn store_hash(&self, at: Option<Revision>, method: &'static str) -> Result<StoreHash, Fault> {
         self.settle(true).await?;
         self.raise(at.unwrap_or_default().min(self.seen().get())).await?;
-        match (self.storage().cloned(), self.hashes()) {
-            (Some(storage), _) => hash_of(storage, at).await,
-            (None, Some(elsewhere)) => elsewhere(at).await,
-            (None, None) => Err(Fault::unserved("etcdserverpb.Maintenance", method)),
+        match self.storage().cloned() {
+            Some(storage) => hash_of(storage, at).await,
+            None => self.members().hash(at).ok_or_else(|| Fault::unserved("etcdserverpb.Maintenance", method))?.await,
         }
     }
 

@@ -4,7 +4,6 @@
 //! `tailwater-member` metadata. That node checks the client's permissions as it would for its own store, and forwards
 //! the request to the member's peer port.
 
-use std::pin::Pin;
 use std::time::Instant;
 
 use http::HeaderMap;
@@ -20,14 +19,6 @@ use crate::config::storage_version;
 use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::wire::status::{Code, Fault};
 use crate::{Gateway, GatewayConfig};
-
-/// Runs a task on a member. Without a task, the member only reports its status.
-#[doc(hidden)]
-pub type MemberAsker = Box<
-    dyn Fn(MemberId, Option<Task>) -> Pin<Box<dyn Future<Output = Result<MaintainResponse, Fault>> + Send>>
-        + Send
-        + Sync,
->;
 
 /// Runs a task on this member.
 ///
@@ -74,8 +65,7 @@ impl Gateway {
         if self.fanout().peek().members.iter().all(|known| known.id != member) {
             return Err(Fault::MemberNotFound);
         }
-        let ask = self.member_asker().get().ok_or_else(|| Fault::unserved("etcdserverpb.Maintenance", MEMBER))?;
-        let mut answer = ask(member, task).await?;
+        let mut answer = self.members().maintain(member, task).await?;
         // In a multi-cell cluster, clients only see the home cell's ID.
         let cluster_id = self.current_header().cluster_id;
         let headers =

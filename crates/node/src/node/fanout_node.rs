@@ -9,7 +9,7 @@ use anyhow::bail;
 use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{AuthDelegate, Cells, DelegatedJwts, Forwarder, Gateway};
-use tailwater_model::{MemberId, Revision};
+use tailwater_model::MemberId;
 use tailwater_transport::{
     ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
 };
@@ -26,11 +26,12 @@ use crate::node::host::{Bound, Ending, Host, bind_all};
 use crate::node::{archiving, checks, freshness};
 use crate::peers::discovery;
 use crate::peers::logins::TokenKind;
+use crate::peers::members::FromFanout;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Contact, Found, OwnCluster, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
-use crate::peers::{cells, donors, hashes, logins, maintenance, pacing, route_check, snapshots};
+use crate::peers::{cells, donors, logins, maintenance, pacing, route_check, snapshots};
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
 use crate::shared::Shared;
@@ -240,30 +241,27 @@ impl FanoutNode {
         let write_plane =
             Arc::new(TierPlane { router: clients_router.clone(), fanout: fanout.clone(), remote: remote.clone() });
         let render = Box::new(self.front.render_metrics());
-        let gateway = Gateway::with_plane(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
-        gateway.accept_forwarded_names(&self.config.forwarding_secret);
-        let source = remote.clone();
-        gateway.answer_for_members(self.config.client_urls.clone(), move || source.quota_bytes());
-        gateway.set_unready(self.shared.health.last_seen().refusal());
-        let members = directory.clone();
         let link = self.config.link();
-        gateway.forward_hashes(Box::new(move |at| {
-            let asked = hashes::ask(members.clone(), link.clone(), at.unwrap_or(Revision(0)));
-            Box::pin(async { asked.await.map_err(hashes::fault) })
-        }));
-        let write_plane = Arc::new(router.clone());
-        let elsewhere = snapshots::Elsewhere { directory: directory.clone(), link: self.config.link(), write_plane };
-        let stale = elsewhere.clone();
-        gateway.forward_snapshots(Box::new(move || Box::pin(elsewhere.clone().current())));
-        gateway.forward_stale_snapshots(Box::new(move || Box::pin(stale.clone().stale())));
-        let logins = logins::Forwarder::new(TokenKind::Simple, fanout.clone(), directory.clone(), self.config.link());
-        gateway.forward_logins(logins.for_clients());
+        let tasks = maintenance::Sender { directory: directory.clone(), fanout: fanout.clone(), link: link.clone() };
+        let logins = logins::Forwarder::new(TokenKind::Simple, fanout.clone(), directory.clone(), link.clone());
+        let members = Box::new(FromFanout {
+            tasks: tasks.clone(),
+            snapshots: snapshots::Elsewhere {
+                directory: directory.clone(),
+                link,
+                write_plane: Arc::new(router.clone()),
+            },
+            logins: logins.for_clients(),
+            client_urls: self.config.client_urls.clone(),
+            remote: remote.clone(),
+        });
+        let gateway =
+            Gateway::with_members(write_plane, fanout.clone(), None, members, self.config.gateway(identity), render);
+        gateway.accept_forwarded_names(&self.config.forwarding_secret);
+        gateway.set_unready(self.shared.health.last_seen().refusal());
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
-        let members =
-            maintenance::Members { directory: directory.clone(), fanout: fanout.clone(), link: self.config.link() };
-        gateway.ask_members_with(members.clone().asker(None));
-        relay.tail.maintain_with(members.relay());
+        relay.tail.maintain_with(tasks.relay());
         let routes = RouteKeeper {
             router,
             clients_router,

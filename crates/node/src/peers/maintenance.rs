@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use tailwater_api::origin::is_unanswered;
-use tailwater_api::tail::{MaintainRequest, MaintainResponse};
+use tailwater_api::tail::{MaintainRequest, MaintainResponse, maintain_request::Task};
 use tailwater_consensus::Consensus;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{Code, Fault, GatewayConfig, MemberAsker, maintain};
+use tailwater_gateway::{Asking, Code, Fault, GatewayConfig, maintain};
+use tailwater_model::MemberId;
 use tailwater_transport::{Directory, HashFailed, LinkConfig, Maintainer, ask_maintenance};
 use tonic::Status;
 
@@ -31,35 +32,32 @@ pub(crate) fn own(consensus: Consensus, config: GatewayConfig) -> Maintainer {
     })
 }
 
-/// The settings and addresses that a node needs to reach the members.
+/// Converts the answer to a client's task.
+pub(crate) fn for_client(
+    asked: impl Future<Output = Result<MaintainResponse, Status>> + Send + 'static,
+) -> Asking<MaintainResponse> {
+    Box::pin(async { asked.await.map_err(|status| fault(&status)) })
+}
+
+/// Sends maintenance tasks to the members.
 #[derive(Clone)]
-pub(crate) struct Members {
+pub(crate) struct Sender {
     pub(crate) directory: Arc<Directory>,
     pub(crate) fanout: Fanout,
     pub(crate) link: LinkConfig,
 }
 
-impl Members {
-    /// Returns the handler that sends maintenance tasks from this node's clients to the members. A member passes its `own`
-    /// ID and handler, because its peer URL may lead elsewhere.
-    pub(crate) fn asker(self, own: Option<(u64, Maintainer)>) -> MemberAsker {
-        Box::new(move |member, task| {
-            let cluster_id = self.directory.cluster_id();
-            let request = MaintainRequest { cluster_id, member_id: member.0, task, ..Default::default() };
-            let asked = match &own {
-                Some((id, maintain)) if *id == member.0 => maintain(request),
-                _ => Box::pin(self.clone().ask(request)),
-            };
-            Box::pin(async { asked.await.map_err(|status| fault(&status)) })
-        })
+impl Sender {
+    pub(crate) fn request(&self, member: MemberId, task: Option<Task>) -> MaintainRequest {
+        MaintainRequest { cluster_id: self.directory.cluster_id(), member_id: member.0, task, ..Default::default() }
     }
 
     /// Forwards tasks from the nodes that follow this relay.
     pub(crate) fn relay(self) -> Maintainer {
-        Box::new(move |request| Box::pin(self.clone().ask(request)))
+        Box::new(move |request| Box::pin(self.clone().send(request)))
     }
 
-    async fn ask(self, request: MaintainRequest) -> Result<MaintainResponse, Status> {
+    pub(crate) async fn send(self, request: MaintainRequest) -> Result<MaintainResponse, Status> {
         let members = self.fanout.snapshot().members.clone();
         let mut nodes = self.directory.members();
         // If this node follows a relay, the relay is listed last. It may be the only reachable node.

@@ -145,22 +145,13 @@ impl AuthDelegate {
 }
 
 impl Gateway {
-    /// Sets the forwarder that authenticates clients when this node has only redacted secrets.
-    ///
-    /// # Panics
-    /// If called more than once.
-    pub fn forward_logins(&self, forwarder: LoginForwarder) {
-        assert!(self.logins().set(forwarder).is_ok(), "the login forwarder is already set");
-    }
-
     /// Asks another node to identify a client, using a state at least as recent as this node's.
     pub(super) async fn ask_elsewhere(&self, tokens: &Tokens, shown: Shown) -> Result<Option<Authenticated>, Fault> {
         let unserved = || Fault::Other(Code::Unavailable, "tailwater: no known node can check logins".into());
-        let forwarder = match tokens {
-            Tokens::Delegated(jwts) => &jwts.forwarder,
-            _ => self.logins().get().ok_or_else(unserved)?,
-        };
-        forwarder(shown).await
+        match tokens {
+            Tokens::Delegated(jwts) => (jwts.forwarder)(shown).await,
+            _ => self.members().check_login(shown).ok_or_else(unserved)?.await,
+        }
     }
 
     /// Asks another node to verify the client's token, unless this node can verify it or has a cached result. Later

@@ -65,7 +65,7 @@ impl Gateway {
             }
             (None, _) => {
                 let unserved = || Fault::unserved("etcdserverpb.Maintenance", "Snapshot");
-                self.snapshot_forwarder(asked == Asked::Stale).ok_or_else(unserved)?().await
+                self.members().snapshot(asked == Asked::Stale).ok_or_else(unserved)?.await
             }
         }
     }

@@ -28,6 +28,7 @@ use crate::node::stalled_disk::StalledDisk;
 use crate::node::{archiving, checks, freshness, mirroring, remedy};
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
+use crate::peers::members::FromMember;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::Upstream;
 use crate::peers::{maintenance, pacing};
@@ -220,11 +221,13 @@ impl Parts<'_> {
         peer.tell_load_of(fanout.clone());
         let storage = Some(consensus.event_log());
         let render = Box::new(front.render_metrics());
-        let gateway = Gateway::with_plane(write_plane, fanout.clone(), storage, config.gateway(identity), render);
+        let members = Box::new(FromMember {
+            tasks: maintenance::Sender { directory: peer.directory(), fanout: fanout.clone(), link: config.link() },
+            own: (consensus.member_id(), maintenance::own(consensus.clone(), config.gateway(identity))),
+        });
+        let gateway =
+            Gateway::with_members(write_plane, fanout.clone(), storage, members, config.gateway(identity), render);
         gateway.accept_forwarded_names(&config.forwarding_secret);
-        let members = maintenance::Members { directory: peer.directory(), fanout: fanout.clone(), link: config.link() };
-        let own = maintenance::own(consensus.clone(), config.gateway(identity));
-        gateway.ask_members_with(members.asker(Some((identity.member_id, own))));
         (fanout, gateway)
     }
 }

@@ -1,0 +1,41 @@
+//! What a node asks of the members.
+
+use std::any::Any;
+
+use futures_util::future::BoxFuture;
+use tailwater_api::tail::{MaintainResponse, maintain_request::Task};
+use tailwater_eventlog::StoreHash;
+use tailwater_model::{MemberId, Revision};
+use tailwater_state::{Authenticated, Shown};
+
+use crate::service::snapshot::SnapshotPieces;
+use crate::wire::status::Fault;
+
+/// A member's future answer.
+#[doc(hidden)]
+pub type Asking<T> = BoxFuture<'static, Result<T, Fault>>;
+
+/// What a [`Gateway`](crate::Gateway) asks of the members, apart from the writes and barriers of its write plane.
+///
+/// A fanout has no store and no secrets, so it needs every method. A member returns `None` from all but the first.
+#[doc(hidden)]
+pub trait Members: Any + Send + Sync {
+    /// Runs a task on a member, which may be this node. Without a task, the member only reports its status.
+    fn maintain(&self, member: MemberId, task: Option<Task>) -> Asking<MaintainResponse>;
+
+    /// Asks for the hash of a member's store up to a revision. `None` means the newest revision.
+    fn hash(&self, at: Option<Revision>) -> Option<Asking<StoreHash>>;
+
+    /// Asks for a snapshot. Unless it `may_be_stale`, it has every write that was acknowledged before this call.
+    fn snapshot(&self, may_be_stale: bool) -> Option<Asking<SnapshotPieces>>;
+
+    /// Asks who has this password or simple token, by a state at least as recent as this node's. The answer is `None` if
+    /// the credentials are invalid.
+    fn check_login(&self, shown: Shown) -> Option<Asking<Option<Authenticated>>>;
+
+    /// Returns the URLs to list for members that serve no clients.
+    fn client_urls(&self) -> Option<&[String]>;
+
+    /// Returns the quota of the member whose size the write plane reports, if it is known.
+    fn quota_bytes(&self) -> Option<u64>;
+}
