@@ -14,6 +14,7 @@ pub(crate) mod maintenance;
 pub(crate) mod member_plane;
 pub(crate) mod members;
 pub(crate) mod no_source;
+pub(crate) mod own_member;
 pub(crate) mod pacing;
 pub(crate) mod peer_server;
 pub(crate) mod peer_side;

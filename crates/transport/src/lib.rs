@@ -36,6 +36,7 @@ mod write;
 
 pub use acceptor::{Acceptor, Caller, Permit};
 pub use backoff::Backoff;
+pub use deprecated::{CoreWordTeller, HashForwarder, SnapshotOpener, SourceFactory};
 #[expect(deprecated, reason = "these names were released")]
 pub use deprecated::{TurnedAway, VouchAnswerer, fetch_vouched};
 pub use directory::Directory;
@@ -50,15 +51,18 @@ pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
 pub use port::{PeerPort, PortInfo, PortServer};
 pub use standing::{Asker, StandingService, Start, ask_standing, ask_standing_as};
 pub use tail::metrics as tail_metrics;
-pub use tail::{
-    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, CoreWordTeller, DescribeClient, DescribeFailed,
-    Description, DescriptionTeller, HashFailed, HashForwarder, LoginChecker, NodeDescription, NodeLoad, NodeReport,
-    PrefixLoad, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, SnapshotOpener,
-    SourceFactory, TailService, TailServiceConfig, Topology, copy_member_state, describe, fetch_authenticated,
-    fetch_hash, fetch_hash_kv, fetch_report, fetch_snapshot,
-};
 #[doc(hidden)]
-pub use tail::{Followed, LoginLink, Maintainer, Neighbors, SettingsClient, Sources, UpstreamPolicy, ask_maintenance};
+pub use tail::{
+    Answering, Followed, LoginLink, Maintainer, Neighbors, OwnNode, SettingsClient, Sources, UpstreamPolicy,
+    ask_maintenance,
+};
+pub use tail::{
+    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, Description,
+    DescriptionTeller, HashFailed, LoginChecker, NodeDescription, NodeLoad, NodeReport, PrefixLoad, Reader,
+    RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, TailService, TailServiceConfig,
+    Topology, copy_member_state, describe, fetch_authenticated, fetch_hash, fetch_hash_kv, fetch_report,
+    fetch_snapshot,
+};
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]
 pub use workers::LinkWorkers;

@@ -18,6 +18,7 @@ mod hash;
 mod level;
 pub mod metrics;
 mod neighbors;
+mod own_node;
 mod pieces;
 mod ranking;
 mod rate;
@@ -38,13 +39,11 @@ pub use describe::{DescribeClient, DescribeFailed, fetch_report};
 pub use description::{ClusterReport, NodeReport, RejectedNode};
 pub use hash::{HashFailed, ask_maintenance, fetch_hash, fetch_hash_kv, fetch_snapshot};
 pub use neighbors::Neighbors;
+pub use own_node::{Answering, OwnNode};
 pub use ranking::UpstreamPolicy;
 pub use released::{Description, DescriptionTeller, NodeDescription, describe};
 pub use remote::{Followed, RemoteSource, RemoteSourceConfig};
-pub use server::{
-    CoreWord, CoreWordTeller, HashForwarder, LoginChecker, Maintainer, SnapshotMessages, SnapshotOpener, SourceFactory,
-    TailService, TailServiceConfig,
-};
+pub use server::{CoreWord, LoginChecker, Maintainer, SnapshotMessages, TailService, TailServiceConfig};
 pub use settings::SettingsClient;
 pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};

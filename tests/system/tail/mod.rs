@@ -60,6 +60,7 @@ impl Node {
             word,
         );
         if let Some(description) = description {
+            #[expect(deprecated, reason = "the released setter must keep working")]
             service.describe_with(Box::new(move || description.clone()));
         }
         let mut listener = None;

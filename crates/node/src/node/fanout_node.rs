@@ -28,7 +28,7 @@ use crate::peers::discovery;
 use crate::peers::logins::TokenKind;
 use crate::peers::members::FromFanout;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
-use crate::peers::relay_side::{self, Describer};
+use crate::peers::relay_side::{self, OwnRelay};
 use crate::peers::upstream::{Contact, Found, OwnCluster, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, donors, logins, maintenance, pacing, route_check, snapshots};
@@ -244,13 +244,11 @@ impl FanoutNode {
         let link = self.config.link();
         let tasks = maintenance::Sender { directory: directory.clone(), fanout: fanout.clone(), link: link.clone() };
         let logins = logins::Forwarder::new(TokenKind::Simple, fanout.clone(), directory.clone(), link.clone());
+        let snapshots =
+            snapshots::Elsewhere { directory: directory.clone(), link, write_plane: Arc::new(router.clone()) };
         let members = Box::new(FromFanout {
             tasks: tasks.clone(),
-            snapshots: snapshots::Elsewhere {
-                directory: directory.clone(),
-                link,
-                write_plane: Arc::new(router.clone()),
-            },
+            snapshots: snapshots.clone(),
             logins: logins.for_clients(),
             client_urls: self.config.client_urls.clone(),
             remote: remote.clone(),
@@ -260,8 +258,7 @@ impl FanoutNode {
         gateway.accept_forwarded_names(&self.config.forwarding_secret);
         gateway.set_unready(self.shared.health.last_seen().refusal());
         let is_ready = Arc::new(AtomicBool::new(false));
-        let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
-        relay.tail.maintain_with(tasks.relay());
+        let relay = self.serve_peers(self.own_relay(found, &remote, tasks, snapshots, &is_ready), &router)?;
         let routes = RouteKeeper {
             router,
             clients_router,
@@ -290,38 +287,39 @@ impl FanoutNode {
         Ok((self.started.get().expect("just set"), routes))
     }
 
-    fn serve_peers(
+    fn own_relay(
         &self,
         found: &Found,
-        fanout: &Fanout,
         remote: &Arc<RemoteSource>,
-        router: &Router,
-        directory: &Arc<Directory>,
+        tasks: maintenance::Sender,
+        snapshots: snapshots::Elsewhere,
         is_ready: &Arc<AtomicBool>,
-    ) -> anyhow::Result<PeerServer> {
-        let is_ready = is_ready.clone();
-        let describer = Describer {
-            announced: self.config.announced(self.id, directory.cluster_id()),
+    ) -> Arc<OwnRelay> {
+        let maintenance::Sender { fanout, directory, link } = tasks.clone();
+        let state = logins::of_relay(fanout.clone());
+        let write_plane = snapshots.write_plane.clone();
+        let delegate = AuthDelegate::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
+        Arc::new(OwnRelay {
+            announced: self.config.announced(self.id, found.cluster_id),
             first_peer_urls: found.first_peer_urls.clone(),
             fanout: fanout.clone(),
             remote: remote.clone(),
-            is_ready: Arc::new(move || is_ready.load(Ordering::Relaxed)),
+            is_ready: is_ready.clone(),
             rejected: self.rejected.clone(),
             health: self.shared.health.clone(),
             inheritance: self.shared.inheritance.clone(),
-        };
-        let seen = describer.clone();
+            tasks,
+            snapshots,
+            logins: logins::answer(Arc::new(delegate)),
+            jwts: logins::Forwarder::new(TokenKind::Jwt, fanout, directory, link).for_readers(),
+        })
+    }
+
+    fn serve_peers(&self, own: Arc<OwnRelay>, router: &Router) -> anyhow::Result<PeerServer> {
         let version = tailwater_gateway::version_without_store(&self.config.reported_version);
         let listeners = std::mem::take(&mut *self.peer_listeners.lock());
-        let at = (listeners, self.peers.handle(), self.config.link());
         let workers = self.workers.as_ref().map(|workers| LinkWorkers::new(workers.handle().clone()));
-        let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at, workers)?;
-        let state = logins::of_relay(fanout.clone());
-        let write_plane = Arc::new(router.clone());
-        let delegate = AuthDelegate::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
-        relay.tail.check_logins_with(logins::answer(Arc::new(delegate)));
-        let jwts = logins::Forwarder::new(TokenKind::Jwt, fanout.clone(), directory.clone(), self.config.link());
-        relay.tail.check_jwts_with(jwts.for_readers());
+        let relay = relay_side::serve(own.clone(), router.clone(), version, &listeners, self.peers.handle(), workers)?;
         if self.config.is_relay() {
             self.peers.spawn(pacing::run(
                 relay.tail.clone(),
@@ -331,7 +329,7 @@ impl FanoutNode {
             ));
         }
         let readers = relay.tail.topology().clone();
-        self.front.describe_with(move || ClusterReport { readers: readers.reports(), ..seen.describe() });
+        self.front.describe_with(move || ClusterReport { readers: readers.reports(), ..own.describe() });
         Ok(relay)
     }
 

@@ -52,11 +52,6 @@ impl Sender {
         MaintainRequest { cluster_id: self.directory.cluster_id(), member_id: member.0, task, ..Default::default() }
     }
 
-    /// Forwards tasks from the nodes that follow this relay.
-    pub(crate) fn relay(self) -> Maintainer {
-        Box::new(move |request| Box::pin(self.clone().send(request)))
-    }
-
     pub(crate) async fn send(self, request: MaintainRequest) -> Result<MaintainResponse, Status> {
         let members = self.fanout.snapshot().members.clone();
         let mut nodes = self.directory.members();

@@ -1,34 +1,31 @@
 //! A member's traffic with other nodes: raft messages, the write plane, the tail, and state copies.
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tailwater_consensus::{CatchUp, Consensus, ConsensusStatus, PeerTransport};
+use tailwater_consensus::{CatchUp, Consensus, PeerTransport};
 use tailwater_eventlog::LocalSource;
-use tailwater_fanout::{Fanout, MemberSource};
+use tailwater_fanout::Fanout;
 use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
-use tailwater_model::{MemberId, Source};
+use tailwater_model::MemberId;
 use tailwater_transport::{
-    ClusterReport, CopyConfig, CoreWord, Directory, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig,
-    PortInfo, Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
-    WriteServiceConfig,
+    CopyConfig, Directory, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
+    RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
 use crate::health::{Condition, Health, Specifics};
-use crate::node::describe::node_load;
 use crate::node::freshness::MemberAge;
 use crate::node::host::Bound;
 use crate::peers::address;
 use crate::peers::closed_links::ClosedLinks;
 use crate::peers::healing;
 use crate::peers::member_plane::MemberPlane;
-use crate::peers::no_source::NoSource;
+use crate::peers::own_member::OwnMember;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
-use crate::peers::snapshots;
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
@@ -149,11 +146,13 @@ impl PeerSide {
         consensus: &Consensus,
         plane: &Arc<MemberPlane>,
         listeners: Vec<Bound>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<(Arc<OwnMember>, TailService)> {
         self.peers.attach(Arc::new(consensus.clone()));
         let write =
             WriteService::with_plane(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
-        let tail = self.tail_service(consensus, &plane.mirror);
+        let own = Arc::new(self.own_member(consensus, &plane.mirror));
+        let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
+        let tail = TailService::of_node(config, own.clone(), Some(consensus.event_log()));
         let version = tailwater_gateway::version_without_store(&self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
@@ -162,12 +161,13 @@ impl PeerSide {
             .add_service(healing::service(consensus, &self.healing, &self.link).into_server())
             .add_service(self.standing_service(consensus).into_server());
         let workers = Some(self.workers.clone());
-        *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle(), workers)?);
+        *self.served.lock() =
+            Some(PeerServer::start(port, write, tail.clone(), &listeners, self.runtime.handle(), workers)?);
         self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
         self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
         self.runtime.spawn(self.inheritance.clone().keep_as_member(self.announced.id, self.directory()));
         self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone(), self.health.clone()));
-        Ok(())
+        Ok((own, tail))
     }
 
     /// Sets the source of the tail.
@@ -178,42 +178,6 @@ impl PeerSide {
     /// Sets the fanout whose load this member reports.
     pub(crate) fn tell_load_of(&self, fanout: Fanout) {
         assert!(self.fanout.set(fanout).is_ok(), "the fanout is set only once");
-    }
-
-    /// Returns the tail service, once it has started.
-    pub(crate) fn tail(&self) -> Option<TailService> {
-        self.served.lock().as_ref().map(|server| server.tail.clone())
-    }
-
-    fn tail_service(&self, consensus: &Consensus, mirror: &Mirror) -> TailService {
-        let source = self.source.clone();
-        let fanout = self.fanout.clone();
-        let views = consensus.mirror();
-        let sources = move || -> Arc<dyn Source> {
-            match source.get().filter(|_| !views.borrow().state.awaits_first_copy()) {
-                Some(source) => Arc::new(MemberSource::new(source.clone(), fanout.get().cloned())),
-                None => Arc::new(NoSource),
-            }
-        };
-        let teller = core_word(consensus.clone());
-        let log = Some(consensus.event_log());
-        let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
-        let service = TailService::new(config, Box::new(sources), log, Box::new(teller));
-        let describer = self.describer(consensus, mirror);
-        service.report_with(move || describer.describe());
-        let age = self.age(consensus);
-        service.report_freshness_with(move || age.for_readers());
-        let quota_bytes = self.quota_bytes;
-        service.report_quota_with(move || Some(quota_bytes));
-        service.share_neighbors(self.inheritance.neighbors.clone());
-        let (inheritance, id, directory) = (self.inheritance.clone(), self.announced.id, self.directory());
-        service.report_settings_with(move || inheritance.report_as_member(id, &directory));
-        let member = consensus.clone();
-        service.report_store_with(move || member.store_load());
-        let member = consensus.clone();
-        service.note_older_nodes_with(move |address| member.note_older_node(address));
-        service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
-        service
     }
 
     /// Returns the service that answers queries from members with empty data directories.
@@ -236,19 +200,24 @@ impl PeerSide {
         service.on_question(move |asker| askers.hear(asker))
     }
 
-    fn describer(&self, consensus: &Consensus, mirror: &Mirror) -> Describer {
-        Describer {
+    fn own_member(&self, consensus: &Consensus, mirror: &Mirror) -> OwnMember {
+        OwnMember {
             announced: self.announced.clone(),
             first_peer_urls: self.first_peer_urls.clone(),
+            quota_bytes: self.quota_bytes,
             consensus: consensus.clone(),
             mirror: mirror.clone(),
             peers: self.peers.clone(),
-            source: self.source.clone(),
-            fanout: self.fanout.clone(),
+            snapshots: Snapshots::new(consensus.event_log()),
             rejected: self.rejected.clone(),
             age: self.age(consensus),
             closed_links: self.closed_links.clone(),
             health: self.health.clone(),
+            inheritance: self.inheritance.clone(),
+            leaderless_since: parking_lot::Mutex::default(),
+            source: self.source.clone(),
+            fanout: self.fanout.clone(),
+            handlers: OnceLock::new(),
         }
     }
 
@@ -256,17 +225,6 @@ impl PeerSide {
     pub(crate) fn knows_other_nodes(&self) -> bool {
         let has_readers = |server: &PeerServer| !server.tail.topology().reports().is_empty();
         self.directory().members().len() > 1 || self.served.lock().as_ref().is_some_and(has_readers)
-    }
-
-    /// Returns a function that describes this member and the nodes that read its tail.
-    pub(crate) fn description(
-        &self,
-        consensus: &Consensus,
-        mirror: &Mirror,
-    ) -> impl Fn() -> ClusterReport + Send + Sync + 'static {
-        let describer = self.describer(consensus, mirror);
-        let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
-        move || ClusterReport { readers: readers.reports(), ..describer.describe() }
     }
 
     /// Creates a router that sends this process's proposals and barriers to the leader, over a stream on `runtime`.
@@ -314,72 +272,6 @@ impl PeerSide {
         self.peers.stop();
         let Some(server) = self.served.lock().take() else { return };
         self.runtime.block_on(server.stop());
-    }
-}
-
-/// Describes this member.
-struct Describer {
-    announced: NodeReport,
-    first_peer_urls: Vec<String>,
-    consensus: Consensus,
-    mirror: Mirror,
-    peers: Peers,
-    source: Arc<OnceLock<LocalSource>>,
-    fanout: Arc<OnceLock<Fanout>>,
-    rejected: Known,
-    age: MemberAge,
-    closed_links: ClosedLinks,
-    health: Health,
-}
-
-impl Describer {
-    /// Describes this node, without listing the nodes that read its tail.
-    fn describe(&self) -> ClusterReport {
-        let status = self.consensus.status();
-        let source = self.source.get();
-        let (freshness, is_stuck) = self.age.for_clients();
-        let node = NodeReport {
-            reached: source.map(|source| source.tail.end()).unwrap_or_default(),
-            path: vec![self.announced.id.0],
-            core_age: freshness.age.unwrap_or(NodeReport::UNKNOWN_AGE),
-            ready: source.is_some() && !is_stuck,
-            closed_links: self.closed_links.get(),
-            problems: self.health.current().problems(),
-            format_level: status.format_level,
-            mirror: self.mirror.describe(),
-            load: node_load(self.fanout.get()),
-            ..self.announced.clone()
-        };
-        let leader = (status.leader != MemberId(0)).then_some(status.leader);
-        ClusterReport {
-            node,
-            readers: Vec::new(),
-            members: self.peers.directory().members(),
-            leader,
-            term: status.term,
-            turned_away: self.rejected.nodes(),
-            cells: self.consensus.table().borrow().clone(),
-            first_peer_urls: self.first_peer_urls.clone(),
-        }
-    }
-}
-
-/// Returns a function that reports how recently this member was in contact with the cell. The reported age is zero
-/// while the member knows of a leader. Otherwise it is the time since the member noticed that it had none.
-fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
-    let own = consensus.member_id();
-    let lost = parking_lot::Mutex::new(None::<Instant>);
-    move || {
-        let ConsensusStatus { leader, disk_bytes, disk_bytes_in_use, .. } = consensus.status();
-        let store_bytes = (disk_bytes, disk_bytes_in_use);
-        let mut lost = lost.lock();
-        if leader == MemberId(0) {
-            let age = lost.get_or_insert_with(Instant::now).elapsed();
-            return CoreWord { path: vec![own.0], age, store_bytes };
-        }
-        *lost = None;
-        let path = if leader == own { vec![own.0] } else { vec![leader.0, own.0] };
-        CoreWord { path, age: Duration::ZERO, store_bytes }
     }
 }
 

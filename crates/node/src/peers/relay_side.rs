@@ -1,14 +1,21 @@
 //! The services that a fanout offers to nodes that follow it: streaming its tail, and forwarding requests to the
 //! leader.
 
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
+use tailwater_api::tail::{CellSettings, MaintainRequest, MaintainResponse, StoreLoad};
+use tailwater_consensus::plane::route_health::RouteVerdict;
+use tailwater_consensus::{Authenticated, Shown};
+use tailwater_eventlog::StoreHash;
 use tailwater_fanout::Fanout;
-use tailwater_model::MemberId;
+use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
 use tailwater_transport::{
-    ClusterReport, CoreWord, Directory, Greeter, LinkConfig, LinkWorkers, NodeReport, PeerPort, PortInfo, RemoteSource,
-    Router, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
+    Answering, ClusterReport, CoreWord, Greeter, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport, OwnNode,
+    PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, TailService, TailServiceConfig, WriteService,
+    WriteServiceConfig,
 };
 use tokio::runtime::Handle;
 
@@ -16,38 +23,41 @@ use crate::health::Health;
 use crate::node::describe::node_load;
 use crate::node::host::Bound;
 use crate::peers::peer_server::PeerServer;
-use crate::peers::{hashes, snapshots};
+use crate::peers::{hashes, maintenance, snapshots};
 use crate::rejected::Known;
 use crate::settings::Inheritance;
 
 /// The limit is high because a relay sends from memory, and any fanout it rejects falls back to a member.
 const TRANSFERS_MAX: usize = 32;
 
-/// Describes a fanout.
-#[derive(Clone)]
-pub(crate) struct Describer {
+/// A fanout, as other nodes see it. It passes their requests on to the members.
+pub(crate) struct OwnRelay {
     pub(crate) announced: NodeReport,
     /// The peer URLs of the cluster's initial members, as reported by this fanout's upstreams.
     pub(crate) first_peer_urls: Vec<String>,
     pub(crate) fanout: Fanout,
     pub(crate) remote: Arc<RemoteSource>,
     /// Whether this fanout currently serves clients.
-    pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) is_ready: Arc<AtomicBool>,
     /// The list of rejected nodes. This fanout appears in it for a while after discarding its state.
     pub(crate) rejected: Known,
     pub(crate) health: Health,
     pub(crate) inheritance: Arc<Inheritance>,
+    pub(crate) tasks: maintenance::Sender,
+    pub(crate) snapshots: snapshots::Elsewhere,
+    pub(crate) logins: LoginChecker,
+    pub(crate) jwts: LoginChecker,
 }
 
-impl Describer {
+impl OwnRelay {
     /// Describes this node, without listing the nodes that read its tail.
     pub(crate) fn describe(&self) -> ClusterReport {
         let snapshot = self.fanout.snapshot();
         let node = NodeReport {
             reached: snapshot.cursor,
-            path: self.word().path,
+            path: self.core_word().path,
             core_age: self.remote.freshness().report(Instant::now()).age.unwrap_or(NodeReport::UNKNOWN_AGE),
-            ready: (self.is_ready)(),
+            ready: self.is_ready.load(Ordering::Relaxed),
             load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
             problems: self.health.current().problems(),
@@ -64,13 +74,74 @@ impl Describer {
             first_peer_urls: self.first_peer_urls.clone(),
         }
     }
+}
 
-    /// Reports how recently this fanout was in contact with the cell. Before the first contact, the reported age is the
-    /// largest possible value.
-    fn word(&self) -> CoreWord {
+impl OwnNode for OwnRelay {
+    fn source(&self) -> Arc<dyn Source> {
+        self.fanout.source()
+    }
+
+    /// Before the first contact with the cell, the age is the largest possible value.
+    fn core_word(&self) -> CoreWord {
         let age = NodeReport::UNKNOWN_AGE;
         let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
         self.remote.core_word().unwrap_or_else(unheard)
+    }
+
+    fn freshness(&self) -> Option<FreshnessReport> {
+        Some(self.remote.freshness().report(Instant::now()))
+    }
+
+    fn quota_bytes(&self) -> Option<u64> {
+        self.remote.quota_bytes()
+    }
+
+    fn description(&self) -> Option<ClusterReport> {
+        Some(self.describe())
+    }
+
+    fn settings(&self) -> Option<CellSettings> {
+        Some(self.inheritance.report())
+    }
+
+    fn neighbors(&self) -> Option<&Neighbors> {
+        Some(&self.inheritance.neighbors)
+    }
+
+    fn store(&self) -> Option<StoreLoad> {
+        None
+    }
+
+    fn window(&self) -> Option<Duration> {
+        Some(self.fanout.window_reach())
+    }
+
+    fn route(&self) -> Option<RouteVerdict> {
+        Some(self.remote.route())
+    }
+
+    /// Only members keep track of such nodes.
+    fn note_older_node(&self, _: IpAddr) {}
+
+    fn hash(&self, at: Revision) -> Answering<StoreHash, HashFailed> {
+        Some(Box::pin(hashes::ask(self.tasks.directory.clone(), self.tasks.link.clone(), at)))
+    }
+
+    fn snapshot(&self) -> Answering<SnapshotMessages> {
+        let asked = self.snapshots.clone().current();
+        Some(Box::pin(async { snapshots::for_node(asked.await) }))
+    }
+
+    fn maintain(&self, request: MaintainRequest) -> Answering<MaintainResponse> {
+        Some(Box::pin(self.tasks.clone().send(request)))
+    }
+
+    fn check_login(&self, at: Position, shown: Shown) -> Answering<Option<Authenticated>> {
+        Some((self.logins)(at, shown))
+    }
+
+    fn check_jwt(&self, at: Position, shown: Shown) -> Answering<Option<Authenticated>> {
+        Some((self.jwts)(at, shown))
     }
 }
 
@@ -79,43 +150,20 @@ impl Describer {
 /// # Errors
 /// Fails if a listener can't be used.
 pub(crate) fn serve(
-    describer: Describer,
+    own: Arc<OwnRelay>,
     router: Router,
-    directory: Arc<Directory>,
     version: String,
-    (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
+    listeners: &[Bound],
+    runtime: &Handle,
     workers: Option<LinkWorkers>,
 ) -> anyhow::Result<PeerServer> {
-    let id = describer.announced.id;
-    let config = TailServiceConfig {
-        cluster_id: describer.announced.cluster_id,
-        transfers_max: TRANSFERS_MAX,
-        ..Default::default()
-    };
-    let fanout = describer.fanout.clone();
-    let words = describer.clone();
-    let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
-    let remote = describer.remote.clone();
-    tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
-    let remote = describer.remote.clone();
-    tail.report_quota_with(move || remote.quota_bytes());
-    let remote = describer.remote.clone();
-    tail.report_route_with(move || remote.route());
-    let fanout = describer.fanout.clone();
-    tail.report_window_with(move || fanout.window_reach());
-    tail.share_neighbors(describer.inheritance.neighbors.clone());
-    let inheritance = describer.inheritance.clone();
-    tail.report_settings_with(move || inheritance.report());
-    tail.report_with(move || describer.describe());
-    let members = directory.clone();
-    let write_plane = Arc::new(router.clone());
-    tail.serve_snapshots(
-        snapshots::Elsewhere { directory: directory.clone(), link: link.clone(), write_plane }.opener(),
-    );
-    tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));
+    let (id, directory) = (own.announced.id, own.tasks.directory.clone());
+    let config =
+        TailServiceConfig { cluster_id: own.announced.cluster_id, transfers_max: TRANSFERS_MAX, ..Default::default() };
+    let tail = TailService::of_node(config, own, None);
     // Send this node's ID in the handshake, so that a caller can detect that it has reached the wrong node.
     let greeter = Greeter::new(MemberId(id.0), directory.clone());
     let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
-    PeerServer::start(port, write, tail, &listeners, runtime, workers)
+    PeerServer::start(port, write, tail, listeners, runtime, workers)
 }

@@ -12,7 +12,7 @@ use tailwater_eventlog::EventLog;
 use tailwater_gateway::{Code, Fault, SnapshotPieces, Snapshots, unconfirmed};
 use tailwater_model::Position;
 use tailwater_transport::{
-    ClusterReport, Directory, HashFailed, LinkConfig, SnapshotMessages, SnapshotOpener, fetch_report, fetch_snapshot,
+    ClusterReport, Directory, HashFailed, LinkConfig, SnapshotMessages, fetch_report, fetch_snapshot,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -29,12 +29,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of messages buffered while forwarding.
 const PIECES_MAX: usize = 4;
 
-/// Serves snapshots of this member's store.
-pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
-    Box::new(move || {
-        let opened = snapshots.open().map(messages).map_err(|fault| status(&fault));
-        Box::pin(std::future::ready(opened))
-    })
+/// Converts a snapshot, or the reason that there is none, for another node.
+pub(crate) fn for_node(opened: Result<SnapshotPieces, Fault>) -> Result<SnapshotMessages, Status> {
+    opened.map(messages).map_err(|fault| status(&fault))
 }
 
 /// Starts a snapshot of a store in this process.
@@ -54,14 +51,6 @@ pub(crate) struct Elsewhere {
 }
 
 impl Elsewhere {
-    /// Serves current snapshots to the nodes that follow this one.
-    pub(crate) fn opener(self) -> SnapshotOpener {
-        Box::new(move || {
-            let asked = self.clone().current();
-            Box::pin(async { asked.await.map(messages).map_err(|fault| status(&fault)) })
-        })
-    }
-
     /// Returns a snapshot that includes every write acknowledged before this call.
     pub(crate) async fn current(self) -> Result<SnapshotPieces, Fault> {
         let confirmed = self.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);

@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use tailwater_model::{CellTable, Cursor, KeyRange, Member, MemberId, NodeLoad, Term};
 
-use super::{
-    ClusterReport, DescribeClient, DescribeFailed, NodeReport, Reader, RejectedNode, TailService, Topology,
-    fetch_report,
-};
+use super::{ClusterReport, DescribeClient, DescribeFailed, NodeReport, Reader, RejectedNode, Topology, fetch_report};
 use crate::LinkConfig;
 
 /// The subset of [`NodeReport`] fields that existed in earlier releases.
@@ -145,13 +142,6 @@ impl DescribeClient {
     /// See [`DescribeFailed`].
     pub async fn describe(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
         self.report(url, cluster_id, timeout).await.map(Into::into)
-    }
-}
-
-impl TailService {
-    /// Like [`Self::report_with`].
-    pub fn describe_with(&self, teller: DescriptionTeller) {
-        self.report_with(move || teller().into());
     }
 }
 

@@ -1,9 +1,8 @@
 //! The tail's gRPC service: validates requests, limits their concurrency and dispatches them.
 
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -12,10 +11,9 @@ use tailwater_api::errors::NO_DESCRIPTION;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_server::{Tail, TailServer};
-use tailwater_consensus::plane::route_health::RouteVerdict;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
-use tailwater_model::{Background, FreshnessReport, KeyRange, MemberId, Position, Revision, Scope, Source};
+use tailwater_model::{Background, KeyRange, MemberId, Position, Revision, Scope, Source};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
@@ -28,7 +26,8 @@ use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::level::CallerLevel;
 use super::metrics;
-use super::neighbors::{Neighbors, read_offer};
+use super::neighbors::read_offer;
+use super::own_node::OwnNode;
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
@@ -101,20 +100,8 @@ pub struct CoreWord {
     pub store_bytes: (u64, u64),
 }
 
-/// Creates an independent source for each reader.
-pub type SourceFactory = Box<dyn Fn() -> Arc<dyn Source> + Send + Sync>;
-/// Returns this node's current view of the cell's status.
-pub type CoreWordTeller = Box<dyn Fn() -> CoreWord + Send + Sync>;
-
-/// Asks another node for the client-facing hash of the data up to a revision. Revision 0 means the latest.
-pub type HashForwarder =
-    Box<dyn Fn(Revision) -> Pin<Box<dyn Future<Output = Result<StoreHash, HashFailed>> + Send>> + Send + Sync>;
-
 /// The messages of a snapshot.
 pub type SnapshotMessages = Pin<Box<dyn futures_util::Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
-/// Starts a snapshot, either from this node's log or from another node.
-pub type SnapshotOpener =
-    Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotMessages, Status>> + Send>> + Send + Sync>;
 
 /// Authenticates a client against the state at the given position or later. Returns `None` for invalid credentials.
 pub type LoginChecker = Box<
@@ -142,26 +129,11 @@ const ANNOUNCED_BYTES_MAX: usize = 64 << 10;
 
 struct Inner {
     config: TailServiceConfig,
-    source: SourceFactory,
+    node: Arc<dyn OwnNode>,
     /// The event log, which other members copy and whose rows are retained during transfers. `None` on a relay.
     log: Option<EventLog>,
-    word: CoreWordTeller,
-    freshness: OnceLock<Box<dyn Fn() -> FreshnessReport + Send + Sync>>,
-    quota_bytes: OnceLock<Box<dyn Fn() -> Option<u64> + Send + Sync>>,
     /// The clock values in heartbeats are measured from this instant.
     started: Instant,
-    description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
-    settings: OnceLock<Box<dyn Fn() -> wire::CellSettings + Send + Sync>>,
-    store: OnceLock<Box<dyn Fn() -> wire::StoreLoad + Send + Sync>>,
-    window: OnceLock<Box<dyn Fn() -> Duration + Send + Sync>>,
-    route: OnceLock<Box<dyn Fn() -> RouteVerdict + Send + Sync>>,
-    neighbors: OnceLock<Neighbors>,
-    hashes: OnceLock<HashForwarder>,
-    snapshots: OnceLock<SnapshotOpener>,
-    login_checker: OnceLock<LoginChecker>,
-    jwt_checker: OnceLock<LoginChecker>,
-    maintainer: OnceLock<Maintainer>,
-    on_older_node: OnceLock<Box<dyn Fn(IpAddr) + Send + Sync>>,
     marked: Marked,
     topology: Topology,
     /// Guards that retain the log after a transfer has finished, until the transfer's reader starts following.
@@ -188,30 +160,16 @@ pub struct TailService {
 }
 
 impl TailService {
-    /// Creates a service for a source. If `log` is given, members can copy it.
+    /// Creates the service of `node`. If `log` is given, members can copy it.
+    #[doc(hidden)]
     #[must_use]
-    pub fn new(config: TailServiceConfig, source: SourceFactory, log: Option<EventLog>, word: CoreWordTeller) -> Self {
+    pub fn of_node(config: TailServiceConfig, node: Arc<dyn OwnNode>, log: Option<EventLog>) -> Self {
         metrics::register_service(log.is_some());
         let semaphore = |permits: usize| Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)));
         let inner = Inner {
-            source,
+            node,
             log,
-            word,
-            freshness: OnceLock::new(),
-            quota_bytes: OnceLock::new(),
             started: Instant::now(),
-            description: OnceLock::new(),
-            settings: OnceLock::new(),
-            store: OnceLock::new(),
-            window: OnceLock::new(),
-            route: OnceLock::new(),
-            neighbors: OnceLock::new(),
-            hashes: OnceLock::new(),
-            snapshots: OnceLock::new(),
-            login_checker: OnceLock::new(),
-            jwt_checker: OnceLock::new(),
-            maintainer: OnceLock::new(),
-            on_older_node: OnceLock::new(),
             marked: Marked::default(),
             topology: Topology::default(),
             holds: Handovers::default(),
@@ -231,127 +189,8 @@ impl TailService {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Sets the handler for Describe requests, which fail until it is set. The service adds its list of readers to the
-    /// handler's report.
-    ///
-    /// # Panics
-    /// If called twice.
-    pub fn report_with(&self, report: impl Fn() -> ClusterReport + Send + Sync + 'static) {
-        assert!(self.inner.description.set(Box::new(report)).is_ok(), "the Describe handler is already set");
-    }
-
-    /// Sets the function that reports this node's freshness. Without it, readers assume that this node is up to date.
-    ///
-    /// # Panics
-    /// If called twice.
-    pub fn report_freshness_with(&self, report: impl Fn() -> FreshnessReport + Send + Sync + 'static) {
-        assert!(self.inner.freshness.set(Box::new(report)).is_ok(), "the freshness reporter is already set");
-    }
-
-    /// Sets the function that reports the quota of the member that [`CoreWord::store_bytes`] is from.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn report_quota_with(&self, report: impl Fn() -> Option<u64> + Send + Sync + 'static) {
-        assert!(self.inner.quota_bytes.set(Box::new(report)).is_ok(), "the quota reporter is already set");
-    }
-
-    /// Sets the function that reports the members' settings. Without it, this node answers as releases up to 0.4.0 do.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn report_settings_with(&self, report: impl Fn() -> wire::CellSettings + Send + Sync + 'static) {
-        assert!(self.inner.settings.set(Box::new(report)).is_ok(), "the settings reporter is already set");
-    }
-
-    /// Sets the function that reports whether a relay's calls reach the leader.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn report_route_with(&self, report: impl Fn() -> RouteVerdict + Send + Sync + 'static) {
-        assert!(self.inner.route.set(Box::new(report)).is_ok(), "the route reporter is already set");
-    }
-
-    /// Makes the service exchange `neighbors` with the nodes that ask for settings, and tell its readers of new ones.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn share_neighbors(&self, neighbors: Neighbors) {
-        assert!(self.inner.neighbors.set(neighbors).is_ok(), "the neighbors are already set");
-    }
-
-    /// Sets the function that reports the load on a member's store.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn report_store_with(&self, report: impl Fn() -> wire::StoreLoad + Send + Sync + 'static) {
-        assert!(self.inner.store.set(Box::new(report)).is_ok(), "the store reporter is already set");
-    }
-
-    /// Sets the function that reports how far back this node's window reaches.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn report_window_with(&self, report: impl Fn() -> Duration + Send + Sync + 'static) {
-        assert!(self.inner.window.set(Box::new(report)).is_ok(), "the window reporter is already set");
-    }
-
-    /// Sets the handler that forwards Hash requests if this node has no log.
-    ///
-    /// # Panics
-    /// If called twice.
-    pub fn forward_hashes(&self, forwarder: HashForwarder) {
-        assert!(self.inner.hashes.set(forwarder).is_ok(), "the hash forwarder is already set");
-    }
-
-    /// Sets the handler for Snapshot requests.
-    ///
-    /// # Panics
-    /// If called twice.
-    pub fn serve_snapshots(&self, opener: SnapshotOpener) {
-        assert!(self.inner.snapshots.set(opener).is_ok(), "the Snapshot handler is already set");
-    }
-
-    /// Sets the handler for delegated auth (Vouch requests), which authenticates clients.
-    ///
-    /// # Panics
-    /// If called twice.
-    pub fn check_logins_with(&self, answerer: LoginChecker) {
-        assert!(self.inner.login_checker.set(answerer).is_ok(), "the Vouch handler is already set");
-    }
-
-    /// Sets the handler for Vouch requests that ask for a JWT to be issued or verified.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn check_jwts_with(&self, answerer: LoginChecker) {
-        assert!(self.inner.jwt_checker.set(answerer).is_ok(), "the handler for JWTs is already set");
-    }
-
-    /// Sets the handler for Maintain requests.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn maintain_with(&self, maintainer: Maintainer) {
-        assert!(self.inner.maintainer.set(maintainer).is_ok(), "the Maintain handler is already set");
-    }
-
-    /// Sets the function that gets the address of each node that asks for this node's description, and whose release
-    /// doesn't support moves between cells. It is only called while this node's cell serves as one of several.
-    ///
-    /// # Panics
-    /// If called twice.
-    #[doc(hidden)]
-    pub fn note_older_nodes_with(&self, note: impl Fn(IpAddr) + Send + Sync + 'static) {
-        assert!(self.inner.on_older_node.set(Box::new(note)).is_ok(), "the handler for older nodes is already set");
+    pub(crate) fn node(&self) -> &dyn OwnNode {
+        &*self.inner.node
     }
 
     /// Returns the readers of this node.
@@ -555,9 +394,8 @@ impl Tail for TailService {
         self.check(request.protocol_version, request.cluster_id)?;
         let at = Revision(request.revision);
         let Some(log) = self.inner.log.clone() else {
-            let forwarder = self.inner.hashes.get();
-            let forwarder = forwarder.ok_or_else(|| Status::unimplemented("this node has no log to hash"))?;
-            let hash = forwarder(at).await.map_err(hash_refused)?;
+            let asked = self.node().hash(at).ok_or_else(|| Status::unimplemented("this node has no log to hash"))?;
+            let hash = asked.await.map_err(hash_refused)?;
             return Ok(Response::new(hash_out(hash, true)));
         };
         // Hash requests share a concurrency limit with copies, because both read all of the data.
@@ -581,9 +419,9 @@ impl Tail for TailService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
-        let opener = self.inner.snapshots.get();
-        let opener = opener.ok_or_else(|| Status::unimplemented("this node does not serve snapshots"))?;
-        Ok(Response::new(opener().await?))
+        let opening =
+            self.node().snapshot().ok_or_else(|| Status::unimplemented("this node does not serve snapshots"))?;
+        Ok(Response::new(opening.await?))
     }
 
     async fn describe(
@@ -595,34 +433,36 @@ impl Tail for TailService {
         let offered = read_offer(request.metadata());
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
-        if let Some(report) = self.inner.settings.get().filter(|_| request.settings_only) {
-            let neighbors = self.inner.neighbors.get().map(|known| known.exchange(&offered, Instant::now()));
+        let node = self.node();
+        if request.settings_only
+            && let Some(settings) = node.settings()
+        {
+            let neighbors = node.neighbors().map(|known| known.exchange(&offered, Instant::now()));
             let neighbors = neighbors.unwrap_or_default();
             return Ok(Response::new(wire::DescribeResponse {
-                settings: Some(report()),
+                settings: Some(settings),
                 neighbors,
                 ..Default::default()
             }));
         }
-        let teller = self.inner.description.get();
-        let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
+        let description = node.description().ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
         let topology = &self.inner.topology;
         let (readers, count) =
             if request.count_readers { (Vec::new(), topology.count()) } else { (topology.reports(), 0) };
-        let description = ClusterReport { readers, ..teller() };
+        let description = ClusterReport { readers, ..description };
         // Running nodes name the cluster, and commands such as `tailwater status` don't. A gateway makes no other calls
         // on this port, and it doesn't become ready without the answer.
         let table = description.cells.as_ref().filter(|table| !table.is_detached());
         if let Some(table) = table.filter(|_| request.cluster_id != 0 && !level.knows_moves()) {
-            if let Some((note, remote)) = self.inner.on_older_node.get().zip(remote) {
-                note(remote.ip().to_canonical());
+            if let Some(remote) = remote {
+                node.note_older_node(remote.ip().to_canonical());
             }
             level.check_table(table)?;
         }
         let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
-        let store = self.inner.store.get().map(|report| report());
-        let lacks_route = self.inner.route.get().is_some_and(|route| route().is_failing);
-        let window_seconds = self.inner.window.get().map(|report| report().as_secs());
+        let store = node.store();
+        let lacks_route = node.route().is_some_and(|route| route.is_failing);
+        let window_seconds = node.window().map(|reach| reach.as_secs());
         let answer = description.to_wire();
         Ok(Response::new(wire::DescribeResponse { reader_count, store, lacks_route, window_seconds, ..answer }))
     }
@@ -633,19 +473,20 @@ impl Tail for TailService {
     ) -> Result<Response<wire::MaintainResponse>, Status> {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
-        let maintainer =
-            self.inner.maintainer.get().ok_or_else(|| Status::unavailable("this node is still starting"))?;
-        Ok(Response::new(maintainer(request).await?))
+        let running =
+            self.node().maintain(request).ok_or_else(|| Status::unavailable("this node is still starting"))?;
+        Ok(Response::new(running.await?))
     }
 
     async fn vouch(&self, request: Request<wire::VouchRequest>) -> Result<Response<wire::VouchResponse>, Status> {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
-        let answerer = if request.jwt { self.inner.jwt_checker.get() } else { self.inner.login_checker.get() };
-        let answerer =
-            answerer.ok_or_else(|| Status::unavailable("this node is not ready to authenticate clients yet"))?;
         let shown = shown_in(request.shown).ok_or_else(|| Status::invalid_argument("no credentials were given"))?;
-        let authenticated = answerer(Position(request.position), shown).await?;
+        let at = Position(request.position);
+        let checking = if request.jwt { self.node().check_jwt(at, shown) } else { self.node().check_login(at, shown) };
+        let checking =
+            checking.ok_or_else(|| Status::unavailable("this node is not ready to authenticate clients yet"))?;
+        let authenticated = checking.await?;
         Ok(Response::new(wire::VouchResponse { jwt: request.jwt, ..authenticated_out(authenticated) }))
     }
 }

@@ -1,4 +1,5 @@
 #![allow(clippy::unwrap_used)]
+#![expect(deprecated, reason = "these tests also cover the released setters")]
 
 use std::net::SocketAddr;
 use std::path::Path;

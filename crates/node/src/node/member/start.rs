@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::Context as _;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
 use tailwater_eventlog::{EventLog, LocalSource};
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AuthDelegate, Cells, Gateway};
-use tailwater_mirror::Mirror;
 use tailwater_model::Position;
+use tailwater_transport::ClusterReport;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,6 +28,7 @@ use crate::node::{archiving, checks, freshness, mirroring, remedy};
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::members::FromMember;
+use crate::peers::own_member::Handlers;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::Upstream;
 use crate::peers::{maintenance, pacing};
@@ -85,7 +85,7 @@ impl MemberNode {
         }
         let mirror = mirroring::write_plane(config, identity, &consensus);
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
-        peer.serve(&consensus, &own_plane, peer_listeners)?;
+        let (own, tail) = peer.serve(&consensus, &own_plane, peer_listeners)?;
         checks::store::check(health, &consensus);
         checks::disk_space::check(health, config);
         checks::member::observe_replica(health, consensus.clone(), peer.peers().clone(), mirror.clone());
@@ -113,7 +113,9 @@ impl MemberNode {
 
         // 6. Prepare for clients. `run` starts accepting them.
         let parts = Parts { config, identity, host: &host, peer: &peer, consensus: &consensus, source: &source };
-        let front = parts.front(shared, metrics, &mirror);
+        let front = parts.front(shared, metrics);
+        let (described, readers) = (own.clone(), tail.topology().clone());
+        front.describe_with(move || ClusterReport { readers: readers.reports(), ..described.describe() });
         // A separate stream on the clients' runtime saves their writes two thread switches.
         let read =
             config.roles.serves_clients().then(|| parts.start_read_plane(&front, router_on(host.clients.handle())));
@@ -124,13 +126,14 @@ impl MemberNode {
         }
 
         // 7. Start serving fanouts, and start the remaining tasks.
-        let tail = peer.tail().context("internal error: the service that streams changes to fanouts hasn't started")?;
         let state = logins::of_member(source.clone());
         let delegate = AuthDelegate::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
         let delegate = Arc::new(delegate);
-        tail.check_logins_with(logins::answer(delegate.clone()));
-        tail.check_jwts_with(logins::answer_jwts(delegate));
-        tail.maintain_with(maintenance::own(consensus.clone(), config.gateway(identity)));
+        own.serve_with(Handlers {
+            logins: logins::answer(delegate.clone()),
+            jwts: logins::answer_jwts(delegate),
+            maintainer: maintenance::own(consensus.clone(), config.gateway(identity)),
+        });
         let replica = consensus.clone();
         let pacing =
             pacing::run(tail.clone(), config.transfer_rate_bytes, write_plane.clone(), move || replica.last_sync());
@@ -139,13 +142,10 @@ impl MemberNode {
         checks::member::observe_serving(health, consensus.clone(), peer.age(&consensus));
         let age = peer.age(&consensus);
         checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
-        if let Some((fanout, _)) = read.clone() {
-            front.show_window(fanout.clone());
-            tail.report_window_with(move || fanout.window_reach());
-        }
         checks::member::enforce(health, tail, read.clone(), told);
         let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
         if let Some((fanout, gateway)) = &read {
+            front.show_window(fanout.clone());
             checks::observe_read_plane(shared, fanout.clone());
             let stalled_disk = StalledDisk {
                 consensus: consensus.clone(),
@@ -196,14 +196,13 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    fn front(&self, shared: &Shared, metrics: PrometheusHandle, mirror: &Mirror) -> Front {
+    fn front(&self, shared: &Shared, metrics: PrometheusHandle) -> Front {
         let Self { config, host, peer, consensus, source, .. } = *self;
         let plain = Arc::new(MemberFront::new(config, consensus, source));
         let front = Front::new(plain, metrics, config, shared, host.control.handle());
         let age = peer.age(consensus);
         let started = Instant::now();
         front.sample_with(move || freshness::export_age(&age.for_clients().0, started));
-        front.describe_with(peer.description(consensus, mirror));
         front
     }
 

@@ -66,7 +66,7 @@ impl Follower {
         let id = format!("{:x}", reader.id().0);
         tracing::info!(reader = id, revision = wanted.cursor.revision.0, "serving the tail to a reader");
         Self {
-            source: (inner.source)(),
+            source: inner.node.source(),
             hold: inner.holds.take(reader.id(), wanted.cursor),
             newest: Position(0),
             is_behind: false,
@@ -223,13 +223,13 @@ fn is_small(frames: &[Arc<Frame>]) -> bool {
 }
 
 fn new_neighbors(inner: &Inner) -> Vec<wire::Neighbor> {
-    inner.neighbors.get().map(|known| known.news(Instant::now().into_std())).unwrap_or_default()
+    inner.node.neighbors().map(|known| known.news(Instant::now().into_std())).unwrap_or_default()
 }
 
 fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
-    let word = (inner.word)();
+    let word = inner.node.core_word();
     let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let freshness = inner.freshness.get().map(|report| report()).map(|report| wire::Freshness {
+    let freshness = inner.node.freshness().map(|report| wire::Freshness {
         position: report.position.0,
         age_ms: report.age.map(milliseconds),
         committed: report.committed.0,
@@ -243,9 +243,9 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
         core_age_ms: milliseconds(word.age),
         store_bytes: word.store_bytes.0,
         store_bytes_in_use: word.store_bytes.1,
-        quota_bytes: inner.quota_bytes.get().and_then(|report| report()),
+        quota_bytes: inner.node.quota_bytes(),
         freshness,
-        has_broken_route: inner.route.get().is_some_and(|route| route().is_broken),
+        has_broken_route: inner.node.route().is_some_and(|route| route.is_broken),
     }
 }
 

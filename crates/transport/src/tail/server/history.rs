@@ -20,7 +20,7 @@ pub(super) fn serve(
     request: wire::HistoryRequest,
     sink: &mut Sink<wire::HistoryResponse>,
 ) -> Result<(), Gone> {
-    let source = (inner.source)();
+    let source = inner.node.source();
     let ranges: Vec<KeyRange> = request.ranges.into_iter().map(range_in).collect();
     covers(&*source, &ranges).map_err(|status| sink.fail(status))?;
     let from = HistoryPoint { revision: Revision(request.from), sub: request.from_sub };

@@ -27,7 +27,7 @@ pub(super) struct Needs {
 
 impl Inner {
     fn gives_secrets(&self, needs: Needs) -> bool {
-        let level = || self.description.get().map_or(0, |teller| teller().node.format_level);
+        let level = || self.node.description().map_or(0, |report| report.node.format_level);
         needs.cluster_id != 0 && (!needs.without_secrets || level() < MARKS_LEVEL)
     }
 

@@ -27,7 +27,7 @@ pub(super) fn serve(
     will_follow: bool,
     sink: &mut Sink<wire::TransferResponse>,
 ) -> Result<(), Gone> {
-    let source = (inner.source)();
+    let source = inner.node.source();
     let hold = inner.log.as_ref().map(|log| Hold::take(log, &inner.config));
     let needs = Needs { cluster_id: request.cluster_id, without_secrets: request.without_secrets };
     let ranges: Vec<_> = request.ranges.into_iter().map(range_in).collect();
