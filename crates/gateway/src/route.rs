@@ -83,7 +83,7 @@ pub use cells::Cells;
 pub(crate) use cells::{Routes, WeakCells};
 use channel::Memory;
 pub use expected::ExpectedCell;
-use health::Health;
+use health::ReplicaHealth;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica, Simulated};
 use unanswered::Retry;
@@ -247,7 +247,7 @@ impl Forwarder {
         for (info, replica) in found.iter().zip(&replicas) {
             let Some(replica) = replica else { continue };
             replica.refresh(info);
-            replica.tell(Health::assume_reached);
+            replica.tell(ReplicaHealth::assume_reached);
         }
         self.publish(replicas);
     }
@@ -284,7 +284,7 @@ impl Forwarder {
     /// Checks in the background whether the known replicas can still be reached.
     pub fn probe_again(&self, runtime: &Handle) {
         for replica in self.shared.replicas.read().iter() {
-            replica.tell(Health::on_doubt);
+            replica.tell(ReplicaHealth::on_doubt);
             runtime.spawn(Arc::clone(replica).run_probe());
         }
         self.check_vacancy();

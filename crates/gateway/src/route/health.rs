@@ -37,13 +37,13 @@ pub(super) enum Rank {
     LastResort,
     /// Like `LastResort`, and its open calls go on elsewhere.
     Silent,
-    /// [`Health::problem`] has the reason, unless the replica itself says that it isn't ready.
+    /// [`ReplicaHealth::problem`] has the reason, unless the replica itself says that it isn't ready.
     Unusable,
 }
 
 /// What is known about a replica.
 #[derive(Debug)]
-pub(super) struct Health {
+pub(super) struct ReplicaHealth {
     now: Instant,
     /// Whether discovery reports the replica as ready.
     is_listed: bool,
@@ -116,7 +116,7 @@ struct Check {
     is_silent: bool,
 }
 
-impl Health {
+impl ReplicaHealth {
     pub(super) fn new(url_count: usize, now: Instant) -> Self {
         Self {
             now,
@@ -246,8 +246,8 @@ impl Health {
         self.failures.insert(url, failure).is_none_or(|earlier| is_wrong && earlier.cause != Cause::WrongAddress)
     }
 
-    /// Returns `None` if a probe is running already. Otherwise the probe must end with [`Health::on_reached`], or
-    /// with `None` from [`Health::next_try`].
+    /// Returns `None` if a probe is running already. Otherwise the probe must end with [`ReplicaHealth::on_reached`], or
+    /// with `None` from [`ReplicaHealth::next_try`].
     pub(super) fn begin_probe(&mut self) -> Option<Try> {
         if self.urls_tried > 0 {
             return None;

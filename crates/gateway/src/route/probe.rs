@@ -2,7 +2,7 @@
 //! different certificates, and learns of some replicas only through their source. An open connection proves little,
 //! since it may terminate at a proxy.
 //!
-//! [`Health`] makes the decisions, and this file does the IO.
+//! [`ReplicaHealth`] makes the decisions, and this file does the IO.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 use tokio::time::Instant;
 
 use super::expected::{ExpectedCell, Responder};
-use super::health::{Cause, Failure, Health, Rank, Try};
+use super::health::{Cause, Failure, Rank, ReplicaHealth, Try};
 
 /// The timeout for each step: the TCP connect, the TLS handshake, and the wait for the replica's first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
@@ -28,14 +28,14 @@ const IDENTIFY_MAX: Duration = Duration::from_secs(4);
 /// Who must answer at the URLs of a forwarder's replicas. Until it is set, anyone may.
 pub(super) type Expected = Arc<ArcSwapOption<ExpectedCell>>;
 
-/// Holds a replica's [`Health`], and opens its connections.
+/// Holds a replica's [`ReplicaHealth`], and opens its connections.
 pub(super) struct Probe {
     id: u64,
     expected: Expected,
     /// In the order in which they are tried. A simulated replica has none.
     addresses: Vec<Address>,
     tls: Option<ClientTls>,
-    health: Mutex<Health>,
+    health: Mutex<ReplicaHealth>,
     /// A copy of the rank, so that choosing a replica takes no lock.
     rank: AtomicU8,
     /// Whether a call was answered since `health` last got an input, so that an answer takes no lock either.
@@ -67,7 +67,7 @@ impl Address {
 
 impl Probe {
     pub(super) fn new(id: u64, addresses: Vec<Address>, tls: Option<ClientTls>, expected: Expected) -> Self {
-        let health = Health::new(addresses.len().max(1), Instant::now());
+        let health = ReplicaHealth::new(addresses.len().max(1), Instant::now());
         let rank = AtomicU8::new(health.rank() as u8);
         Self { id, expected, addresses, tls, health: Mutex::new(health), rank, has_answered: AtomicBool::new(false) }
     }
@@ -77,7 +77,7 @@ impl Probe {
     }
 
     /// Gives the core an input or asks it a question, and publishes its rank.
-    pub(super) fn with<T>(&self, input: impl FnOnce(&mut Health) -> T) -> T {
+    pub(super) fn with<T>(&self, input: impl FnOnce(&mut ReplicaHealth) -> T) -> T {
         let mut health = self.health.lock();
         health.on_time(Instant::now());
         if self.has_answered.swap(false, Ordering::Relaxed) {
@@ -97,7 +97,7 @@ impl Probe {
 
     /// Records that an open connection has timed out.
     pub(super) fn on_timeout(&self) {
-        if self.with(Health::on_timeout) {
+        if self.with(ReplicaHealth::on_timeout) {
             tracing::warn!(
                 url = self.url(),
                 "a connection to a replica timed out; preferring other replicas for a minute"
@@ -151,7 +151,7 @@ impl Probe {
     where
         F: Future<Output = Result<bool, String>>,
     {
-        let mut next = self.with(Health::begin_probe);
+        let mut next = self.with(ReplicaHealth::begin_probe);
         while let Some(Try { url, connects }) = next {
             if !connects || self.connect(url).await {
                 match within(CHECK_MAX, check()).await {
@@ -159,7 +159,7 @@ impl Probe {
                     Err(error) => self.fail_check(url, Cause::FailedCheck, &error),
                 }
             }
-            next = self.with(Health::next_try);
+            next = self.with(ReplicaHealth::next_try);
             on_failure();
         }
     }
@@ -186,7 +186,7 @@ impl Probe {
             self.fail_to_connect(url, &text);
             return false;
         }
-        self.with(Health::on_connected);
+        self.with(ReplicaHealth::on_connected);
         true
     }
 

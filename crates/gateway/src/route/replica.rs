@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::batcher::{Batcher, Outcome};
 use super::channel::{Memory, Pace, health_check};
 use super::connections::{Connections, Purpose};
-use super::health::{Health, Rank, Refusal};
+use super::health::{Rank, Refusal, ReplicaHealth};
 use super::identify::reason;
 use super::position_checks::PositionChecks;
 use super::probe::{Address, Expected, Probe};
@@ -179,7 +179,7 @@ impl Replica {
         // The simulator's replicas are members of this release, and begin as if they had passed a probe.
         let probe = Probe::new(id, Vec::new(), None, Expected::default());
         probe.with(|health| health.on_discovery(true));
-        probe.with(Health::assume_reached);
+        probe.with(ReplicaHealth::assume_reached);
         Self {
             probe: Some(Arc::new(probe)),
             groups: Some(Arc::default()),
@@ -230,7 +230,7 @@ impl Replica {
             // The replica has restarted, perhaps with different TLS files or as an older release.
             self.takes_ids.store(TakesIds::Nowhere as u8, Ordering::Relaxed);
             self.takes_notes.store(false, Ordering::Relaxed);
-            self.tell(Health::on_restart);
+            self.tell(ReplicaHealth::on_restart);
         }
     }
 
@@ -239,8 +239,8 @@ impl Replica {
         self.name_key.load().as_ref().map(|key| key.proof.clone())
     }
 
-    /// Gives the replica's [`Health`] an input, if it has one.
-    pub(super) fn tell(&self, input: impl FnOnce(&mut Health)) {
+    /// Gives the replica's [`ReplicaHealth`] an input, if it has one.
+    pub(super) fn tell(&self, input: impl FnOnce(&mut ReplicaHealth)) {
         if let Some(probe) = &self.probe {
             probe.with(input);
         }
@@ -544,8 +544,8 @@ impl Replica {
             Ok(call) if call.verdict == Verdict::Unready => probe.with(|it| it.on_refusal(Refusal::Unready)),
             Ok(call) if call.verdict == Verdict::AuditFails => probe.with(|it| it.on_refusal(Refusal::AuditFails)),
             Ok(_) => probe.on_answer(),
-            Err(Unanswered::Unsent) => probe.with(Health::on_unsent_call),
-            Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.with(Health::on_lost_call),
+            Err(Unanswered::Unsent) => probe.with(ReplicaHealth::on_unsent_call),
+            Err(Unanswered::Unreached | Unanswered::FailedByProxy(_)) => probe.with(ReplicaHealth::on_lost_call),
             Err(Unanswered::Late | Unanswered::BrokenOff | Unanswered::NotTaken | Unanswered::NoRoom) => {}
         }
         call

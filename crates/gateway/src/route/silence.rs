@@ -1,6 +1,6 @@
 //! Leaves a replica that has gone silent, long before its connections time out.
 //!
-//! While calls are open and nothing arrives from a replica, it gets a health check. [`Health`] decides when, and whether
+//! While calls are open and nothing arrives from a replica, it gets a health check. [`ReplicaHealth`] decides when, and whether
 //! the replica is silent.
 
 use std::pin::pin;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tailwater_model::KeyRange;
 use tokio::time::{sleep, timeout};
 
-use super::health::{CHECK_STEP, Health, QUIET_MAX, Rank, Traffic};
+use super::health::{CHECK_STEP, QUIET_MAX, Rank, ReplicaHealth, Traffic};
 use super::{Forwarder, Replica, Shared};
 
 impl Forwarder {
@@ -58,6 +58,6 @@ async fn look(shared: &Weak<Shared>, replica: &Weak<Replica>) -> Option<Duration
             replica.move_calls();
         }
     }
-    probe.with(Health::on_check_end);
+    probe.with(ReplicaHealth::on_check_end);
     Some(QUIET_MAX)
 }

@@ -9,7 +9,7 @@ fn failure(cause: Cause) -> Failure {
 }
 
 /// Runs a probe that succeeds only at the URL `working`. Returns the URLs that it has tried.
-fn probe(health: &mut Health, working: usize) -> Vec<usize> {
+fn probe(health: &mut ReplicaHealth, working: usize) -> Vec<usize> {
     let mut tried = Vec::new();
     let mut next = health.begin_probe();
     while let Some(Try { url, .. }) = next {
@@ -24,8 +24,8 @@ fn probe(health: &mut Health, working: usize) -> Vec<usize> {
     tried
 }
 
-fn usable() -> Health {
-    let mut health = Health::new(1, Instant::now());
+fn usable() -> ReplicaHealth {
+    let mut health = ReplicaHealth::new(1, Instant::now());
     health.on_discovery(true);
     assert_eq!(health.rank(), Rank::Unusable);
     probe(&mut health, 0);
@@ -33,13 +33,13 @@ fn usable() -> Health {
     health
 }
 
-fn wait(health: &mut Health, time: Duration) {
+fn wait(health: &mut ReplicaHealth, time: Duration) {
     health.on_time(health.now + time);
 }
 
 #[test]
 fn a_probe_tries_each_url_once_and_stays_at_the_one_that_works() {
-    let mut health = Health::new(3, Instant::now());
+    let mut health = ReplicaHealth::new(3, Instant::now());
     health.on_discovery(true);
     assert_eq!(probe(&mut health, 9), [0, 1, 2]);
     assert_eq!(health.problem().unwrap(), "WrongAddress; NoConnection; NoConnection");
@@ -53,7 +53,7 @@ fn a_probe_tries_each_url_once_and_stays_at_the_one_that_works() {
 
 #[test]
 fn a_wrong_address_is_not_reported_while_another_url_may_work() {
-    let mut health = Health::new(2, Instant::now());
+    let mut health = ReplicaHealth::new(2, Instant::now());
     assert!(health.on_failure(0, failure(Cause::WrongAddress)));
     assert!(!health.on_failure(0, failure(Cause::WrongAddress)));
     assert!(!health.on_failure(0, failure(Cause::FailedCheck)));
@@ -121,7 +121,7 @@ fn a_replica_is_silent_after_three_steps_without_a_byte_if_another_can_take_its_
 proptest! {
     #[test]
     fn a_replica_that_works_again_is_taken_back_after_anything(inputs in prop::collection::vec(0..10, 0..30), working in 0..3_usize) {
-        let mut health = Health::new(3, Instant::now());
+        let mut health = ReplicaHealth::new(3, Instant::now());
         for input in inputs {
             match input {
                 0 => health.on_discovery(false),
@@ -148,7 +148,7 @@ proptest! {
 
 #[test]
 fn a_replica_without_a_route_is_a_last_resort_and_is_probed_until_it_has_one() {
-    let mut health = Health::new(1, Instant::now());
+    let mut health = ReplicaHealth::new(1, Instant::now());
     health.on_discovery(true);
     health.begin_probe();
     health.on_reached(true);
