@@ -59,7 +59,7 @@ pub enum UpstreamPolicy {
 
 /// What a source's answer says about its fitness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum Fitness {
     Fresh,
     /// It lags, has no leader, or has no room for another reader. It is only used as a last resort.
     Stale,
@@ -93,12 +93,12 @@ pub(super) struct Routes {
 /// The result of asking a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rating {
-    pub(super) condition: Condition,
+    pub(super) fitness: Fitness,
     pub(super) facts: Option<Facts>,
 }
 
 impl Rating {
-    pub(super) const UNREACHABLE: Self = Self { condition: Condition::Unreachable, facts: None };
+    pub(super) const UNREACHABLE: Self = Self { fitness: Fitness::Unreachable, facts: None };
 }
 
 /// Why a reader has left its source.
@@ -145,7 +145,7 @@ struct Rank {
 struct Source {
     url: String,
     /// A source that was never asked is presumed to be fresh.
-    condition: Condition,
+    fitness: Fitness,
     facts: Facts,
     /// When the source last said that it lacks a route, unless it has taken that back.
     lacked_route_at: Option<Instant>,
@@ -157,7 +157,7 @@ struct Source {
 impl Source {
     fn new(url: String, is_member: bool) -> Self {
         let facts = Facts { is_member, ..Facts::default() };
-        Self { url, condition: Condition::Fresh, facts, lacked_route_at: None, left: None, failed: None }
+        Self { url, fitness: Fitness::Fresh, facts, lacked_route_at: None, left: None, failed: None }
     }
 
     fn has_left(&self, departure: Departure, within: Duration, now: Instant) -> bool {
@@ -233,7 +233,7 @@ impl Ranking {
 
     pub(super) fn on_rating(&mut self, at: usize, rating: Rating, now: Instant) {
         let source = &mut self.sources[at];
-        source.condition = rating.condition;
+        source.fitness = rating.fitness;
         source.facts = rating.facts.unwrap_or(source.facts);
         source.lacked_route_at = rating.facts.is_some_and(|facts| facts.lacks_route).then_some(now);
     }
@@ -286,7 +286,7 @@ impl Ranking {
             Departure::Crashed if had_crashed && is_on_probation && !source.facts.is_member => {
                 avoid(before.max(AVOID_MIN));
             }
-            Departure::Ended | Departure::Crashed => source.condition = Condition::Unreachable,
+            Departure::Ended | Departure::Crashed => source.fitness = Fitness::Unreachable,
             Departure::Failed | Departure::Silent => avoid(before),
         }
     }
@@ -304,10 +304,10 @@ impl Ranking {
 
     /// Returns the fallbacks that a search goes on with, after the configured sources in `answered` have answered.
     pub(super) fn search_fallbacks(&self, answered: &[usize], now: Instant, random: &mut impl Rng) -> Vec<usize> {
-        let has = |condition| answered.iter().any(|at| self.sources[*at].condition == condition);
+        let has = |fitness| answered.iter().any(|at| self.sources[*at].fitness == fitness);
         let are_needed = match self.current {
-            None => !has(Condition::Fresh) && !has(Condition::Stale),
-            Some(current) => !has(Condition::Fresh) && self.is_fallback(current),
+            None => !has(Fitness::Fresh) && !has(Fitness::Stale),
+            Some(current) => !has(Fitness::Fresh) && self.is_fallback(current),
         };
         if are_needed { self.by_promise(self.fallbacks.iter().copied(), now, random) } else { Vec::new() }
     }
@@ -323,7 +323,7 @@ impl Ranking {
     /// Returns the result of a search. A stale source is only replaced by a fresh one.
     pub(super) fn choose(&self, answered: &[usize], now: Instant) -> Option<usize> {
         let is_last_resort = |at: &usize| {
-            let is_usable = matches!(self.sources[*at].condition, Condition::Stale | Condition::Undescribed);
+            let is_usable = matches!(self.sources[*at].fitness, Fitness::Stale | Fitness::Undescribed);
             is_usable && self.current.is_none() && !self.is_fallback(*at)
         };
         // Take these in turn, in case one of them answers but can't serve the tail.
@@ -413,7 +413,7 @@ impl Ranking {
 
     /// Returns the best fresh source among those that have answered, apart from the current one.
     fn best_fresh(&self, answered: &[usize], now: Instant) -> Option<usize> {
-        let is_fresh = |at: &usize| self.sources[*at].condition == Condition::Fresh && Some(*at) != self.current;
+        let is_fresh = |at: &usize| self.sources[*at].fitness == Fitness::Fresh && Some(*at) != self.current;
         answered
             .iter()
             .copied()
@@ -447,7 +447,7 @@ impl Ranking {
     fn promise(&self, at: usize, now: Instant) -> Rank {
         let source = &self.sources[at];
         let rank = self.rank(at, now);
-        if source.condition == Condition::Fresh || rank.kind > Kind::Doubtful {
+        if source.fitness == Fitness::Fresh || rank.kind > Kind::Doubtful {
             return rank;
         }
         Rank { kind: Kind::Doubtful, left_at: source.left.map(|(_, left_at)| left_at), ..rank }

@@ -11,13 +11,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A source as a reader would find it. Its ID is its index plus one.
 #[derive(Clone, Copy)]
 struct Node {
-    condition: Condition,
+    fitness: Fitness,
     is_member: bool,
     readers: usize,
     lacks_route: bool,
 }
 
-const MEMBER: Node = Node { condition: Condition::Fresh, is_member: true, readers: 0, lacks_route: false };
+const MEMBER: Node = Node { fitness: Fitness::Fresh, is_member: true, readers: 0, lacks_route: false };
 const RELAY: Node = Node { is_member: false, ..MEMBER };
 
 #[derive(Clone)]
@@ -33,9 +33,9 @@ impl World {
     }
 
     fn rating(&self, at: usize) -> Rating {
-        let Node { condition, is_member, readers, lacks_route } = self.nodes[at];
+        let Node { fitness, is_member, readers, lacks_route } = self.nodes[at];
         let facts = Facts { id: MemberId(at as u64 + 1), is_member, leads: at == self.leader, readers, lacks_route };
-        Rating { condition, facts: (condition != Condition::Unreachable).then_some(facts) }
+        Rating { fitness, facts: (fitness != Fitness::Unreachable).then_some(facts) }
     }
 }
 
@@ -150,7 +150,7 @@ fn a_reader_leaves_a_new_leader_unless_its_order_is_strict() {
 
 #[test]
 fn the_leader_is_right_while_no_follower_is_fresh() {
-    let stale = Node { condition: Condition::Stale, ..MEMBER };
+    let stale = Node { fitness: Fitness::Stale, ..MEMBER };
     for policy in [UpstreamPolicy::Ordered, UpstreamPolicy::Equal] {
         let mut world = World::new(&[stale, MEMBER, stale], 1);
         let mut reader = Reader::of_all(&world, policy);
@@ -165,7 +165,7 @@ fn a_search_passes_over_a_source_that_was_down_and_a_later_look_returns_to_it() 
     let mut world = World::new(&[RELAY, RELAY, MEMBER, MEMBER], 3);
     let mut reader = Reader::of_all(&world, UpstreamPolicy::Ordered);
     for at in [0, 1] {
-        world.nodes[at].condition = Condition::Unreachable;
+        world.nodes[at].fitness = Fitness::Unreachable;
         assert_eq!((reader.leave(&world, Departure::Ended), &reader.asked[..]), (Some(at + 1), &[at + 1][..]));
     }
     world.nodes[..2].fill(RELAY);
@@ -204,7 +204,7 @@ fn a_refused_transfer_takes_turns_among_the_followers_and_spares_the_leader() {
             assert_eq!(reader.leave(&world, Departure::Refused), other);
         }
         // Followers that send many transfers may answer late.
-        world.nodes[1..].fill(Node { condition: Condition::Unreachable, ..MEMBER });
+        world.nodes[1..].fill(Node { fitness: Fitness::Unreachable, ..MEMBER });
         assert_eq!(reader.leave(&world, Departure::Refused), None);
         world.now += BUSY_FOR;
         assert_eq!(reader.search(&world), Some(0));
@@ -213,7 +213,7 @@ fn a_refused_transfer_takes_turns_among_the_followers_and_spares_the_leader() {
 
 #[test]
 fn a_stale_source_is_only_replaced_by_a_fresh_one() {
-    let mut world = World::new(&[Node { condition: Condition::Stale, ..MEMBER }; 3], 2);
+    let mut world = World::new(&[Node { fitness: Fitness::Stale, ..MEMBER }; 3], 2);
     let mut reader = Reader::of_all(&world, UpstreamPolicy::Ordered);
     assert_eq!((reader.source(), reader.search(&world)), (Some(0), None));
     assert_eq!(reader.leave(&world, Departure::Failed), Some(1), "last resorts are taken in turn");
@@ -225,9 +225,9 @@ fn a_stale_source_is_only_replaced_by_a_fresh_one() {
 fn fallbacks_are_used_only_while_no_upstream_answers() {
     let mut world = World::new(&[MEMBER; 3], 1);
     let mut reader = Reader::start(&world, 1, UpstreamPolicy::Ordered, 1);
-    world.nodes[0].condition = Condition::Stale;
+    world.nodes[0].fitness = Fitness::Stale;
     assert_eq!(reader.leave(&world, Departure::Ended), Some(0));
-    world.nodes[0].condition = Condition::Unreachable;
+    world.nodes[0].fitness = Fitness::Unreachable;
     assert_eq!(reader.leave(&world, Departure::Ended), Some(2));
     world.leader = 2;
     assert!(reader.moves_within(&mut world, 2).is_some() && reader.source() == Some(1));
@@ -247,7 +247,7 @@ fn among_equals_a_relay_comes_first_and_then_the_fewest_readers() {
 
 #[test]
 fn readers_that_all_see_the_same_numbers_move_only_the_excess() {
-    let mut world = World::new(&[MEMBER, MEMBER, Node { condition: Condition::Unreachable, ..MEMBER }], 0);
+    let mut world = World::new(&[MEMBER, MEMBER, Node { fitness: Fitness::Unreachable, ..MEMBER }], 0);
     let readers: Vec<_> = (0..200).map(|seed| Reader::start(&world, 3, UpstreamPolicy::Equal, seed)).collect();
     world.nodes[1].readers = 200;
     world.nodes[2] = MEMBER;

@@ -12,7 +12,7 @@ use crate::endpoint::{Received, connect_counting};
 use crate::tail::codec::PROTOCOL_VERSION;
 use crate::tail::description::ClusterReport;
 use crate::tail::level::announcing_level;
-use crate::tail::ranking::{Condition, Facts, Rating};
+use crate::tail::ranking::{Facts, Fitness, Rating};
 use crate::tail::server::FOLLOWERS_MAX;
 use crate::{ConnectError, LinkConfig};
 
@@ -63,7 +63,7 @@ impl Wishes {
             count_readers: true,
         };
         let answer = received.wait(self.answer_max, client(channel.clone()).describe(announcing_level(request))).await;
-        let condition = match answer {
+        let fitness = match answer {
             Some(Ok(answer)) => {
                 let answer = answer.into_inner();
                 let (counted, lacks_route) = (answer.reader_count as usize, answer.lacks_route);
@@ -80,25 +80,25 @@ impl Wishes {
             }
             // The source itself replied that it has no description yet, so it will be rated by its heartbeats. The
             // status code alone isn't enough, because a proxy returns the same code for a dead source.
-            Some(Err(status)) if status.message() == NO_DESCRIPTION => Condition::Fresh,
+            Some(Err(status)) if status.message() == NO_DESCRIPTION => Fitness::Fresh,
             // The source may still be able to serve the tail, but it must not replace a source that is working.
-            _ => Condition::Undescribed,
+            _ => Fitness::Undescribed,
         };
-        Found { channel, received, rating: Rating { condition, facts: None }, name: String::new(), format_level: 0 }
+        Found { channel, received, rating: Rating { fitness, facts: None }, name: String::new(), format_level: 0 }
     }
 
     pub(super) fn rate(&self, source: &ClusterReport, readers: usize) -> Rating {
         let ClusterReport { node, leader, .. } = source;
         let is_current = node.ready && !node.path.is_empty() && node.core_age <= self.core_age_max.min(FRESH_AGE_MAX);
-        let condition = if node.path.contains(&self.reader_id.0) || !Scope::new(&node.ranges).covers_all(&self.ranges) {
-            Condition::Unfit
+        let fitness = if node.path.contains(&self.reader_id.0) || !Scope::new(&node.ranges).covers_all(&self.ranges) {
+            Fitness::Unfit
         } else if is_current && leader.is_some() && readers < FOLLOWERS_MAX {
-            Condition::Fresh
+            Fitness::Fresh
         } else {
-            Condition::Stale
+            Fitness::Stale
         };
         let (is_member, leads) = (node.is_member(), *leader == Some(node.id));
-        Rating { condition, facts: Some(Facts { id: node.id, is_member, leads, readers, lacks_route: false }) }
+        Rating { fitness, facts: Some(Facts { id: node.id, is_member, leads, readers, lacks_route: false }) }
     }
 }
 
@@ -120,23 +120,23 @@ mod tests {
         }
     }
 
-    async fn ask(url: String, answer_max: Duration) -> Condition {
+    async fn ask(url: String, answer_max: Duration) -> Fitness {
         let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
-        wishes(answer_max).ask(channel, Received::default()).await.rating.condition
+        wishes(answer_max).ask(channel, Received::default()).await.rating.fitness
     }
 
     #[tokio::test]
     async fn a_hung_source_is_a_last_resort() {
         let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", hung.local_addr().expect("it is bound"));
-        assert_eq!(ask(url, Duration::from_millis(50)).await, Condition::Undescribed);
+        assert_eq!(ask(url, Duration::from_millis(50)).await, Fitness::Undescribed);
     }
 
     /// A fresh source ends the search, so a reader would never get to the leader.
     #[tokio::test]
     async fn a_dead_source_behind_a_proxy_is_a_last_resort() {
         for reply in DEAD_SERVER {
-            assert_eq!(ask(serve(reply).await, tailwater_testkit::PATIENCE).await, Condition::Undescribed, "{reply:?}");
+            assert_eq!(ask(serve(reply).await, tailwater_testkit::PATIENCE).await, Fitness::Undescribed, "{reply:?}");
         }
     }
 
@@ -144,14 +144,14 @@ mod tests {
     async fn a_source_without_a_description_is_good() {
         // Released nodes send this text.
         let url = serve(Reply::Grpc(tonic::Code::Unavailable, "this node does not know yet what it is")).await;
-        assert_eq!(ask(url, tailwater_testkit::PATIENCE).await, Condition::Fresh);
+        assert_eq!(ask(url, tailwater_testkit::PATIENCE).await, Fitness::Fresh);
     }
 
     #[test]
     fn a_full_source_is_a_last_resort() {
         let node = NodeReport { ready: true, path: vec![2], ..Default::default() };
         let source = ClusterReport { node, leader: Some(MemberId(3)), ..Default::default() };
-        let condition = |readers| wishes(Duration::MAX).rate(&source, readers).condition;
-        assert_eq!([FOLLOWERS_MAX - 1, FOLLOWERS_MAX].map(condition), [Condition::Fresh, Condition::Stale]);
+        let fitness = |readers| wishes(Duration::MAX).rate(&source, readers).fitness;
+        assert_eq!([FOLLOWERS_MAX - 1, FOLLOWERS_MAX].map(fitness), [Fitness::Fresh, Fitness::Stale]);
     }
 }

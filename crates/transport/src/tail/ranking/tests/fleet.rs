@@ -65,7 +65,7 @@ impl Fleet {
     /// Takes sources down at the same moment, and brings them back after `seconds`.
     fn outage(&mut self, sources: &[usize], departure: Departure, seconds: u32) {
         for at in sources {
-            self.world.nodes[*at].condition = Condition::Unreachable;
+            self.world.nodes[*at].fitness = Fitness::Unreachable;
         }
         let seen = self.world.clone();
         for at in 0..FANOUTS {
@@ -75,7 +75,7 @@ impl Fleet {
         }
         self.pass(seconds);
         for at in sources {
-            self.world.nodes[*at].condition = Condition::Fresh;
+            self.world.nodes[*at].fitness = Fitness::Fresh;
         }
     }
 

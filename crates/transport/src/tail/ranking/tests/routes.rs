@@ -52,7 +52,7 @@ fn a_relay_without_a_route_is_better_than_no_tail() {
     let mut world = World::new(&[Node { lacks_route: true, ..RELAY }, MEMBER], 1);
     let mut reader = Reader::of_all(&world, UpstreamPolicy::Ordered);
     assert_eq!(reader.source(), Some(1));
-    world.nodes[1].condition = Condition::Unreachable;
+    world.nodes[1].fitness = Fitness::Unreachable;
     assert_eq!(reader.leave(&world, Departure::Silent), Some(0));
 }
 
