@@ -1,10 +1,12 @@
 //! Compiles proto/ into Rust. protox parses the files, so this needs no protoc.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Read at run time, because a target directory may outlive the checkout that this script was compiled in.
-    let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    let package = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
+    // The link puts the files into the published package. A checkout on Windows may have no links.
+    let root = package.join(if package.join("proto").is_dir() { "proto" } else { "../../proto" });
     let files = [
         "etcd/kv.proto",
         "etcd/auth.proto",
@@ -29,7 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let descriptors = protox::compile(files, [&root])?;
     // For code that accesses message fields by name.
-    let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
+    let out = PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
     std::fs::write(out, prost::Message::encode_to_vec(&descriptors))?;
     tonic_prost_build::configure()
         .bytes(".etcdserverpb")

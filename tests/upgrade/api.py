@@ -69,7 +69,9 @@ def committed_files(commit):
     """Returns the content and the mode of each file of a commit."""
     packed = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        return {it.name: (archive.extractfile(it).read(), it.mode) for it in archive if it.isfile() or it.issym()}
+        # A folder, or a link to one, has no content.
+        opened = ((it, archive.extractfile(it)) for it in archive)
+        return {it.name: (content.read(), it.mode) for it, content in opened if content}
 
 
 def working_files():
