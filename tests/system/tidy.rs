@@ -194,12 +194,12 @@ fn tests_start_and_signal_programs_through_the_testkit() {
 fn no_layer_of_the_gateway_reaches_up() {
     let source = root().join("crates/gateway/src");
     let above_service = ["entry::", "route::", "Forwarder", "Cells", "WeakCells", "ReplicaInfo"];
-    let above_wire = [&above_service[..], &["service::", "Gateway", "metrics::", "config::"]].concat();
+    let above_wire = [&above_service[..], &["service::", "ApiServer", "metrics::", "config::"]].concat();
     for (layer, above) in [("route", &["entry::"][..]), ("service", &above_service), ("wire", &above_wire)] {
         let mut files = vec![source.join(layer).with_extension("rs")];
         rust_files(&source.join(layer), &mut files);
-        // The released `Gateway::forward_with` and `Cells::beside` make a gateway hold both.
-        files.retain(|file| !file.ends_with("tests.rs") && !file.ends_with("service/gateway.rs"));
+        // The released `ApiServer::forward_with` and `Cells::beside` make a server hold both.
+        files.retain(|file| !file.ends_with("tests.rs") && !file.ends_with("service/api_server.rs"));
         for file in files {
             let text = code(&file);
             let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();

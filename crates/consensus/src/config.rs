@@ -39,7 +39,7 @@ pub struct ConsensusConfig {
     pub heartbeat_interval: Duration,
     /// Ticks without a leader before an election. Default 10.
     pub election_ticks: usize,
-    /// Maximum size of an encoded request, give or take a few bytes for the command's envelope. The gateway enforces
+    /// Maximum size of an encoded request, give or take a few bytes for the command's envelope. The API server enforces
     /// the exact limit, and counts bytes as etcd does. Default 1.5 MiB.
     pub request_bytes_max: usize,
     /// Maximum total size, in bytes, of the commands batched into one raft entry. Default 4 MiB.

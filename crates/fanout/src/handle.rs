@@ -1,4 +1,4 @@
-//! The handle through which the gateway reads and watches.
+//! The handle through which the API server reads and watches.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

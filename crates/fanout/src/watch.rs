@@ -1,4 +1,4 @@
-//! The gateway's interface to a watch stream.
+//! The API server's interface to a watch stream.
 
 pub(crate) mod delivery;
 pub(crate) mod encode;
@@ -147,7 +147,7 @@ pub struct WatchControl {
 
 impl WatchControl {
     /// Adds a watcher and queues the created (or rejected) response, in request order. `denied` is the cancel reason if
-    /// the gateway's auth check rejected the request.
+    /// the API server's auth check rejected the request.
     pub fn create(&self, create: CreateWatch, denied: Option<String>) {
         self.shared.delivery.lock().create(create, denied);
     }
@@ -246,8 +246,8 @@ impl WatchControl {
         self.shared.inbox.end(end);
     }
 
-    /// Frees the stream's resources immediately. Called when the gateway ends the stream with its own status, because
-    /// the client requires a leader and there is none.
+    /// Frees the stream's resources immediately. Called when the API server ends the stream with its own status,
+    /// because the client requires a leader and there is none.
     pub fn end_without_leader(&self) {
         self.shared.close(Ended::NoLeader);
     }

@@ -1,4 +1,4 @@
-//! Gateway settings.
+//! The API server's settings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::{AccessControl, AuthConfig};
 
-/// The gateway's configuration.
+/// The API server's configuration.
 #[derive(Clone, Debug)]
-pub struct GatewayConfig {
+pub struct ApiServerConfig {
     /// Cluster ID in response headers.
     pub cluster_id: u64,
     /// Member ID in response headers.
@@ -39,7 +39,7 @@ pub struct GatewayConfig {
     pub auth: AuthConfig,
 }
 
-impl GatewayConfig {
+impl ApiServerConfig {
     /// Maximum size of a received message. The transport rejects larger messages, as in etcd.
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {

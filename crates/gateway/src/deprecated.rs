@@ -1,5 +1,5 @@
 //! Deprecated items kept for compatibility: functions that take the deprecated `WritePlane`, the old names of renamed
-//! items, and the setters that give a gateway its [`Members`] piece by piece.
+//! items, and the setters that give an API server its [`Members`] piece by piece.
 #![expect(deprecated, reason = "these adapt it")]
 
 use std::any::Any;
@@ -15,7 +15,7 @@ use tailwater_plane::{Plane, WritePlane, adapt};
 use tailwater_state::{Authenticated, Shown};
 
 use crate::{
-    Asking, AuthConfig, AuthDelegate, AuthTeller, AutoCompaction, Fault, Gateway, GatewayConfig, LoginForwarder,
+    ApiServer, ApiServerConfig, Asking, AuthConfig, AuthDelegate, AuthTeller, AutoCompaction, Fault, LoginForwarder,
     Members, SnapshotPieces, auto_compact,
 };
 
@@ -73,9 +73,9 @@ impl Members for Slots {
     }
 }
 
-impl Gateway {
-    /// Creates a gateway over the two planes, which asks nothing of the members until a setter says how. `storage` is set
-    /// if this process is a member. `render_metrics` returns the body of `/metrics`.
+impl ApiServer {
+    /// Creates an API server over the two planes, which asks nothing of the members until a setter says how. `storage`
+    /// is set if this process is a member. `render_metrics` returns the body of `/metrics`.
     ///
     /// # Panics
     /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
@@ -84,7 +84,7 @@ impl Gateway {
         write_plane: Arc<dyn Plane>,
         fanout: Fanout,
         storage: Option<EventLog>,
-        config: GatewayConfig,
+        config: ApiServerConfig,
         render_metrics: Box<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Self::with_members(write_plane, fanout, storage, Box::<Slots>::default(), config, render_metrics)
@@ -142,17 +142,17 @@ impl Gateway {
 
     fn slots(&self) -> &Slots {
         let members: &dyn Any = self.members();
-        members.downcast_ref().expect("the setters are only for a gateway from `with_plane`")
+        members.downcast_ref().expect("the setters are only for an API server from `with_plane`")
     }
 
-    /// See [`Gateway::with_plane`].
+    /// See [`ApiServer::with_plane`].
     #[deprecated(note = "use `with_plane`")]
     #[must_use]
     pub fn new(
         write_plane: Arc<dyn WritePlane>,
         fanout: Fanout,
         storage: Option<EventLog>,
-        config: GatewayConfig,
+        config: ApiServerConfig,
         render_metrics: Box<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Self::with_plane(adapt(write_plane), fanout, storage, config, render_metrics)
@@ -180,6 +180,14 @@ pub async fn run_auto_compaction(
     let may_have_cells = || plane.status().format_level >= tailwater_state::machine::CELLS_LEVEL;
     auto_compact(mode, plane.clone(), own, newest, may_have_cells).await;
 }
+
+/// See [`ApiServer`].
+#[deprecated(note = "use `ApiServer`")]
+pub type Gateway = ApiServer;
+
+/// See [`ApiServerConfig`].
+#[deprecated(note = "use `ApiServerConfig`")]
+pub type GatewayConfig = ApiServerConfig;
 
 /// See [`AuthDelegate`].
 #[deprecated(note = "use `AuthDelegate`")]

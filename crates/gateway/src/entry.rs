@@ -26,19 +26,19 @@ use crate::wire::sender::{Sender, name_sender};
 use crate::wire::status::{Code, Fault};
 use crate::wire::verdict::UNREADY;
 use crate::wire::{call, inflate, json, node_header, routing_header};
-use crate::{AccessControl, Gateway};
+use crate::{AccessControl, ApiServer};
 use way::{GatewayWay, Way};
 
 mod way;
 
-impl Gateway {
+impl ApiServer {
     /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
     /// HTTP.
     pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
         self.serve_from(peer_of(request.extensions()), request).await
     }
 
-    /// Like [`Gateway::serve`], for a connection from `peer`.
+    /// Like [`ApiServer::serve`], for a connection from `peer`.
     pub async fn serve_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
         if !call::is_grpc(request.headers()) || request.version() != http::Version::HTTP_2 {
             return Box::pin(crate::service::http::serve(self, request)).await;

@@ -2,15 +2,18 @@
 //!
 //! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
 //!
-//! [`Gateway::serve`] handles one HTTP request: a gRPC call, or a health, version or metrics request on the same port.
-//! Writes and barriers go to the consensus crate, and lists and watches go to the fanout crate. One table ([`Fault`])
-//! maps every failure to etcd's code and message. The gateway has no state that must survive a restart.
+//! A member or fanout has an [`ApiServer`], which runs the calls. A *gateway* is a node without a store. It has only a
+//! [`Forwarder`], which passes each call on to the API server of another node.
+//!
+//! [`ApiServer::serve`] handles one HTTP request: a gRPC call, or a health, version or metrics request on the same
+//! port. Writes and barriers go to the consensus crate, and lists and watches go to the fanout crate. One table
+//! ([`Fault`]) maps every failure to etcd's code and message. Nothing here has state that must survive a restart.
 //!
 //! Calls are read directly from gRPC's framing, without a codec, so that limits and error messages match etcd's. Lists
 //! and watches are served from pre-encoded bytes, without building `mvccpb` messages.
 //!
-//! In a multi-cell cluster, [`Cells`] sits in front of the gateway. It sends each call to the cells that hold its keys,
-//! and merges their responses.
+//! In a multi-cell cluster, [`Cells`] sits in front of both. It sends each call to the cells that hold its keys, and
+//! merges their responses.
 //!
 //! The node that serves a call also counts, logs and audits it, as a [`CallRecord`].
 //!
@@ -25,7 +28,7 @@
 //!
 //! Invariants:
 //!
-//! * The gateway never serves a state older than the highest position that its clients have seen. This holds for reads,
+//! * A node never serves a state older than the highest position that its clients have seen. This holds for reads,
 //!   for the header of a watch's create response, and for watches that have no start revision.
 //! * A write is only resent to a replica if the earlier attempt is known to have had no effect.
 //! * A call is forwarded at most once, and only on a connection that is known to end at a replica of its cell.
@@ -44,17 +47,18 @@ mod wire;
 
 #[doc(hidden)]
 pub use config::MessageLimit;
-pub use config::{AutoCompaction, GatewayConfig};
+pub use config::{ApiServerConfig, AutoCompaction};
 #[expect(deprecated, reason = "it was released")]
 pub use deprecated::run_auto_compaction;
-pub use deprecated::{HashForwarder, MemberAsker, SnapshotForwarder};
 #[expect(deprecated, reason = "these names were released")]
-pub use deprecated::{VouchForwarder, Voucher};
+pub use deprecated::{Gateway, GatewayConfig, VouchForwarder, Voucher};
+pub use deprecated::{HashForwarder, MemberAsker, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 #[doc(hidden)]
 pub use route::ExpectedCell;
 pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Cells, Forwarder, ReplicaInfo};
+pub use service::api_server::{ApiServer, Asking, Members};
 #[doc(hidden)]
 pub use service::auth::DelegatedJwts;
 pub use service::auth::{
@@ -63,7 +67,6 @@ pub use service::auth::{
 pub use service::compactor::auto_compact;
 #[doc(hidden)]
 pub use service::current_config::CurrentConfig;
-pub use service::gateway::{Asking, Gateway, Members};
 #[doc(hidden)]
 pub use service::http::version_without_store;
 pub use service::member_tasks::maintain;

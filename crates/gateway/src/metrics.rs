@@ -1,4 +1,4 @@
-//! The gateway's metric names and per-call accounting. Names and labels follow etcd's.
+//! This crate's metric names and per-call accounting. Names and labels follow etcd's.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tailwater_api::grpc;
 use tailwater_model::{Alarm, AlarmKind};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::methods::Method;
 use crate::wire::status::code_name;
 
@@ -41,9 +41,9 @@ pub(crate) const PROPOSALS_FAILED: &str = "etcd_server_proposals_failed_total";
 pub(crate) const CELL_UP: &str = "tailwater_cell_up";
 /// The revision that a cell last reported to this node. Label: cell.
 pub(crate) const CELL_REVISION: &str = "tailwater_cell_revision";
-/// Calls handled by a gateway without a store. Label: outcome (forwarded, refused).
+/// Calls handled by a gateway. Label: outcome (forwarded, refused).
 pub(crate) const FORWARDED: &str = "tailwater_gateway_calls_total";
-/// Replicas known to a gateway without a store. Label: state (known, ready).
+/// Replicas known to a gateway. Label: state (known, ready).
 pub(crate) const REPLICAS: &str = "tailwater_gateway_replicas";
 /// Time until the first byte of a range response is ready, in seconds. Label: success.
 pub(crate) const RANGE_SECONDS: &str = "etcd_server_range_duration_seconds";
@@ -270,18 +270,18 @@ pub fn tell_whether_ready(is_ready: bool) {
 
 /// Updates the gauges that are sampled on demand. Called before the metrics are rendered.
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; 2^53 is beyond what they show")]
-pub(crate) fn refresh_gauges(gateway: &Gateway) {
-    let status = gateway.write_plane().status();
-    let snapshot = gateway.fanout().snapshot();
-    let config = gateway.config();
+pub(crate) fn refresh_gauges(server: &ApiServer) {
+    let status = server.write_plane().status();
+    let snapshot = server.fanout().snapshot();
+    let config = server.config();
     let flag = |is_set: bool| f64::from(u8::from(is_set));
-    tell_whether_ready(gateway.unfit().is_none() && *gateway.serving().borrow());
+    tell_whether_ready(server.unfit().is_none() && *server.serving().borrow());
     gauge!("etcd_server_has_leader").set(flag(status.leader.0 != 0));
     gauge!("etcd_server_is_leader").set(flag(status.leader.0 == config.member_id));
     gauge!("etcd_server_is_learner").set(flag(status.is_learner));
     gauge!("etcd_server_proposals_committed_total").set(status.committed as f64);
     gauge!("etcd_server_proposals_applied_total").set(status.applied.0 as f64);
-    gauge!("etcd_server_quota_backend_bytes").set(gateway.quota_bytes() as f64);
+    gauge!("etcd_server_quota_backend_bytes").set(server.quota_bytes() as f64);
     gauge!("etcd_mvcc_db_total_size_in_bytes").set(status.disk_bytes as f64);
     gauge!("etcd_mvcc_db_total_size_in_use_in_bytes").set(status.disk_bytes_in_use as f64);
     gauge!("etcd_debugging_mvcc_current_revision").set(snapshot.cursor.revision.0 as f64);
@@ -289,7 +289,7 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     gauge!("etcd_server_version", "server_version" => config.reported_version()).set(1.0);
     gauge!("etcd_server_id", "server_id" => format!("{:x}", config.member_id)).set(1.0);
     gauge!("etcd_debugging_auth_revision").set(snapshot.auth.revision as f64);
-    if let Ok(keys) = gateway.fanout().range_here(crate::service::http::one_key(true)) {
+    if let Ok(keys) = server.fanout().range_here(crate::service::http::one_key(true)) {
         gauge!("etcd_debugging_mvcc_keys_total").set(keys.count as f64);
     }
     for member in &snapshot.members {

@@ -1,4 +1,5 @@
-//! A gateway without a store. It routes each call to a replica that holds the requested keys.
+//! Routes each call to a replica that holds the requested keys. A gateway does this for all calls, and a fanout with
+//! prefixes for the other keys.
 //!
 //! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Small ones are
 //! [batched](crate::wire::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
@@ -35,7 +36,7 @@ use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::config::{ElectionTimeout, MessageLimit};
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::service::unready::Unready;
@@ -217,10 +218,10 @@ impl Forwarder {
         self.shared.client_urls.get().map(Vec::as_slice)
     }
 
-    /// Prefers `gateway`'s in-process fanout for the keys that it holds.
-    pub(crate) fn prefer(&self, gateway: Gateway) {
-        self.grow_windows_within(&gateway.share_for_socket());
-        assert!(self.shared.here.set(Arc::new(Replica::here(gateway))).is_ok(), "the local fanout is already set");
+    /// Prefers `server`'s in-process fanout for the keys that it holds.
+    pub(crate) fn prefer(&self, server: ApiServer) {
+        self.grow_windows_within(&server.share_for_socket());
+        assert!(self.shared.here.set(Arc::new(Replica::here(server))).is_ok(), "the local fanout is already set");
     }
 
     /// From now on, a new connection carries calls only if it ends at the right replica of `cell`. Call this before each
@@ -231,8 +232,8 @@ impl Forwarder {
         self.shared.expected.store(Some(Arc::new(ExpectedCell { own_id, ..cell })));
     }
 
-    fn gateway_here(&self) -> Option<&Gateway> {
-        self.shared.here.get()?.gateway_here()
+    fn server_here(&self) -> Option<&ApiServer> {
+        self.shared.here.get()?.server_here()
     }
 
     fn wrong_addresses(&self) -> Vec<String> {
@@ -425,7 +426,7 @@ impl Forwarder {
         self.shared.serving.send_replace(false);
     }
 
-    /// Like [`Gateway::set_unready`], and ends the open watch streams.
+    /// Like [`ApiServer::set_unready`], and ends the open watch streams.
     #[doc(hidden)]
     pub fn set_unready(&self, reason: Option<&'static str>) {
         self.shared.unready.set(reason);
@@ -441,7 +442,7 @@ impl Forwarder {
         Some(unready.fault(unready.reason()?, method, sender, headers, election_timeout.get()))
     }
 
-    /// Tells the leader how many connections each address has. See [`Gateway::report_activity`].
+    /// Tells the leader how many connections each address has. See [`ApiServer::report_activity`].
     pub async fn report_activity(&self, node_id: u64, clients: Vec<Activity>) {
         let message: Bytes = NodeActivity { node_id, clients, ..NodeActivity::default() }.encode_to_vec().into();
         let (head, _) = call_of(Method::Report.path(), Body::empty()).into_parts();
@@ -558,7 +559,7 @@ impl Forwarder {
 
     /// Returns the highest position served so far, including the calls that this node has served itself.
     fn answered(&self) -> &Answered {
-        if let Some(place) = self.gateway_here().map(Gateway::place) {
+        if let Some(place) = self.server_here().map(ApiServer::place) {
             self.shared.answered.shown(place);
         }
         &self.shared.answered
@@ -569,7 +570,7 @@ impl Forwarder {
         let Call { mut response, guard, .. } = call;
         let shown = self.shared.answered.remember(response.headers_mut());
         // A node that holds all keys serves its next calls without this forwarder.
-        if let Some((here, shown)) = self.gateway_here().filter(|here| here.forwarder().is_none()).zip(shown) {
+        if let Some((here, shown)) = self.server_here().filter(|here| here.forwarder().is_none()).zip(shown) {
             here.remember_place(shown);
         }
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))

@@ -1,9 +1,10 @@
 //! Serves a call on this node, using its fanout and the write plane.
 //!
-//! [`rpc`] runs a call's method, and most other modules each implement one service. [`gateway`] holds their shared
+//! [`rpc`] runs a call's method, and most other modules each implement one service. [`api_server`] holds their shared
 //! state.
 
 pub(crate) mod admin;
+pub(crate) mod api_server;
 pub(crate) mod auth;
 pub(crate) mod body;
 pub(crate) mod caller;
@@ -11,7 +12,6 @@ pub(crate) mod cell;
 pub(crate) mod compactor;
 pub(crate) mod current_config;
 mod election;
-pub(crate) mod gateway;
 pub(crate) mod http;
 mod kv;
 mod leaderless;

@@ -2,7 +2,7 @@
 //!
 //! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
 //!
-//! The gateway does very little work per call. With a general-purpose HTTP/2 server, most of a call's cost was
+//! The API server does very little work per call. With a general-purpose HTTP/2 server, most of a call's cost was
 //! transport overhead: a task, a lock and several handoffs per stream, and a write per frame.
 //!
 //! In this crate, each connection's task polls all of its streams. Requests that arrive together are read together.

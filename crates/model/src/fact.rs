@@ -99,7 +99,7 @@ impl LatestFacts {
     }
 }
 
-/// The auth state that the gateway needs for its checks. Users and roles are encoded authpb messages.
+/// The auth state that the API server needs for its checks. Users and roles are encoded authpb messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthFacts {
     /// Whether auth is on.

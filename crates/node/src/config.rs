@@ -19,7 +19,7 @@ use std::time::Duration;
 use tailwater_api::cells;
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{AccessControl, AuditLevel, AuthConfig, AutoCompaction, GatewayConfig};
+use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
@@ -374,9 +374,9 @@ impl Config {
         fanout.set_resumes_quiet_watches(self.resumes_quiet_watches);
     }
 
-    /// Returns the gateway configuration.
-    pub(crate) fn gateway(&self, identity: Identity) -> GatewayConfig {
-        GatewayConfig {
+    /// Returns the API server's configuration.
+    pub(crate) fn api_server(&self, identity: Identity) -> ApiServerConfig {
+        ApiServerConfig {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             request_bytes_max: self.request_bytes_max,

@@ -6,7 +6,7 @@
 //! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method.
 //!
 //! This crate holds the interface, and in `route` the rules for retries. The consensus, transport and mirror crates
-//! implement the interface. The gateway and the archive use it, so they don't depend on the raft replica.
+//! implement the interface. The API server and the archive use it, so they don't depend on the raft replica.
 
 mod error;
 mod plane;

@@ -18,7 +18,7 @@ use crate::{ConsensusStatus, LeaseInfo, ProposeError};
 /// The gRPC status code for an unsupported call.
 const UNIMPLEMENTED: i32 = 12;
 
-/// A gateway's access to the write plane: through the local replica if that is the leader, and otherwise over a stream
+/// A node's access to the write plane: through the local replica if that is the leader, and otherwise over a stream
 /// to the leader.
 ///
 /// A command is handed to a leader at most once. After `LeaderChanged`, `Timeout` or `Stopped`, its outcome is unknown.

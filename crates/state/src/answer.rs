@@ -14,7 +14,7 @@ pub struct Applied {
     pub answer: Answer,
 }
 
-/// The etcd response to a command. Headers hold only the revision; the gateway fills in the IDs and the term.
+/// The etcd response to a command. Headers hold only the revision; the API server fills in the IDs and the term.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "each variant is the response of the command of its name")]
 pub enum Answer {

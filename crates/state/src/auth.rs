@@ -1,6 +1,6 @@
 //! Users, roles and permissions: the auth state, and checks that follow etcd's rules.
 //!
-//! The state machine owns and updates one [`Auth`]. A gateway builds a copy from the auth updates in the tail (the
+//! The state machine owns and updates one [`Auth`]. An API server builds a copy from the auth updates in the tail (the
 //! stream of changes), and checks reads against that copy. Both run the same checks, so a permission means the same
 //! thing everywhere.
 //!

@@ -115,10 +115,10 @@ fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
     None
 }
 
-/// Decodes a command, allowing the same txn nesting depth as a gateway. Earlier releases wrote txns nested 50 and 51
-/// levels deep. A gateway can decode those, but the enclosing command and batch push them over the decoder's depth
-/// limit. It is safe to apply such a txn here: a member that runs an earlier release stops at the entry instead of
-/// skipping it, so members can't diverge.
+/// Decodes a command, allowing the same txn nesting depth as an API server. Earlier releases wrote txns nested 50 and
+/// 51 levels deep. An API server can decode those, but the enclosing command and batch push them over the decoder's
+/// depth limit. It is safe to apply such a txn here: a member that runs an earlier release stops at the entry instead
+/// of skipping it, so members can't diverge.
 pub fn decode(command: &Bytes) -> Result<write::Command, DecodeError> {
     write::Command::decode(command.clone()).or_else(|error| {
         let EncodedTxn { proposal_id, proposer_id, caller, floor, request_id, txn } =

@@ -1,7 +1,7 @@
 //! Limits on a command's contents, which ensure that anything accepted can also be replicated, copied and backed up.
 //!
-//! The limits are checked twice before a command is proposed: by the gateway, which gives the client the reason, and by
-//! the leader, because the gateway may run an older version. `apply` never checks them, or members of different
+//! The limits are checked twice before a command is proposed: by the API server, which gives the client the reason, and
+//! by the leader, because the API server may run an older version. `apply` never checks them, or members of different
 //! versions would diverge. Every later stage accepts more than these limits allow:
 //!
 //! | stage | accepts | needs at most |

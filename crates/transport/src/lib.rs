@@ -6,7 +6,7 @@
 //! This crate only delivers messages: raft messages to the local replica, proposals to the leader, and frames to
 //! readers of the tail.
 //!
-//! Start with [`Peers`] (how a replica reaches the other members), [`Router`] (how a gateway reaches the leader) and
+//! Start with [`Peers`] (how a replica reaches the other members), [`Router`] (how a node reaches the leader) and
 //! [`PeerPort`] (what is served on the peer URLs).
 
 mod acceptor;

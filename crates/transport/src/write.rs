@@ -1,6 +1,6 @@
-//! The write plane between nodes: requests from gateways to the leader.
+//! The write plane between nodes: requests from members and fanouts to the leader.
 //!
-//! A gateway sends all requests to the leader over a single stream. Queued messages are batched in both directions.
+//! A node sends all requests to the leader over a single stream. Queued messages are batched in both directions.
 //! Responses may arrive in any order, and each carries its request's ID.
 
 mod barriers;

@@ -94,8 +94,8 @@ pub(crate) fn enqueue(
     Ok(receiver)
 }
 
-/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current gateways check
-/// the same limits and give clients the reason. Older gateways don't, but they understand `TooLarge`.
+/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current API servers
+/// check the same limits and give clients the reason. Older ones don't, but they understand `TooLarge`.
 fn check_size(shared: &Shared, command: &Command) -> Result<(), ProposeError> {
     if let Err(error) = check_limits(command) {
         tracing::warn!(%error, "refused a write that exceeds a limit; it came through a gateway running an older release");

@@ -2,7 +2,7 @@
 //!
 //! A single-message list pins every version that it returns until its last byte is sent, even versions that the store
 //! has since replaced. The memory used by large lists is therefore tracked, and a large list fails immediately if the
-//! budget is exhausted. The gateway decides which of the failed lists wait and retry. Small lists are not tracked.
+//! budget is exhausted. The API server decides which of the failed lists wait and retry. Small lists are not tracked.
 //!
 //! Invariant: `held` exceeds the limit only while a single response is larger than the limit.
 

@@ -12,8 +12,8 @@ use tailwater_fanout::Fanout;
 use tailwater_model::{AuthFacts, CellTable, Fact, ForwardingSecret, Revision};
 use tailwater_plane::route::Step;
 
-use crate::Gateway;
-use crate::service::gateway::tests::{Confirms, config, fanout_with_facts};
+use crate::ApiServer;
+use crate::service::api_server::tests::{Confirms, config, fanout_with_facts};
 use crate::wire::answers::status_of;
 use crate::wire::forwarded::{NameKey, name_client};
 use crate::wire::identity::PROXIED;
@@ -152,9 +152,9 @@ async fn fanout(layout: Layout, has_auth: bool) -> (Fanout, tempfile::TempDir) {
 }
 
 /// Returns a node that knows no leader.
-fn server(fanout: &Fanout) -> Gateway {
+fn server(fanout: &Fanout) -> ApiServer {
     let plane = Arc::new(Confirms(Arc::default()));
-    let server = Gateway::with_plane(plane, fanout.clone(), None, config(), Box::new(String::new));
+    let server = ApiServer::with_plane(plane, fanout.clone(), None, config(), Box::new(String::new));
     server.accept_forwarded_names(&ForwardingSecret(SECRET.into()));
     server
 }

@@ -24,7 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Forwarder;
-use crate::Gateway;
+use crate::ApiServer;
 use crate::metrics::{CELL_REVISION, CELL_UP};
 use crate::service::cell::Seen;
 use crate::wire::routing_header::RoutingHeaders;
@@ -56,7 +56,7 @@ pub struct Cells {
     shared: Arc<Shared>,
 }
 
-/// A weak reference from a gateway or forwarder to the [`Cells`] that owns it.
+/// A weak reference from an API server or forwarder to the [`Cells`] that owns it.
 pub(crate) struct WeakCells(Weak<Shared>);
 
 impl WeakCells {
@@ -68,8 +68,8 @@ impl WeakCells {
 struct Shared {
     /// The cluster ID of this node's own cell, and the forwarder to its replicas.
     own: (u64, Forwarder),
-    /// This node's replica, unless it is only a gateway.
-    here: Option<Gateway>,
+    /// This node's replica, unless it is a gateway.
+    here: Option<ApiServer>,
     seen: Arc<Seen>,
     routes: ArcSwapOption<Routes>,
     /// The most recent table from this node's own cell.
@@ -106,24 +106,24 @@ pub(crate) struct Routes {
 
 impl Cells {
     /// Routes the calls of a member or fanout, which learns the table from its tail. `tls` is used for https: URLs. If
-    /// you use [`Gateway::forward_with`], call it first.
+    /// you use [`ApiServer::forward_with`], call it first.
     ///
     /// # Panics
-    /// If called twice for a gateway.
+    /// If called twice for a server.
     #[must_use]
-    pub fn beside(gateway: &Gateway, tls: Option<ClientTls>) -> Self {
-        let forwarder = gateway.forwarder().cloned().unwrap_or_else(|| {
-            let settings = (gateway.config().message_limit.clone(), gateway.config().election_timeout.clone());
+    pub fn beside(server: &ApiServer, tls: Option<ClientTls>) -> Self {
+        let forwarder = server.forwarder().cloned().unwrap_or_else(|| {
+            let settings = (server.config().message_limit.clone(), server.config().election_timeout.clone());
             let forwarder = Forwarder::with(settings, tls, Arc::default(), false);
-            forwarder.prefer(gateway.clone());
+            forwarder.prefer(server.clone());
             forwarder
         });
-        let cells = Self::new((gateway.config().cluster_id, forwarder), Some(gateway.clone()));
-        assert!(gateway.cells().set(cells.weak()).is_ok(), "the gateway's cells are already set");
+        let cells = Self::new((server.config().cluster_id, forwarder), Some(server.clone()));
+        assert!(server.cells().set(cells.weak()).is_ok(), "the server's cells are already set");
         cells
     }
 
-    /// Routes calls for a gateway that has no store. Its `forwarder` connects to the cell with the given cluster ID.
+    /// Routes calls for a gateway. Its `forwarder` connects to the cell with the given cluster ID.
     /// Pass the table to [`Cells::try_follow`].
     ///
     /// # Panics
@@ -135,10 +135,10 @@ impl Cells {
         cells
     }
 
-    fn new(own: (u64, Forwarder), here: Option<Gateway>) -> Self {
+    fn new(own: (u64, Forwarder), here: Option<ApiServer>) -> Self {
         let shared = Shared {
             own,
-            seen: here.as_ref().map(|gateway| gateway.seen().clone()).unwrap_or_default(),
+            seen: here.as_ref().map(|server| server.seen().clone()).unwrap_or_default(),
             here,
             routes: ArcSwapOption::empty(),
             followed: ArcSwapOption::empty(),
@@ -243,7 +243,7 @@ impl Cells {
     /// Waits until the table of cells is known.
     async fn first_table(&self) {
         let mut routed = self.others();
-        let mut followed = self.shared.here.as_ref().map(|gateway| gateway.fanout().changes());
+        let mut followed = self.shared.here.as_ref().map(|server| server.fanout().changes());
         while self.current_routes().is_none() {
             // These waits can't fail, because `self` holds the senders.
             match &mut followed {
@@ -292,7 +292,7 @@ impl Cells {
     }
 
     fn current_routes(&self) -> Option<Arc<Routes>> {
-        self.shared.here.as_ref().map_or_else(|| self.routes(), Gateway::routes)
+        self.shared.here.as_ref().map_or_else(|| self.routes(), ApiServer::routes)
     }
 
     /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
@@ -370,7 +370,7 @@ impl Cells {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Returns the routes, or `None` if the cluster has only one cell.
     pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
         let snapshot = self.fanout().peek();

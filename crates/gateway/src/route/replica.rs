@@ -28,7 +28,7 @@ use super::position_checks::PositionChecks;
 use super::probe::{Address, Expected, Probe};
 use super::unanswered::Unanswered;
 use super::watch::Groups;
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, timeout};
 use crate::wire::call_notes::TAKES_NOTES;
@@ -70,7 +70,7 @@ pub(super) struct Simulated {
 /// How a replica is reached.
 enum Link {
     /// A fanout in this process, which holds some of the keys.
-    Here(Gateway),
+    Here(ApiServer),
     /// A remote replica, with our connections to it.
     Remote(Arc<Connections>),
     /// A replica that is reached through a function call rather than over the network. Unless it is simulated, it is
@@ -163,9 +163,9 @@ impl Replica {
         })
     }
 
-    /// Creates a replica for `gateway`'s in-process fanout.
-    pub(super) fn here(gateway: Gateway) -> Self {
-        Self::without_url(gateway.config().member_id, gateway.fanout().scope().clone(), Link::Here(gateway))
+    /// Creates a replica for `server`'s in-process fanout.
+    pub(super) fn here(server: ApiServer) -> Self {
+        Self::without_url(server.config().member_id, server.fanout().scope().clone(), Link::Here(server))
     }
 
     /// Creates a replica that holds all keys and is reached by calling `serve`.
@@ -212,10 +212,10 @@ impl Replica {
         }
     }
 
-    /// Returns the gateway of a replica in this process.
-    pub(super) fn gateway_here(&self) -> Option<&Gateway> {
+    /// Returns the API server of a replica in this process.
+    pub(super) fn server_here(&self) -> Option<&ApiServer> {
         match &self.link {
-            Link::Here(gateway) => Some(gateway),
+            Link::Here(server) => Some(server),
             Link::Remote(_) | Link::Served { .. } => None,
         }
     }
@@ -367,7 +367,7 @@ impl Replica {
     pub(super) fn rank(&self) -> Rank {
         match (&self.probe, &self.link) {
             (Some(probe), _) => probe.rank(),
-            (None, Link::Here(gateway)) if gateway.unready().is_some() || gateway.stall().is_on() => Rank::Unusable,
+            (None, Link::Here(server)) if server.unready().is_some() || server.stall().is_on() => Rank::Unusable,
             (None, _) => Rank::Usable,
         }
     }
@@ -467,7 +467,7 @@ impl Replica {
     ) -> Result<Response<Body>, Unanswered> {
         let (mut head, body) = request.into_parts();
         match &self.link {
-            Link::Here(gateway) => Ok(Box::pin(gateway.serve_own_forwarder(method, head, body)).await),
+            Link::Here(server) => Ok(Box::pin(server.serve_own_forwarder(method, head, body)).await),
             Link::Served { simulated: Some(it), .. } if !(it.is_listening)() => Err(Unanswered::Unsent),
             Link::Served { serve, .. } => {
                 self.mark_forwarded(&mut head.headers);

@@ -11,9 +11,9 @@
 use tailwater_model::KeyRange;
 
 use super::{Forwarder, Replica, WeakCells};
-use crate::Gateway;
+use crate::ApiServer;
 
-impl Gateway {
+impl ApiServer {
     /// Returns the forwarder whose replicas must be kept up to date during a stall. It exists once
     /// [`Cells::beside`](crate::Cells::beside) has been called.
     #[doc(hidden)]

@@ -99,7 +99,7 @@ impl Forwarder {
     /// Returns the error for a watch on `ranges`, or for its login, that no replica has taken.
     pub(super) fn watch_fault(&self, fault: Fault, ranges: &[KeyRange], headers: &HeaderMap) -> Fault {
         // A member whose disk stalls discovers replicas only meanwhile, so its rounds may be from an earlier stall.
-        if fault != super::no_replica() || self.gateway_here().is_some_and(|here| here.stall().is_on()) {
+        if fault != super::no_replica() || self.server_here().is_some_and(|here| here.stall().is_on()) {
             return fault;
         }
         let holds = |scope: &Scope| ranges.iter().all(|range| scope.covers(range));

@@ -86,7 +86,7 @@ pub(super) fn open(
     open_watches: Option<&OpenWatches>,
     body: Body,
 ) -> Response<Body> {
-    let fanout = || Some(forwarder.gateway_here()?.fanout().clone());
+    let fanout = || Some(forwarder.server_here()?.fanout().clone());
     let ready = Ready::default();
     let waker = ready.source(0);
     let control = (ready, waker);

@@ -14,14 +14,14 @@ use tailwater_model::{Alarm, AlarmKind, MemberId};
 use tailwater_state::Answer;
 use tokio_stream::wrappers::WatchStream;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{Chunks, framed};
 use crate::service::kv::mismatched;
 use crate::service::member_tasks::status_response;
 use crate::wire::status::{Code, Fault};
 
-impl Gateway {
+impl ApiServer {
     /// `Maintenance.Status`. Works even without a leader.
     pub(crate) async fn status(&self, member: Option<MemberId>) -> Result<pb::StatusResponse, Fault> {
         self.settle_for_report().await?;
@@ -107,8 +107,8 @@ pub(crate) struct HealthWatch {
 }
 
 impl HealthWatch {
-    pub(crate) fn open(gateway: &Gateway, request: &HealthCheckRequest) -> Self {
-        Self::of(Box::pin(WatchStream::new(gateway.serving())), request)
+    pub(crate) fn open(server: &ApiServer, request: &HealthCheckRequest) -> Self {
+        Self::of(Box::pin(WatchStream::new(server.serving())), request)
     }
 
     /// `states` yields whether the node serves: at once, and after each change.

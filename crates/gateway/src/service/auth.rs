@@ -16,7 +16,7 @@ use tailwater_model::{AuthFacts, Stages};
 use tailwater_plane::route::Step;
 use tailwater_state::{Auth, AuthError};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::tenants::AuditNotes;
 use crate::wire::identity::{TOKEN, certificate_name, token_of};
 use crate::wire::methods::{Access, Method};
@@ -98,7 +98,7 @@ impl AuthView {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Returns this node's current auth state.
     pub(crate) fn auth(&self) -> Arc<AuthView> {
         let cached = self.auth_view().load();

@@ -1,4 +1,4 @@
-//! Calls that the gateway makes on a client's behalf. Elections, locks and the JSON API are built on them.
+//! Calls that a node makes on a client's behalf. Elections, locks and the JSON API are built on them.
 //!
 //! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
 //! forwarded in the same way.
@@ -9,7 +9,7 @@ use axum::body::Body;
 use http::{HeaderMap, Request, header, request};
 use prost::Message;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, TIMEOUT, call_of, requires_leader, with_prefix};
 use crate::wire::methods::Method;
@@ -75,7 +75,7 @@ impl Caller {
     }
 }
 
-impl Node for Gateway {
+impl Node for ApiServer {
     fn answer(&self, call: Request<Body>) -> Answering {
         answer(self.clone(), call)
     }
@@ -86,6 +86,6 @@ impl Node for Gateway {
 }
 
 /// Serves a call. The future is boxed because calls can recurse.
-pub(crate) fn answer(gateway: Gateway, call: Request<Body>) -> Answering {
-    Box::pin(async move { gateway.serve(call).await })
+pub(crate) fn answer(server: ApiServer, call: Request<Body>) -> Answering {
+    Box::pin(async move { server.serve(call).await })
 }

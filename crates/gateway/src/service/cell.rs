@@ -21,7 +21,7 @@ use tailwater_model::{AlarmKind, CellTable, Keys, LeaseId, Position, Revision, S
 use tailwater_plane as plane;
 use tailwater_state::{Auth, Right};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::wire::checks;
 use crate::wire::methods::Method;
@@ -56,7 +56,7 @@ type Close = BoxFuture<'static, Result<(), Fault>>;
 #[derive(Default)]
 pub(crate) struct Closing(Mutex<Option<WeakShared<Close>>>);
 
-impl Gateway {
+impl ApiServer {
     /// See [`cells::Table::changes`].
     pub(crate) fn table_changes(&self) -> usize {
         self.fanout().peek().cells.as_ref().map_or(0, |table| table.message().changes())
@@ -94,9 +94,9 @@ impl Gateway {
         owners.sole().is_none().then(|| over_two_cells(table, owners))
     }
 
-    /// Like [`Gateway::settle`], but for key reads. A linearizable read must not return a lower revision than this node
-    /// has seen in any cell, and every read must wait for the revision that it specifies (`named`). Call
-    /// [`Gateway::check_cell`] again after the read.
+    /// Like [`ApiServer::settle`], but for key reads. A linearizable read must not return a lower revision than this
+    /// node has seen in any cell, and every read must wait for the revision that it specifies (`named`). Call
+    /// [`ApiServer::check_cell`] again after the read.
     pub(crate) async fn settle_keys(&self, serializable: bool, named: i64, keys: Keys<'_>) -> Result<(), Fault> {
         let seen = self.seen().get();
         let floor = if serializable { seen.min(Revision(named)) } else { seen };
@@ -137,12 +137,12 @@ impl Gateway {
         if let Some(known) = closing.as_ref().and_then(WeakShared::upgrade).filter(|known| known.peek().is_none()) {
             return (known, false);
         }
-        let gateway = self.clone();
+        let server = self.clone();
         let close = async move {
-            let floor = floor.max(gateway.seen().get());
+            let floor = floor.max(server.seen().get());
             let close = plane::Proposal::internal(step(Change::Close(cells::Close {})));
-            let applied = gateway.write_plane().propose(plane::Proposal { floor, ..close }).await?;
-            gateway.reach(applied.position).await
+            let applied = server.write_plane().propose(plane::Proposal { floor, ..close }).await?;
+            server.reach(applied.position).await
         };
         let new = close.boxed().shared();
         *closing = new.downgrade();

@@ -1,4 +1,4 @@
-//! The configuration of a running gateway. A fanout changes parts of it when the members' settings change.
+//! The configuration of a running API server. A fanout changes parts of it when the members' settings change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,9 +8,9 @@ use arc_swap::ArcSwap;
 
 use crate::config::{ElectionTimeout, MessageLimit};
 use crate::service::auth::{DelegatedJwts, Passwords, Tokens, millis};
-use crate::{AccessControl, GatewayConfig};
+use crate::{AccessControl, ApiServerConfig};
 
-/// The current values of a [`GatewayConfig`]. Those that can change have no other copy, so none is out of date.
+/// The current values of a [`ApiServerConfig`]. Those that can change have no other copy, so none is out of date.
 #[doc(hidden)]
 pub struct CurrentConfig {
     pub(crate) cluster_id: u64,
@@ -32,7 +32,7 @@ pub struct CurrentConfig {
 impl CurrentConfig {
     /// # Panics
     /// If the auth settings are invalid.
-    pub(crate) fn new(config: GatewayConfig) -> Self {
+    pub(crate) fn new(config: ApiServerConfig) -> Self {
         Self {
             cluster_id: config.cluster_id,
             member_id: config.member_id,
@@ -56,7 +56,7 @@ impl CurrentConfig {
     ///
     /// # Panics
     /// If the auth settings are invalid.
-    pub fn update(&self, config: &GatewayConfig, jwts: Option<DelegatedJwts>) {
+    pub fn update(&self, config: &ApiServerConfig, jwts: Option<DelegatedJwts>) {
         self.message_limit.set(config.message_bytes_max());
         self.request_bytes_max.store(config.request_bytes_max, Ordering::Relaxed);
         self.txn_ops_max.store(config.txn_ops_max, Ordering::Relaxed);
@@ -95,6 +95,6 @@ impl CurrentConfig {
     }
 }
 
-fn tokens_of(config: &GatewayConfig) -> Tokens {
+fn tokens_of(config: &ApiServerConfig) -> Tokens {
     config.auth.tokens().expect("settings are validated before they are used")
 }

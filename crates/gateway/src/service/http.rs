@@ -19,7 +19,7 @@ use crate::service::probe::{Check, Kind, Probe, ProbeFailure};
 use crate::wire::identity::PeerIdentity;
 use crate::wire::status::Fault;
 use crate::wire::{clean_path, json};
-use crate::{AccessControl, Gateway, OverTls};
+use crate::{AccessControl, ApiServer, OverTls};
 
 /// Limits for draining an unused request body.
 const DRAINED_BYTES_MAX: usize = 64 << 10;
@@ -59,29 +59,29 @@ impl AccessControl {
 }
 
 /// Serves a client request that is not gRPC.
-pub(crate) async fn serve(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
-    if let Some(refused) = refuse_named(gateway, &request) {
+pub(crate) async fn serve(server: &ApiServer, request: Request<Body>) -> Response<Body> {
+    if let Some(refused) = refuse_named(server, &request) {
         return behind_body(request, refused).await;
     }
-    gateway.config().access.guard(request, |request| serve_path(gateway, request)).await
+    server.config().access.guard(request, |request| serve_path(server, request)).await
 }
 
-async fn serve_path(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
+async fn serve_path(server: &ApiServer, request: Request<Body>) -> Response<Body> {
     let method = request.method().clone();
     let uri = request.uri().clone();
-    if gateway.config().json_gateway && json::is_json(uri.path()) {
-        let call = gateway.clone();
-        let bytes_max = gateway.config().message_bytes_max();
-        let memory = || gateway.fanout().text_memory();
+    if server.config().json_gateway && json::is_json(uri.path()) {
+        let call = server.clone();
+        let bytes_max = server.config().message_bytes_max();
+        let memory = || server.fanout().text_memory();
         json::serve(request, bytes_max, memory, |request| caller::answer(call, request)).await
     } else if uri.path() == "/version" {
-        only_get(&method).unwrap_or_else(|| version(gateway))
+        only_get(&method).unwrap_or_else(|| version(server))
     } else {
-        serve_metrics(gateway, &method, &uri).await
+        serve_metrics(server, &method, &uri).await
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Whether anyone who can reach the client port can currently read every key: auth is disabled and this node is
     /// ready.
     #[must_use]
@@ -121,10 +121,10 @@ async fn behind_body(request: Request<Body>, answer: Response<Body>) -> Response
 
 /// Rejects a JSON request whose client certificate names a user, as etcd does. The JSON API only authenticates by
 /// token, even with [`IGNORE_CERTIFICATE`], because browsers send certificates automatically.
-fn refuse_named(gateway: &Gateway, request: &Request<Body>) -> Option<Response<Body>> {
+fn refuse_named(server: &ApiServer, request: &Request<Body>) -> Option<Response<Body>> {
     let peer = request.extensions().get::<PeerIdentity>()?;
     peer.common_name.as_ref().filter(|_| !request.headers().contains_key(IGNORE_CERTIFICATE))?;
-    if !gateway.config().json_gateway || !json::is_json(request.uri().path()) || !gateway.auth().rules.is_enabled() {
+    if !server.config().json_gateway || !json::is_json(request.uri().path()) || !server.auth().rules.is_enabled() {
         return None;
     }
     let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
@@ -137,20 +137,20 @@ fn refuse_named(gateway: &Gateway, request: &Request<Body>) -> Option<Response<B
 }
 
 /// Serves metrics and health checks. These are also available on `--listen-metrics-urls`.
-pub(crate) async fn serve_metrics(gateway: &Gateway, method: &Method, uri: &Uri) -> Response<Body> {
+pub(crate) async fn serve_metrics(server: &ApiServer, method: &Method, uri: &Uri) -> Response<Body> {
     if let Some(elsewhere) = clean_path::redirect(method, uri) {
         return elsewhere;
     }
     let path = uri.path();
     if path == "/metrics" {
-        refresh_gauges(gateway);
-        return response(StatusCode::OK, METRICS, gateway.render_metrics());
+        refresh_gauges(server);
+        return response(StatusCode::OK, METRICS, server.render_metrics());
     }
     let Some(probe) = Probe::parse(path, uri.query().unwrap_or_default()) else { return not_found() };
     match (only_get(method), probe.kind) {
         (Some(refused), _) => refused,
-        (None, Kind::Health) => health(gateway, &probe).await,
-        (None, Kind::Live | Kind::Ready) => run_checks(gateway, path, &probe).await,
+        (None, Kind::Health) => health(server, &probe).await,
+        (None, Kind::Live | Kind::Ready) => run_checks(server, path, &probe).await,
     }
 }
 
@@ -164,8 +164,8 @@ fn only_get(method: &Method) -> Option<Response<Body>> {
     Some(response)
 }
 
-async fn health(gateway: &Gateway, probe: &Probe) -> Response<Body> {
-    let reason = unhealthy(gateway, probe).await;
+async fn health(server: &ApiServer, probe: &Probe) -> Response<Body> {
+    let reason = unhealthy(server, probe).await;
     if let Some(reason) = &reason {
         tracing::warn!(%reason, "serving /health false");
     }
@@ -175,31 +175,31 @@ async fn health(gateway: &Gateway, probe: &Probe) -> Response<Body> {
 
 /// Returns the reason why the node is unhealthy, if it is. The checks run in the same order as in etcd: alarms, the
 /// leader, then a read.
-async fn unhealthy(gateway: &Gateway, probe: &Probe) -> Option<String> {
-    let snapshot = gateway.fanout().snapshot();
-    let mut failures = Vec::from_iter(unfit(gateway));
+async fn unhealthy(server: &ApiServer, probe: &Probe) -> Option<String> {
+    let snapshot = server.fanout().snapshot();
+    let mut failures = Vec::from_iter(unfit(server));
     failures.extend(snapshot.alarms.iter().map(|alarm| ProbeFailure::Alarm(alarm.kind)));
     failures.extend(snapshot.leader.is_none().then_some(ProbeFailure::NoLeader));
     if let Some(reason) = probe.first_reason(failures) {
         return Some(reason);
     }
-    let read = read_one(gateway, probe.query.serializable).await;
+    let read = read_one(server, probe.query.serializable).await;
     read.err().map(|fault| format!("RANGE ERROR:{}", fault.status().1))
 }
 
-fn unfit(gateway: &Gateway) -> Option<ProbeFailure> {
-    gateway.unfit().map(|reason| ProbeFailure::Unready(reason.into()))
+fn unfit(server: &ApiServer) -> Option<ProbeFailure> {
+    server.unfit().map(|reason| ProbeFailure::Unready(reason.into()))
 }
 
 /// Tests whether reads work by reading one local key without its value.
-async fn read_one(gateway: &Gateway, serializable: bool) -> Result<(), Fault> {
+async fn read_one(server: &ApiServer, serializable: bool) -> Result<(), Fault> {
     if serializable {
-        gateway.settle_for_report().await?
+        server.settle_for_report().await?
     } else {
-        gateway.settle(false).await?
+        server.settle(false).await?
     }
-    let Some(range) = gateway.fanout().scope().spans().first().cloned() else { return Ok(()) };
-    gateway.fanout().range(RangeQuery { range, ..one_key(false) }).await?;
+    let Some(range) = server.fanout().scope().spans().first().cloned() else { return Ok(()) };
+    server.fanout().range(RangeQuery { range, ..one_key(false) }).await?;
     Ok(())
 }
 
@@ -226,22 +226,22 @@ pub(crate) fn register_checks() {
 }
 
 /// Runs the named checks of `/livez` or `/readyz`.
-async fn run_checks(gateway: &Gateway, path: &str, probe: &Probe) -> Response<Body> {
-    if let Some(failure) = unfit(gateway) {
+async fn run_checks(server: &ApiServer, path: &str, probe: &Probe) -> Response<Body> {
+    if let Some(failure) = unfit(server) {
         // The node is alive but not ready. Skip the checks, whose reads would wait for missing data.
         return probe.answer(&[], probe.first_reason([failure]));
     }
     let mut outcomes = Vec::new();
     for check in probe.checks() {
         let (kind, name) = (probe.kind.name(), check.name());
-        let outcome = run(gateway, check).await;
+        let outcome = run(server, check).await;
         let status = if outcome.is_ok() { "success" } else { "error" };
         gauge!(HEALTHCHECK, "type" => kind, "name" => name).set(f64::from(u8::from(outcome.is_ok())));
         counter!(HEALTHCHECKS, "type" => kind, "name" => name, "status" => status).increment(1);
         outcomes.push((check, outcome));
     }
     // A draining server should get no new work. This response signals that to kubelets and load balancers.
-    let is_stopping = probe.kind == Kind::Ready && probe.only.is_none() && !*gateway.serving().borrow();
+    let is_stopping = probe.kind == Kind::Ready && probe.only.is_none() && !*server.serving().borrow();
     let answer = probe.answer(&outcomes, is_stopping.then(|| "server stopping".into()));
     if answer.status() != StatusCode::OK {
         tracing::warn!(path, "health check failed");
@@ -249,16 +249,16 @@ async fn run_checks(gateway: &Gateway, path: &str, probe: &Probe) -> Response<Bo
     answer
 }
 
-async fn run(gateway: &Gateway, check: Check) -> Result<(), String> {
+async fn run(server: &ApiServer, check: Check) -> Result<(), String> {
     let read = match check {
-        Check::SerializableRead => read_one(gateway, true).await,
-        Check::LinearizableRead => read_one(gateway, false).await,
+        Check::SerializableRead => read_one(server, true).await,
+        Check::LinearizableRead => read_one(server, false).await,
         Check::DataCorruption => {
-            let is_corrupt = gateway.fanout().snapshot().alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+            let is_corrupt = server.fanout().snapshot().alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
             return if is_corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) };
         }
         Check::NonLearner => {
-            let is_learner = gateway.write_plane().status().is_learner;
+            let is_learner = server.write_plane().status().is_learner;
             return if is_learner { Err("not supported for learner".into()) } else { Ok(()) };
         }
     };
@@ -273,9 +273,9 @@ struct Version {
     storage: Option<String>,
 }
 
-fn version(gateway: &Gateway) -> Response<Body> {
-    let decided = gateway.fanout().snapshot().cluster_version.clone();
-    let reported = gateway.config().reported_version();
+fn version(server: &ApiServer) -> Response<Body> {
+    let decided = server.fanout().snapshot().cluster_version.clone();
+    let reported = server.config().reported_version();
     let version = Version {
         etcdcluster: if decided.is_empty() { "not_decided".into() } else { decided },
         storage: Some(storage_version(&reported)),

@@ -5,14 +5,14 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_state::Answer as Applied;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::Answer;
 use crate::service::txn;
 use crate::wire::checks;
 use crate::wire::status::Fault;
 
-impl Gateway {
+impl ApiServer {
     /// `KV.Put`.
     pub(crate) async fn put(
         &self,

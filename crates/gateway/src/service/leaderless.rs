@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::status::Fault;
 
 /// The patience, in election timeouts. etcd ends an open watch after two to three.
 const LEADERLESS_TIMEOUTS_MAX: f32 = 2.5;
 
-impl Gateway {
+impl ApiServer {
     /// Returns what is left of the patience, which counts from when this node lost its leader.
     pub(crate) fn leaderless_patience(&self) -> Duration {
         let patience = self.config().election_timeout().mul_f32(LEADERLESS_TIMEOUTS_MAX);

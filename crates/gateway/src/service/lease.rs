@@ -17,7 +17,7 @@ use tailwater_plane as plane;
 use tailwater_plane::LeaseInfo;
 use tailwater_state::{Answer, Auth, Right};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::{Credentials, is_stale};
 use crate::service::body::{Chunks, framed_all};
 use crate::service::kv::mismatched;
@@ -33,7 +33,7 @@ const RENEWALS_MAX: usize = 1024;
 /// Maximum number of concurrent lease permission checks per stream.
 const CHECKS_MAX: usize = 32;
 
-impl Gateway {
+impl ApiServer {
     /// `Lease.LeaseGrant`. If the ID is 0, a random ID is chosen.
     pub(crate) async fn lease_grant(
         &self,
@@ -199,7 +199,7 @@ struct Renewed {
 /// One keepalive RPC. Requests that arrive during a call to the leader form the next batch. Responses are sent in
 /// request order.
 pub(crate) struct KeepAliveCall {
-    gateway: Gateway,
+    server: ApiServer,
     credentials: Credentials,
     requests: RequestStream<axum::body::Body>,
     pending: Option<Pin<Box<dyn Future<Output = Renewed> + Send>>>,
@@ -208,9 +208,9 @@ pub(crate) struct KeepAliveCall {
 }
 
 impl KeepAliveCall {
-    pub(crate) fn open(gateway: Gateway, credentials: Credentials, body: axum::body::Body) -> Self {
-        let requests = RequestStream::new(body, gateway.config().message_bytes_max());
-        Self { gateway, credentials, requests, pending: None, end: None }
+    pub(crate) fn open(server: ApiServer, credentials: Credentials, body: axum::body::Body) -> Self {
+        let requests = RequestStream::new(body, server.config().message_bytes_max());
+        Self { server, credentials, requests, pending: None, end: None }
     }
 
     /// Returns the lease IDs of the requests received so far, up to one batch.
@@ -222,7 +222,7 @@ impl KeepAliveCall {
                 Poll::Ready(Ok(None)) => self.end = Some(Ok(())),
                 Poll::Ready(Err(error)) => self.end = Some(Err(error.into())),
                 Poll::Ready(Ok(Some(message))) => {
-                    self.gateway.calls().received(Method::LeaseKeepAlive, message.len());
+                    self.server.calls().received(Method::LeaseKeepAlive, message.len());
                     match pb::LeaseKeepAliveRequest::decode(message) {
                         Ok(request) => ids.push(request.id),
                         Err(error) => self.end = Some(Err(Fault::malformed_in_stream(&error))),
@@ -251,7 +251,7 @@ impl Chunks for KeepAliveCall {
             if ids.is_empty() {
                 return if self.end.is_some() { Poll::Ready(None) } else { Poll::Pending };
             }
-            self.pending = Some(Box::pin(self.gateway.clone().keep_alive(self.credentials.clone(), ids)));
+            self.pending = Some(Box::pin(self.server.clone().keep_alive(self.credentials.clone(), ids)));
         }
     }
 

@@ -13,7 +13,7 @@ use tailwater_plane as plane;
 use tailwater_plane::ProposeError;
 use tailwater_state::Answer;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::kv::mismatched;
 use crate::service::member_tasks::{defragment, hash_of, hash_response, revision_of};
@@ -22,7 +22,7 @@ use crate::wire::status::{Code, Fault};
 /// Polling interval while a mirrored etcd is being defragmented.
 const JOB_POLL: Duration = Duration::from_millis(50);
 
-impl Gateway {
+impl ApiServer {
     /// `Maintenance.HashKV`. Hashes this member's entire store, so that members can be compared. A node without a store
     /// forwards the call to the member that the call specifies, or else to any member.
     pub(crate) async fn hash_kv(

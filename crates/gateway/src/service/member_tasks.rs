@@ -18,7 +18,7 @@ use tailwater_plane::ConsensusStatus;
 use crate::config::storage_version;
 use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::wire::status::{Code, Fault};
-use crate::{Gateway, GatewayConfig};
+use crate::{ApiServer, ApiServerConfig};
 
 /// Runs a task on this member.
 ///
@@ -28,7 +28,7 @@ use crate::{Gateway, GatewayConfig};
 pub async fn maintain(
     storage: EventLog,
     status: impl FnOnce() -> ConsensusStatus,
-    config: &GatewayConfig,
+    config: &ApiServerConfig,
     task: Option<Task>,
 ) -> Result<MaintainResponse, Fault> {
     let mut hash = None;
@@ -59,7 +59,7 @@ pub(crate) fn named_member(headers: &HeaderMap) -> Result<Option<MemberId>, Faul
     Ok(Some(MemberId(id.ok_or_else(malformed)?)))
 }
 
-impl Gateway {
+impl ApiServer {
     /// Runs a task on a member of this cell. The response headers carry that member's ID.
     pub(crate) async fn ask_member(&self, member: MemberId, task: Option<Task>) -> Result<MaintainResponse, Fault> {
         if self.fanout().peek().members.iter().all(|known| known.id != member) {
@@ -79,14 +79,13 @@ impl Gateway {
     /// Defragments the members one at a time. Like a single member's defragmentation, this continues even if the client
     /// stops waiting.
     pub(crate) async fn defragment_members(&self) -> Result<(), Fault> {
-        let gateway = self.clone();
+        let server = self.clone();
         let members = self.fanout().snapshot().members.clone();
         let all = tokio::spawn(async move {
             let mut failures = Vec::new();
             // A member that has never started has no name, and no store.
             for member in members.iter().filter(|member| !member.name.is_empty()) {
-                if let Err(fault) =
-                    gateway.ask_member(member.id, Some(Task::Defragment(pb::DefragmentRequest {}))).await
+                if let Err(fault) = server.ask_member(member.id, Some(Task::Defragment(pb::DefragmentRequest {}))).await
                 {
                     failures.push(format!("{}: {}", member.name, fault.status().1));
                 }

@@ -12,13 +12,13 @@ use tailwater_plane::ProposeError;
 use tailwater_state::Answer;
 use tailwater_tls::socket_path;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::kv::mismatched;
 use crate::wire::origin::Via;
 use crate::wire::status::Fault;
 
-impl Gateway {
+impl ApiServer {
     /// `Cluster.MemberList`.
     pub(crate) async fn member_list(&self, request: pb::MemberListRequest) -> Result<pb::MemberListResponse, Fault> {
         self.settle(!request.linearizable).await?;

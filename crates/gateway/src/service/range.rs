@@ -16,7 +16,7 @@ use tailwater_api::{grpc, wire};
 use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, SortBy};
 use tailwater_model::{Event, KeyRange, Keys, Revision, Stage};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::check_len;
 use crate::wire::checks;
@@ -40,7 +40,7 @@ const FIELD_COUNT: u32 = 4;
 /// The field number of `RangeStreamResponse`'s only field.
 const FIELD_RANGE_RESPONSE: u32 = 1;
 
-impl Gateway {
+impl ApiServer {
     /// `KV.Range`.
     pub(crate) async fn range(
         &self,

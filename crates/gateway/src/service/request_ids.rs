@@ -5,9 +5,9 @@ use tailwater_plane::route::{Outcome, Step};
 use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::Applied;
 
-use crate::Gateway;
+use crate::ApiServer;
 
-impl Gateway {
+impl ApiServer {
     /// Fails with `NoLeader` exactly if the write with the ID has had no effect, and the gateway should send it again.
     pub(super) async fn take_step(&self, step: Step, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         match (step, step.take_at(self.write_plane(), proposal).await) {

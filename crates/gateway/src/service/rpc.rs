@@ -12,7 +12,7 @@ use tailwater_api::{etcdserverpb as pb, grpc};
 use tailwater_model::MemberId;
 use tailwater_plane as plane;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::admin::HealthWatch;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, CallBody};
@@ -35,7 +35,7 @@ use crate::wire::sender::Sender;
 use crate::wire::status::Fault;
 use crate::wire::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, NO_ROUTE, UNREADY};
 
-impl Gateway {
+impl ApiServer {
     /// Serves a call using the local fanout and the write plane. The sender's claims have already been checked.
     pub(crate) async fn call_here(
         &self,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::status::Fault;
 
 /// A replica refuses a gateway's call after this long without progress, if the gateway allows that.
@@ -68,7 +68,7 @@ pub(super) fn for_stream<F: Future>(step: F) -> impl Future<Output = F::Output> 
     FOR_STREAM.scope((), step)
 }
 
-impl Gateway {
+impl ApiServer {
     /// Resolves once this node's state has stood still for a while.
     pub(super) async fn stands_still(&self) {
         loop {

@@ -35,7 +35,7 @@ pub use self::outcome::Effect;
 pub use self::record::{CallRecord, Operation, Traced};
 pub(crate) use self::turns::Turns;
 pub(crate) use self::watches::WatchCount;
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::wire::origin::Via;
 use crate::wire::status::Fault;
@@ -51,7 +51,7 @@ pub(crate) struct Tenants {
     auditor: OnceLock<Arc<dyn Auditor>>,
 }
 
-impl Gateway {
+impl ApiServer {
     /// Reports client activity since the last report to the leader, and fetches the watch limits. `connections` has a
     /// row for each address. Call this every [`REPORT_INTERVAL`](tailwater_model::activity::REPORT_INTERVAL).
     pub async fn report_activity(&self, connections: Vec<Activity>) {

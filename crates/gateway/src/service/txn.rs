@@ -11,7 +11,7 @@ use tailwater_fanout::RangeQuery;
 use tailwater_model::{Event, KeyRange, Keys, Revision, Stage};
 use tailwater_state::Auth;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, check_len};
 use crate::service::range::RangeMessage;
@@ -71,7 +71,7 @@ fn ranges<'a>(ops: impl Iterator<Item = &'a pb::RequestOp>) -> impl Iterator<Ite
     })
 }
 
-impl Gateway {
+impl ApiServer {
     /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
     pub(crate) async fn read_txn(&self, credentials: &Credentials, request: &pb::TxnRequest) -> Result<Answer, Fault> {
         self.settle_keys(is_serializable(request), named_revision(request), Keys::Txn(request)).await?;

@@ -24,7 +24,7 @@ use tailwater_model::{KeyRange, Keys, Revision};
 use tailwater_state::{Auth, Right};
 use tokio::time::{Instant, Sleep};
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::{AuthView, Credentials};
 use crate::service::body::Chunks;
 use crate::service::stall::for_stream;
@@ -44,7 +44,7 @@ const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
 /// One watch RPC.
 pub(crate) struct WatchCall {
-    gateway: Gateway,
+    server: ApiServer,
     credentials: Credentials,
     /// The auth state that all watchers were last checked against.
     view: Arc<AuthView>,
@@ -104,13 +104,13 @@ struct LeaderWatch {
 impl WatchCall {
     /// Opens the stream.
     pub(crate) fn open(
-        gateway: Gateway,
+        server: ApiServer,
         credentials: Credentials,
         body: axum::body::Body,
         requires_leader: bool,
         peer: Option<SocketAddr>,
     ) -> Self {
-        let (control, stream) = gateway.fanout().open_stream_for(peer);
+        let (control, stream) = server.fanout().open_stream_for(peer);
         // The only watches that a node opens on its own behalf are shared watches. If one breaks, its watchers resume
         // from the revision that it had reached, so send it progress after each compaction.
         if credentials.origin.via == Via::Node {
@@ -120,10 +120,10 @@ impl WatchCall {
             control.require_leader();
         }
         Self {
-            requests: RequestStream::new(body, gateway.config().message_bytes_max()),
-            view: gateway.auth(),
-            count: WatchCount::new(gateway.clone(), &credentials),
-            gateway,
+            requests: RequestStream::new(body, server.config().message_bytes_max()),
+            view: server.auth(),
+            count: WatchCount::new(server.clone(), &credentials),
+            server,
             credentials,
             caller: None,
             half_closed: false,
@@ -186,7 +186,7 @@ impl WatchCall {
     }
 
     fn request(&mut self, message: Bytes) -> Result<(), Fault> {
-        self.gateway.calls().received(Method::Watch, message.len());
+        self.server.calls().received(Method::Watch, message.len());
         let floor = if self.has_floors { WatchFloor::decode(&message[..]).map_or(0, |told| told.floor) } else { 0 };
         let marks = WatchMarks::of(&message);
         if marks.is_last && marks.is_only_for_notified {
@@ -221,16 +221,16 @@ impl WatchCall {
             }
             None => marks.wants_follow_ups,
         };
-        let answered = self.gateway.answered();
+        let answered = self.server.answered();
         if floor != Revision(0) {
             self.progress_floor = self.progress_floor.max(Some(floor));
-        } else if self.is_ending || self.gateway.is_visible(answered) {
+        } else if self.is_ending || self.server.is_visible(answered) {
             self.progress();
         } else {
             // As in etcd, the answer covers every write that this node has acknowledged. If the wait times out,
             // reporting an older revision is still correct.
-            let gateway = self.gateway.clone();
-            let reached = Box::pin(for_stream(async move { gateway.reach(answered).await.or(Ok(())) }));
+            let server = self.server.clone();
+            let reached = Box::pin(for_stream(async move { server.reach(answered).await.or(Ok(())) }));
             self.waiting = Some(Waiting { reached, request: Deferred::Progress });
         }
     }
@@ -252,10 +252,10 @@ impl WatchCall {
                 self.progress();
             }
             let Some(floor) = self.progress_floor.take() else { return };
-            let gateway = self.gateway.clone();
+            let server = self.server.clone();
             self.raising = Some(Box::pin(async move {
-                for_stream(gateway.reach(gateway.answered())).await.ok();
-                while gateway.raise(floor).await.is_err() {
+                for_stream(server.reach(server.answered())).await.ok();
+                while server.raise(floor).await.is_err() {
                     tokio::time::sleep(RAISE_PAUSE).await;
                 }
             }));
@@ -264,17 +264,17 @@ impl WatchCall {
 
     fn create(&mut self, request: pb::WatchCreateRequest, floor: Revision, replaces: Option<i64>) -> Result<(), Fault> {
         let create = decode_create(request);
-        let answered = self.gateway.answered();
-        if self.gateway.is_visible(answered) && floor == Revision(0) && !self.gateway.lacks_watch_limits() {
+        let answered = self.server.answered();
+        if self.server.is_visible(answered) && floor == Revision(0) && !self.server.lacks_watch_limits() {
             return self.begin(create, replaces);
         }
-        let gateway = self.gateway.clone();
+        let server = self.server.clone();
         let reached = Box::pin(for_stream(async move {
-            gateway.reach(answered).await?;
-            if gateway.lacks_watch_limits() {
-                gateway.learn_watch_limits().await;
+            server.reach(answered).await?;
+            if server.lacks_watch_limits() {
+                server.learn_watch_limits().await;
             }
-            gateway.raise(floor).await
+            server.raise(floor).await
         }));
         self.waiting = Some(Waiting { reached, request: Deferred::Create(create, replaces) });
         Ok(())
@@ -284,7 +284,7 @@ impl WatchCall {
     fn begin(&mut self, create: CreateWatch, replaces: Option<i64>) -> Result<(), Fault> {
         self.recheck();
         let (key, range_end) = create.range.to_etcd();
-        self.gateway.check_cell(Keys::Range(&key, &range_end), None)?;
+        self.server.check_cell(Keys::Range(&key, &range_end), None)?;
         if let Some(old) = replaces.filter(|&watch_id| self.may_swap(watch_id, &create.range)) {
             self.count.on_swap(old, create.watch_id);
             self.control.create(create, None);
@@ -292,7 +292,7 @@ impl WatchCall {
         }
         let may = |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &key, &range_end);
         let authorized =
-            self.gateway.authorize_here(&self.credentials, may).map(|(caller, _)| &*self.caller.insert(caller));
+            self.server.authorize_here(&self.credentials, may).map(|(caller, _)| &*self.caller.insert(caller));
         self.count.set(self.control.watchers());
         let denied = self.count.admit(&self.credentials, &create, authorized)?;
         self.control.create(create, denied);
@@ -309,13 +309,13 @@ impl WatchCall {
     /// Cancels watchers that have lost read permission, before they receive more events. Uses the auth state that is
     /// currently visible on this node. etcd lets such watchers continue.
     fn recheck(&mut self) {
-        if self.gateway.is_auth_at(&self.view) {
+        if self.server.is_auth_at(&self.view) {
             return;
         }
-        self.view = self.gateway.auth();
+        self.view = self.server.auth();
         let Some(caller) = &mut self.caller else { return };
         let rules = &self.view.rules;
-        self.gateway.refresh_caller(&self.view, &self.credentials, caller);
+        self.server.refresh_caller(&self.view, &self.credentials, caller);
         self.control.deny(&|range| {
             let (key, range_end) = range.to_etcd();
             let checked = rules.check_range(caller, Right::Read, &key, &range_end);
@@ -326,11 +326,11 @@ impl WatchCall {
     fn poll_leader(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         let Some(leader) = &mut self.leader else { return Ok(()) };
         // The fanout wakes this stream when the leader changes.
-        if self.gateway.fanout().peek().leader.is_some() {
+        if self.server.fanout().peek().leader.is_some() {
             leader.patience = None;
             return Ok(());
         }
-        let patience = self.gateway.leaderless_patience();
+        let patience = self.server.leaderless_patience();
         if leader.patience.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience))).as_mut().poll(cx).is_ready() {
             self.control.end_without_leader();
             return Err(Fault::NoLeader);

@@ -23,7 +23,7 @@ use tailwater_fanout::ListPermit;
 use tailwater_model::{Event, KeyRange, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, check_len};
 use crate::service::txn::{compared, holds_for, operations};
@@ -84,7 +84,7 @@ impl WriteLists {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Reserves memory for the lists in the response to `command`.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Routes requests from the listeners to the gateway. While there is no gateway, calls are rejected with an
+//! Routes requests from the listeners to the API server. While there is no API server, calls are rejected with an
 //! explanation.
 
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
-    AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, answer_probe, serve_batch, tell_whether_ready,
+    AccessControl, ApiServer, BATCH_PATH, Cells, Code, Forwarder, answer_probe, serve_batch, tell_whether_ready,
     version_without_store,
 };
 use tailwater_http2::Call;
@@ -52,15 +52,15 @@ const NODES_MAX: usize = 256;
 /// Handles HTTP requests from clients, operators and probes. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Front {
-    gateway: Arc<RwLock<Option<Gateway>>>,
+    api_server: Arc<RwLock<Option<ApiServer>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
-    /// The memory limit for socket buffers and flow control windows that have grown. Used while there is no gateway,
+    /// The memory limit for socket buffers and flow control windows that have grown. Used while there is no API server,
     /// and therefore no fanout to account for that memory.
     memory: Arc<SocketShare>,
-    /// The HTTP access rules for client ports. Used while there is no gateway to enforce them.
+    /// The HTTP access rules for client ports. Used while there is no API server to enforce them.
     access: Arc<AccessControl>,
-    /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
+    /// Answers requests while there is no API server. A member that serves no clients never has an API server.
     plain: Arc<dyn Plain>,
     pub(super) health: Health,
     pub(crate) admission: Admission,
@@ -89,7 +89,7 @@ type Describe = Box<dyn Fn() -> Status + Send + Sync>;
 /// Updates the gauges that must be sampled because no event reports their changes.
 type Sample = Box<dyn Fn() + Send + Sync>;
 
-/// What depends on the kind of node, while a process has no gateway.
+/// What depends on the kind of node, while a process has no API server.
 pub(crate) trait Plain: Send + Sync {
     /// Returns why calls are refused, unless that is the reason for which the node is unready.
     fn unserved(&self) -> Option<&'static str> {
@@ -111,7 +111,8 @@ pub(crate) trait Plain: Send + Sync {
 }
 
 impl Front {
-    /// Creates a `Front` that has no gateway yet. The cluster status for `/ui` is collected on the `control` runtime.
+    /// Creates a `Front` that has no API server yet. The cluster status for `/ui` is collected on the `control`
+    /// runtime.
     pub(crate) fn new(
         plain: Arc<dyn Plain>,
         metrics: PrometheusHandle,
@@ -119,10 +120,10 @@ impl Front {
         shared: &Shared,
         control: &Handle,
     ) -> Self {
-        let gateway: Arc<RwLock<Option<Gateway>>> = Arc::default();
+        let api_server: Arc<RwLock<Option<ApiServer>>> = Arc::default();
         let description = Arc::default();
-        let opened = gateway.clone();
-        let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
+        let opened = api_server.clone();
+        let is_open = move || opened.read().as_ref().is_some_and(ApiServer::is_open);
         let ui =
             Ui::new(config.name.clone(), status_source(config, &description, &shared.health), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
@@ -131,7 +132,7 @@ impl Front {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),
             peers: Arc::new(config.link()),
-            gateway,
+            api_server,
             forwarder: Arc::default(),
             memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
             access: Arc::new(config.access.clone()),
@@ -157,7 +158,7 @@ impl Front {
 
     /// Reports this node's client activity to the leader until the `Front` is dropped.
     fn report_activity(&self) -> impl Future<Output = Option<()>> + use<> {
-        let gateway = Arc::downgrade(&self.gateway);
+        let api_server = Arc::downgrade(&self.api_server);
         let forwarder = Arc::downgrade(&self.forwarder);
         let addresses = self.addresses.clone();
         let node_id = rand::random();
@@ -165,10 +166,10 @@ impl Front {
             loop {
                 let rows = addresses.busiest();
                 let next = Instant::now() + REPORT_INTERVAL;
-                let (gateway, forwarder) = (gateway.upgrade()?.read().clone(), forwarder.upgrade()?);
+                let (api_server, forwarder) = (api_server.upgrade()?.read().clone(), forwarder.upgrade()?);
                 let reporting = async move {
-                    match (gateway, forwarder.get()) {
-                        (Some(gateway), _) => gateway.report_activity(rows).await,
+                    match (api_server, forwarder.get()) {
+                        (Some(api_server), _) => api_server.report_activity(rows).await,
                         (None, Some((forwarder, _))) if !rows.is_empty() => {
                             forwarder.report_activity(node_id, rows).await
                         }
@@ -218,12 +219,12 @@ impl Front {
         assert!(self.fanout.set(fanout).is_ok(), "the fanout is set only once");
     }
 
-    /// Starts routing requests to `gateway`.
-    pub(crate) fn open(&self, gateway: Gateway) {
+    /// Starts routing requests to `api_server`.
+    pub(crate) fn open(&self, api_server: ApiServer) {
         if let Some(audit) = &self.audit {
-            gateway.audit_with(audit.clone());
+            api_server.audit_with(audit.clone());
         }
-        *self.gateway.write() = Some(gateway);
+        *self.api_server.write() = Some(api_server);
     }
 
     /// Starts forwarding calls. JSON calls are also forwarded if `json` provides access rules for them.
@@ -252,8 +253,8 @@ impl Front {
     /// Whether a request on a client port asks for metrics but isn't allowed to see the series that name prefixes or
     /// users.
     pub(super) fn hides_tenants_from(&self, request: &Request<Body>) -> bool {
-        let may_see = || match &*self.gateway.read() {
-            Some(gateway) => gateway.is_from_root(request),
+        let may_see = || match &*self.api_server.read() {
+            Some(api_server) => api_server.is_from_root(request),
             None => self.plain.is_without_auth(),
         };
         self.hides_tenants && request.uri().path() == "/metrics" && !may_see()
@@ -269,14 +270,14 @@ impl Front {
 
     /// Reserves memory for the send buffer of a new connection.
     pub(crate) fn share_for_socket(&self) -> SocketShare {
-        self.gateway.read().as_ref().map_or_else(|| self.memory.sibling(), Gateway::share_for_socket)
+        self.api_server.read().as_ref().map_or_else(|| self.memory.sibling(), ApiServer::share_for_socket)
     }
 
     /// Ends the watches and `/ui` event streams of a client connection.
     pub(crate) fn end_streams_of(&self, peer: SocketAddr) {
         self.ui.end_streams_of(peer);
-        if let Some(gateway) = &*self.gateway.read() {
-            gateway.end_streams_of(peer);
+        if let Some(api_server) = &*self.api_server.read() {
+            api_server.end_streams_of(peer);
         }
     }
 
@@ -293,27 +294,27 @@ impl Front {
     }
 
     fn answer(self: &Arc<Self>, peer: SocketAddr, request: Request<Body>) -> Call<Body> {
-        let gateway = self.gateway.read().clone();
+        let api_server = self.api_server.read().clone();
         if request.method() == Method::GET
             && let Some(member) = request.uri().path().strip_prefix(MEMBER_STATUS)
         {
-            let shows_keys = gateway.is_some_and(|gateway| gateway.admits(&request) && gateway.is_open());
+            let shows_keys = api_server.is_some_and(|api_server| api_server.admits(&request) && api_server.is_open());
             return Box::pin(self.clone().member_status(member.to_owned(), shows_keys));
         }
         if request.method() == Method::GET
             && let Some(seen) =
-                self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request)))
+                self.overview(&request, api_server.as_ref().is_some_and(|api_server| api_server.admits(&request)))
         {
             return Box::pin(std::future::ready(seen));
         }
-        match (gateway, self.forwarder.get()) {
+        match (api_server, self.forwarder.get()) {
             (Some(_), _)
                 if request.uri().path() == BATCH_PATH && request.version() == Version::HTTP_2 && is_call(&request) =>
             {
                 let front = self.clone();
                 Box::pin(std::future::ready(serve_batch(request.into_body(), move |call| front.serve(peer, call))))
             }
-            (Some(gateway), _) => boxed(|| async move { gateway.serve_from(peer, request).await }),
+            (Some(api_server), _) => boxed(|| async move { api_server.serve_from(peer, request).await }),
             (None, Some((forwarder, _))) if is_call(&request) => {
                 let forwarder = forwarder.clone();
                 boxed(|| async move { forwarder.call_from(peer, request).await })
@@ -323,7 +324,7 @@ impl Front {
         }
     }
 
-    /// Handles plain HTTP requests on a node that has no gateway.
+    /// Handles plain HTTP requests on a node that has no API server.
     async fn answer_http(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let request = match self.forwarder.get() {
             Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
@@ -335,7 +336,7 @@ impl Front {
         Box::pin(self.access.guard(request, |request| std::future::ready(self.serve_outside_api(&request)))).await
     }
 
-    /// Serves the version, health and metrics on the client port of a node that has no gateway.
+    /// Serves the version, health and metrics on the client port of a node that has no API server.
     fn serve_outside_api(&self, request: &Request<Body>) -> Response<Body> {
         if self.forwarder.get().is_some() && (request.method(), request.uri().path()) == (&Method::GET, "/version") {
             let version = self.inheritance.read(|settings| version_without_store(&settings.reported_version));
@@ -358,9 +359,9 @@ impl Front {
         if let Some(seen) = self.overview(&request, false) {
             return seen;
         }
-        let gateway = self.gateway.read().clone();
-        match gateway {
-            Some(gateway) => gateway.serve_metrics(request).await,
+        let api_server = self.api_server.read().clone();
+        match api_server {
+            Some(api_server) => api_server.serve_metrics(request).await,
             None => self.serve_plain(&request),
         }
     }
@@ -407,7 +408,7 @@ impl Front {
             let text = format!("{NO_STATUS}{}\n", self.health.current().summary());
             return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         };
-        let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
+        let is_open = self.api_server.read().as_ref().is_some_and(ApiServer::is_open);
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
         status.node.has_audit_log = self.audit.is_some();

@@ -35,7 +35,7 @@ fn defaults_match_etcd() {
     assert_eq!(consensus.quota_bytes, 2 << 30);
     let identity = config.founding.as_ref().expect("a member").identity;
     assert_eq!(config.fanout(identity).progress_interval, Duration::from_secs(600));
-    assert_eq!(config.gateway(identity).message_bytes_max(), 2 << 20);
+    assert_eq!(config.api_server(identity).message_bytes_max(), 2 << 20);
 }
 
 #[test]

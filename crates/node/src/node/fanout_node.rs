@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{AuthDelegate, Cells, DelegatedJwts, Forwarder, Gateway};
+use tailwater_gateway::{ApiServer, AuthDelegate, Cells, DelegatedJwts, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_transport::{
     ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
@@ -61,7 +61,7 @@ pub(crate) struct FanoutNode {
 struct Started {
     remote: Arc<RemoteSource>,
     fanout: Fanout,
-    gateway: Gateway,
+    api_server: ApiServer,
     /// Forwards requests for the cell's keys that this node doesn't hold. `None` if it holds all keys.
     forwarder: Option<Forwarder>,
     cells: Cells,
@@ -139,13 +139,13 @@ impl FanoutNode {
         health.set(Condition::NoUpstream, false);
         self.front.admission.set(Admitting::AfterCopy);
         let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
-        self.front.open(started.gateway.clone());
+        self.front.open(started.api_server.clone());
         let _archiving =
             archiving::start(&self.config, health, Arc::new(routes.router.clone()), started.fanout.source())?;
         let route = async {
             self.shared.inheritance.applied().await;
             let route = RouteHealth::new(self.shared.inheritance.election_timeout(), self.config.is_relay());
-            route_check::run(&routes, route, &started.gateway, health).await;
+            route_check::run(&routes, route, &started.api_server, health).await;
         };
         tokio::select! {
             () = route => bail!("internal error: the task that checks the route to the leader stopped unexpectedly"),
@@ -193,7 +193,7 @@ impl FanoutNode {
                 forwarder.set_election_timeout(config.election_wait);
             }
             let jwts = member_keys.map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
-            started.gateway.config().update(&config.gateway(identity), jwts);
+            started.api_server.config().update(&config.api_server(identity), jwts);
         };
         let source = || started.remote.followed().map(|source| source.url);
         self.shared.inheritance.keep(found, source, apply).await;
@@ -253,10 +253,16 @@ impl FanoutNode {
             client_urls: self.config.client_urls.clone(),
             remote: remote.clone(),
         });
-        let gateway =
-            Gateway::with_members(write_plane, fanout.clone(), None, members, self.config.gateway(identity), render);
-        gateway.accept_forwarded_names(&self.config.forwarding_secret);
-        gateway.set_unready(self.shared.health.last_seen().refusal());
+        let api_server = ApiServer::with_members(
+            write_plane,
+            fanout.clone(),
+            None,
+            members,
+            self.config.api_server(identity),
+            render,
+        );
+        api_server.accept_forwarded_names(&self.config.forwarding_secret);
+        api_server.set_unready(self.shared.health.last_seen().refusal());
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(self.own_relay(found, &remote, tasks, snapshots, &is_ready), &router)?;
         let routes = RouteKeeper {
@@ -271,10 +277,10 @@ impl FanoutNode {
         let forwarder = (!self.config.ranges.is_empty())
             .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));
         if let Some(forwarder) = &forwarder {
-            gateway.forward_with(forwarder.clone());
+            api_server.forward_with(forwarder.clone());
             checks::observe_missing_keys(&self.shared.health, forwarder.clone());
         }
-        let cells = Cells::beside(&gateway, Some(self.config.tls.client_dialer.clone()));
+        let cells = Cells::beside(&api_server, Some(self.config.tls.client_dialer.clone()));
         self.front.show(cells.clone());
         self.front.show_window(fanout.clone());
         checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
@@ -282,7 +288,7 @@ impl FanoutNode {
         let source = remote.clone();
         let freshness = move || source.freshness().report(Instant::now());
         checks::lag::check(&self.shared.health, self.config.election_timeout(), freshness);
-        let started = Started { remote, fanout, gateway, forwarder, cells, relay, is_ready };
+        let started = Started { remote, fanout, api_server, forwarder, cells, relay, is_ready };
         assert!(self.started.set(started).is_ok(), "a node is started only once");
         Ok((self.started.get().expect("just set"), routes))
     }
@@ -359,7 +365,7 @@ impl FanoutNode {
         let tail = Tail {
             remote: started.remote.clone(),
             fanout: started.fanout.clone(),
-            gateway: started.gateway.clone(),
+            api_server: started.api_server.clone(),
             is_ready: started.is_ready.clone(),
             loading,
             given_up: GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone()),
@@ -384,7 +390,7 @@ impl FanoutNode {
         let started = started.into_inner();
         if let Some(started) = &started {
             started.is_ready.store(false, Ordering::Relaxed);
-            started.gateway.drain();
+            started.api_server.drain();
         }
         let mut handed_over = Instant::now();
         host.drain(|| {

@@ -1,4 +1,4 @@
-//! Builds, runs and drains a member process, with or without a read plane and gateway.
+//! Builds, runs and drains a member process, with or without a read plane and API server.
 
 mod start;
 
@@ -13,7 +13,7 @@ use tailwater_consensus::plane::{Plane, Proposal};
 use tailwater_consensus::{Consensus, Difference, ProposeError};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{Cells, Gateway, auto_compact};
+use tailwater_gateway::{ApiServer, Cells, auto_compact};
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
 use tokio::runtime::Runtime;
@@ -101,8 +101,8 @@ pub(crate) struct MemberNode {
     mirroring: Option<Runtime>,
     /// Routes this member's proposals to the current leader.
     write_plane: Arc<dyn Plane>,
-    /// The read plane and gateway. `None` if this process serves no clients.
-    read: Option<(Fanout, Gateway)>,
+    /// The read plane and API server. `None` if this process serves no clients.
+    read: Option<(Fanout, ApiServer)>,
     /// Routes calls to other cells. `None` if this process serves no clients.
     cells: Option<Cells>,
     front: Front,
@@ -242,8 +242,8 @@ impl MemberNode {
 
     /// Starts serving clients. Safe to call more than once.
     fn open(&self) -> anyhow::Result<()> {
-        if let Some((_, gateway)) = &self.read {
-            self.front.open(gateway.clone());
+        if let Some((_, api_server)) = &self.read {
+            self.front.open(api_server.clone());
         }
         self.health.set(Condition::Starting, false);
         self.front.admission.set(Admitting::Yes);
@@ -300,7 +300,7 @@ impl MemberNode {
                 tracing::warn!(%error, "failed to remove the files left by an interrupted data copy; will retry on the next start");
             }
         }
-        let version = self.config.gateway(self.identity).storage_version();
+        let version = self.config.api_server(self.identity).storage_version();
         let (_, facts) = self.source.transfer_begin()?;
         if let Some(auth) = facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }) {
             self.config.tls.warn_of_open_peer_urls(auth.users.len());
@@ -346,8 +346,8 @@ impl MemberNode {
 
     /// Transfers leadership, drains client connections, then syncs and closes the files.
     pub(crate) fn drain(self) {
-        if let Some((_, gateway)) = &self.read {
-            gateway.drain();
+        if let Some((_, api_server)) = &self.read {
+            api_server.drain();
         }
         self.host.control.block_on(self.hand_over());
         let Self { consensus, read, cells, peer, host, mirroring, archiving, .. } = self;

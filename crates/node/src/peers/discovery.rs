@@ -1,4 +1,4 @@
-//! Discovers the replicas that calls can be forwarded to, for a gateway without a store or a fanout that holds only
+//! Discovers the replicas that calls can be forwarded to, for a gateway or a fanout that holds only
 //! some keys. Discovery walks from node to node: each node describes itself and the nodes that follow it.
 
 use std::collections::{BTreeMap, BTreeSet};

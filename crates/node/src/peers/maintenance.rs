@@ -6,7 +6,7 @@ use tailwater_api::origin::is_unanswered;
 use tailwater_api::tail::{MaintainRequest, MaintainResponse, maintain_request::Task};
 use tailwater_consensus::Consensus;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{Asking, Code, Fault, GatewayConfig, maintain};
+use tailwater_gateway::{ApiServerConfig, Asking, Code, Fault, maintain};
 use tailwater_model::MemberId;
 use tailwater_transport::{Directory, HashFailed, LinkConfig, Maintainer, ask_maintenance};
 use tonic::Status;
@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::peers::{in_turn, snapshots};
 
 /// Runs the maintenance tasks that other nodes send to this member.
-pub(crate) fn own(consensus: Consensus, config: GatewayConfig) -> Maintainer {
+pub(crate) fn own(consensus: Consensus, config: ApiServerConfig) -> Maintainer {
     let member = Arc::new((consensus, config));
     Box::new(move |request| {
         let member = member.clone();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tailwater_consensus::plane::route_health::{RouteHealth, TailView};
-use tailwater_gateway::Gateway;
+use tailwater_gateway::ApiServer;
 use tailwater_model::MemberId;
 use tailwater_transport::Followed;
 
@@ -19,8 +19,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The shorter period while the route is in doubt or unknown.
 const UNSURE_PERIOD: Duration = Duration::from_millis(125);
 
-/// Judges the route, and tells the ranking of sources, the gateway and the health. Runs until dropped.
-pub(crate) async fn run(routes: &RouteKeeper, mut route: RouteHealth, gateway: &Gateway, health: &Health) {
+/// Judges the route, and tells the ranking of sources, the API server and the health. Runs until dropped.
+pub(crate) async fn run(routes: &RouteKeeper, mut route: RouteHealth, api_server: &ApiServer, health: &Health) {
     let mut probes = FuturesUnordered::new();
     let mut unanswered = [BTreeSet::new(), BTreeSet::new()];
     loop {
@@ -35,7 +35,7 @@ pub(crate) async fn run(routes: &RouteKeeper, mut route: RouteHealth, gateway: &
         let verdict = route.verdict(now);
         if let Some(source) = &source {
             routes.remote.set_route(source, verdict);
-            gateway.set_lacks_route(verdict.is_broken);
+            api_server.set_lacks_route(verdict.is_broken);
             health.report(Condition::NoRoute, verdict.is_broken.then(|| describe(routes, source, &tail)));
         }
         let is_sure = route.is_settled() && !verdict.is_broken && source.is_some();

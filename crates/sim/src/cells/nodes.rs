@@ -14,7 +14,7 @@ use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTranspo
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_gateway::{
-    AccessControl, AuthConfig, AutoCompaction, Cells, Forwarder, Gateway, GatewayConfig, TokenConfig,
+    AccessControl, ApiServer, ApiServerConfig, AuthConfig, AutoCompaction, Cells, Forwarder, TokenConfig,
 };
 use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
 use tokio::sync::Notify;
@@ -57,7 +57,7 @@ pub(super) struct Node {
 /// The handler for a node's client port.
 #[derive(Clone)]
 pub(super) enum Door {
-    Member(Gateway, Fanout),
+    Member(ApiServer, Fanout),
     Gateway(Forwarder),
 }
 
@@ -387,17 +387,17 @@ impl Threads {
         while parts.step_history() || parts.step_packing() {}
         if fanout.is_ready() && !std::mem::replace(is_open, true) {
             let plane = Arc::new(SimPlane::new(&self.world, self.node, self.cell));
-            let config = gateway_config(self.node, self.cell);
-            let gateway = Gateway::with_plane(plane, fanout.clone(), None, config, Box::new(String::new));
-            gateway.accept_forwarded_names(&secret_of(self.node));
-            let cells = Cells::beside(&gateway, None);
-            open(&self.world, self.node, Door::Member(gateway, fanout.clone()), cells);
+            let config = server_config(self.node, self.cell);
+            let server = ApiServer::with_plane(plane, fanout.clone(), None, config, Box::new(String::new));
+            server.accept_forwarded_names(&secret_of(self.node));
+            let cells = Cells::beside(&server, None);
+            open(&self.world, self.node, Door::Member(server, fanout.clone()), cells);
         }
     }
 }
 
-fn gateway_config(node: usize, cell: usize) -> GatewayConfig {
-    GatewayConfig {
+fn server_config(node: usize, cell: usize) -> ApiServerConfig {
+    ApiServerConfig {
         cluster_id: cluster_id(cell),
         member_id: node as u64 + 1,
         request_bytes_max: MESSAGE_BYTES_MAX,

@@ -15,7 +15,7 @@ use tailwater_consensus::plane::{self as plane, ConsensusStatus, Plane, Proposal
 use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Applied, Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
-use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, Gateway, GatewayConfig};
+use tailwater_gateway::{AccessControl, ApiServer, ApiServerConfig, AuthConfig, AutoCompaction};
 use tailwater_model::{Member, MemberId};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -81,14 +81,14 @@ struct World {
     replica: Parts,
     fanout: FanoutParts,
     reads: Fanout,
-    direct: Gateway,
-    nodes: [(Arc<Frozen>, Gateway); 2],
+    direct: ApiServer,
+    nodes: [(Arc<Frozen>, ApiServer); 2],
     calls: Vec<JoinHandle<Option<i64>>>,
     _dir: tempfile::TempDir,
 }
 
-fn config() -> GatewayConfig {
-    GatewayConfig {
+fn config() -> ApiServerConfig {
+    ApiServerConfig {
         cluster_id: 1,
         member_id: 1,
         request_bytes_max: 1 << 20,
@@ -107,7 +107,7 @@ fn config() -> GatewayConfig {
 }
 
 /// Returns `None` if the call fails.
-async fn unary<A: Message + Default>(node: Gateway, path: &str, request: impl Message) -> Option<A> {
+async fn unary<A: Message + Default>(node: ApiServer, path: &str, request: impl Message) -> Option<A> {
     let mut body = Vec::new();
     tailwater_api::grpc::put_prefix(&mut body, request.encoded_len());
     request.encode(&mut body).unwrap();
@@ -124,7 +124,7 @@ enum Purpose {
 }
 
 /// Returns a revision at which the granted key existed.
-async fn acquire(node: Gateway, purpose: Purpose) -> Option<i64> {
+async fn acquire(node: ApiServer, purpose: Purpose) -> Option<i64> {
     Some(match purpose {
         Purpose::Lock => {
             let request = LockRequest { name: "job".into(), lease: LEASE };
@@ -161,7 +161,7 @@ impl World {
         let source = Arc::new(source.poll().unwrap());
         let (reads, fanout) = tailwater_fanout::assemble(FanoutConfig::default(), source, Box::new(Instant::now));
         let node =
-            |plane: Arc<dyn Plane>| Gateway::with_plane(plane, reads.clone(), None, config(), Box::new(String::new));
+            |plane: Arc<dyn Plane>| ApiServer::with_plane(plane, reads.clone(), None, config(), Box::new(String::new));
         let planes = [(); 2].map(|()| Arc::new(Frozen { replica: consensus.clone(), waiting: Mutex::default() }));
         let nodes = planes.map(|plane| (plane.clone(), node(plane)));
         let mut world =

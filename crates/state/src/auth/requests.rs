@@ -40,8 +40,8 @@ impl Auth {
                 self.check_lease(caller, Right::Write, LeaseId(revoke.id), lease_keys)
             }
             Command::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => self.check_known(caller),
-            // Clients may not send internal commands. A client's downgrade request doesn't get here: the gateway checks
-            // the client's permission, and then proposes the command as an internal one.
+            // Clients may not send internal commands. A client's downgrade request doesn't get here: the API server
+            // checks the client's permission, and then proposes the command as an internal one.
             _ if command.kind() == CommandKind::Internal => Err(AuthError::PermissionDenied),
             _ => self.check_root(caller),
         }

@@ -58,7 +58,7 @@ fn undecodable_commands_are_detected() {
 
 #[test]
 fn whatever_a_released_gateway_accepted_can_be_read() {
-    // A gateway decodes non-empty txns up to 50 levels deep.
+    // An API server decodes non-empty txns up to 50 levels deep.
     for levels in [1, 40, 49, 50] {
         let command = command(levels);
         assert_eq!(commands(&entry(one_command(&command))).unwrap(), [command], "{levels} levels");

@@ -79,8 +79,8 @@ fn loaded(index: KeyIndex, state: LogState, rows: &BTreeMap<Vec<u8>, Vec<u8>>) -
 }
 
 /// Applies commands on two members and checks that they behave identically. One member compacts its index as it goes.
-/// The other restarts from its stored data every `restart_every` commands. Client commands must be ones that a gateway
-/// would accept. Returns `true` if the revision advanced.
+/// The other restarts from its stored data every `restart_every` commands. Client commands must be ones that an API
+/// server would accept. Returns `true` if the revision advanced.
 ///
 /// # Panics
 /// Panics if the members behave differently, or if an invariant of the machine is broken.

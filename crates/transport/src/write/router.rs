@@ -1,4 +1,4 @@
-//! Routes a gateway's write plane requests to the current leader.
+//! Routes a node's write plane requests to the current leader.
 
 mod attempts;
 mod questions;

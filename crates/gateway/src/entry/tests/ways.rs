@@ -156,7 +156,7 @@ fn end_of(response: &Response<Body>) -> End {
     }
 }
 
-async fn end_at(server: &Gateway, method: Method, head: &http::request::Parts) -> End {
+async fn end_at(server: &ApiServer, method: Method, head: &http::request::Parts) -> End {
     let end = end_of(&server.serve(again(head)).await);
     let sender = server.read_sender(&mut head.clone(), Origin::default().peer);
     match (end, server.way_of(method, &sender)) {

@@ -26,7 +26,7 @@ use tailwater_model::{OpenMove, Slot, Slots};
 
 use super::reply::reply;
 use super::{Client, Routes};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::route::{call_headers, headers, wanted, watch};
 use crate::service::auth::Credentials;
 use crate::service::body::streaming;
@@ -99,8 +99,8 @@ impl Routes {
             let headers = call_headers(&client.headers());
             return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, head.extensions.get(), body));
         }
-        if let Some(gateway) = self.here(Slot::HOME) {
-            return Ok(gateway.call_here(&Sender::in_process(&head.headers), method, head, Input::Unread(body)).await);
+        if let Some(server) = self.here(Slot::HOME) {
+            return Ok(server.call_here(&Sender::in_process(&head.headers), method, head, Input::Unread(body)).await);
         }
         let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
         answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
@@ -112,8 +112,8 @@ impl Routes {
     }
 
     /// Returns this node's replica if it holds all of the given cell's keys.
-    fn here(&self, slot: Slot) -> Option<&Gateway> {
-        let serves_all = |gateway: &&Gateway| gateway.forwarder().is_none() && !gateway.stall().is_on();
+    fn here(&self, slot: Slot) -> Option<&ApiServer> {
+        let serves_all = |server: &&ApiServer| server.forwarder().is_none() && !server.stall().is_on();
         self.cells.shared.here.as_ref().filter(|_| self.own == Some(slot)).filter(serves_all)
     }
 }
@@ -215,7 +215,7 @@ impl Call<'_> {
         let cells = &self.routes.cells;
         let counts = [
             response.extensions().get().map(|TableChanges(told)| *told),
-            cells.shared.here.as_ref().map(Gateway::table_changes),
+            cells.shared.here.as_ref().map(ApiServer::table_changes),
             cells.shared.routes.load().as_ref().map(|routes| routes.table.message().changes()),
         ];
         counts.into_iter().any(|count| count > Some(self.routes.table.message().changes()))
@@ -484,10 +484,10 @@ impl Call<'_> {
 
     /// Like [`Call::send`], but doesn't decode the request again.
     async fn send_decoded(&self, slot: Slot, mut request: Decoded) -> Result<Response<Body>, Fault> {
-        if let Some(gateway) = self.routes.here(slot) {
+        if let Some(server) = self.routes.here(slot) {
             let input = Input::Read(self.message.clone(), request);
             let response =
-                gateway.call_here(&Sender::in_process(&self.head.headers), self.method, self.head, input).await;
+                server.call_here(&Sender::in_process(&self.head.headers), self.method, self.head, input).await;
             if response.extensions().get::<Interrupted>().is_none() {
                 return Ok(response);
             }
@@ -516,10 +516,10 @@ impl Call<'_> {
         }
         let shared = &self.routes.cells.shared;
         let body = Body::from(with_prefix(self.message));
-        if let Some(gateway) =
+        if let Some(server) =
             shared.here.as_ref().filter(|here| self.method.is_about_the_node() || !here.stall().is_on())
         {
-            return Ok(gateway
+            return Ok(server
                 .call_here(&Sender::in_process(&self.head.headers), self.method, self.head, Input::Unread(body))
                 .await);
         }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::RETRY_PAUSE;
 use super::{Cells, Client, Routes};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::status::{Code, Fault};
 
 /// How often the home is asked for its table while a range is frozen.
@@ -39,7 +39,7 @@ impl Cells {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Fails unless this node can route calls to the cell `name`. A move only uses peer URLs, so it would succeed even if
     /// no client could reach the keys afterwards.
     pub(crate) async fn check_routes_to(&self, name: &str) -> Result<(), Fault> {

@@ -56,7 +56,7 @@ fn carry(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>, gap:
 
 impl Link {
     async fn new(gap: Duration) -> Self {
-        let ((gateway, near), (socket, far)) = (duplex(1 << 16), duplex(1 << 16));
+        let ((server, near), (socket, far)) = (duplex(1 << 16), duplex(1 << 16));
         let (near, far) = (split(near), split(far));
         carry(near.0, far.1, gap);
         let carried = carry(far.0, near.1, gap);
@@ -80,7 +80,7 @@ impl Link {
             }
         });
         let memory = Arc::new(SocketShare::standalone(BOUND).into());
-        let connection = Connection::open(gateway, Uri::from_static("http://replica"), memory, || {}).await.unwrap();
+        let connection = Connection::open(server, Uri::from_static("http://replica"), memory, || {}).await.unwrap();
         Self { connection, calls, carried, replica, answers_checks, checked }
     }
 

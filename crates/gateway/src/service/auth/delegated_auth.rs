@@ -18,7 +18,7 @@ use super::jwt::JwtTokens;
 use super::service::{LOGINS_MAX, choose_secret};
 use super::token::wall_ms;
 use super::{AuthConfig, Credentials, Passwords, Tokens, simple};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::status::{Code, Fault};
 
 /// Polling interval while waiting for the auth state to reach a position.
@@ -32,7 +32,7 @@ pub type LoginForwarder =
 /// Returns this process's auth state and its position, or `None` if there is no state yet.
 pub type AuthTeller = Box<dyn Fn() -> Option<(Position, AuthFacts)> + Send + Sync>;
 
-/// Authenticates clients on behalf of other nodes. Doesn't require a gateway, because some members don't have one.
+/// Authenticates clients on behalf of other nodes. It needs no API server, because some members have none.
 pub struct AuthDelegate {
     state: AuthTeller,
     passwords: Passwords,
@@ -144,7 +144,7 @@ impl AuthDelegate {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Asks another node to identify a client, using a state at least as recent as this node's.
     pub(super) async fn ask_elsewhere(&self, tokens: &Tokens, shown: Shown) -> Result<Option<Authenticated>, Fault> {
         let unserved = || Fault::Other(Code::Unavailable, "tailwater: no known node can check logins".into());
@@ -178,7 +178,7 @@ mod tests {
 
     use super::super::simple::SimpleTokens;
     use super::*;
-    use crate::service::gateway::tests::Confirms;
+    use crate::service::api_server::tests::Confirms;
 
     fn facts(hash: &str, password_revision: u64) -> AuthFacts {
         let user = authpb::User { name: "u".into(), password: hash.into(), password_revision, ..Default::default() };

@@ -11,7 +11,7 @@ use tailwater_plane::{Plane, Proposal, ProposeError};
 use tailwater_state::{Answer, Shown};
 
 use super::{Credentials, Tokens};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::kv::mismatched;
 use crate::wire::status::Fault;
 
@@ -20,7 +20,7 @@ const SECRET_BYTES: usize = 32;
 /// Maximum attempts per login. A login is retried if users or roles change while the password is being verified.
 pub(super) const LOGINS_MAX: usize = 8;
 
-impl Gateway {
+impl ApiServer {
     /// `Auth.AuthStatus`: available to any client, as in etcd 3.7.
     pub(crate) async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Fault> {
         self.settle(false).await?;

@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::service::gateway::tests::{Confirms, gateway};
+use crate::service::api_server::tests::{Confirms, server};
 
 #[tokio::test]
 async fn a_caller_that_is_no_longer_polled_holds_up_no_other() {
-    let (gateway, _dir) = gateway(Arc::new(Confirms(Arc::default()))).await;
-    let (mut stalled, _) = gateway.close(Revision(70));
+    let (server, _dir) = server(Arc::new(Confirms(Arc::default()))).await;
+    let (mut stalled, _) = server.close(Revision(70));
     assert!((&mut stalled).now_or_never().is_none());
-    let (joined, is_new) = gateway.close(Revision(80));
+    let (joined, is_new) = server.close(Revision(80));
     assert_eq!((joined.await, is_new), (Err(Fault::NoLeader), false));
-    assert!(gateway.close(Revision(80)).1, "the command has ended, though its first caller doesn't know");
-    gateway.fanout().stop();
+    assert!(server.close(Revision(80)).1, "the command has ended, though its first caller doesn't know");
+    server.fanout().stop();
 }

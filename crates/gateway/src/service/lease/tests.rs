@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
-use crate::service::gateway::tests::{gateway, no_leader};
+use crate::service::api_server::tests::{no_leader, server};
 
 /// A mock leader. Every lease with a positive ID exists, and its TTL equals its ID.
 #[derive(Default)]
@@ -60,14 +60,14 @@ struct Client {
 }
 
 impl Client {
-    async fn open(gateway: &Gateway) -> Self {
+    async fn open(server: &ApiServer) -> Self {
         let (requests, receiver) = mpsc::channel(8);
         let request = Request::post("/etcdserverpb.Lease/LeaseKeepAlive")
             .version(http::Version::HTTP_2)
             .header("content-type", "application/grpc")
             .body(Body::from_stream(ReceiverStream::new(receiver)))
             .unwrap();
-        let body = gateway.serve(request).await.into_body();
+        let body = server.serve(request).await.into_body();
         Self { requests: Some(requests), body, answers: FrameDecoder::new(1 << 20) }
     }
 
@@ -99,8 +99,8 @@ fn keepalives(ids: impl Iterator<Item = i64>) -> Bytes {
 #[tokio::test]
 async fn queued_renewals_are_batched_and_answered_in_order() {
     let leader = Arc::new(Leader::default());
-    let (gateway, _dir) = gateway(leader.clone()).await;
-    let mut client = Client::open(&gateway).await;
+    let (server, _dir) = server(leader.clone()).await;
+    let mut client = Client::open(&server).await;
     leader.holds.send_replace(true);
     client.send(keepalives(1..=1)).await;
     let held = tokio::time::timeout(Duration::from_millis(50), client.answer()).await;
@@ -117,28 +117,28 @@ async fn queued_renewals_are_batched_and_answered_in_order() {
     assert_eq!(client.answer().await, Err("0".to_owned()));
     let sizes: Vec<usize> = leader.asked.lock().iter().map(Vec::len).collect();
     assert_eq!(sizes, [1, 1024, 1024, 952]);
-    gateway.fanout().stop();
+    server.fanout().stop();
 }
 
 #[tokio::test]
 async fn requests_before_a_malformed_one_are_answered() {
-    let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
-    let mut client = Client::open(&gateway).await;
+    let (server, _dir) = server(Arc::new(Leader::default())).await;
+    let mut client = Client::open(&server).await;
     // Append a one-byte message that isn't valid protobuf.
     client.send([&keepalives(1..=3)[..], &[0, 0, 0, 0, 1, 0xff]].concat().into()).await;
     for id in 1..=3 {
         assert_eq!(client.answer().await, Ok((id, id)));
     }
     assert_ne!(client.answer().await.unwrap_err(), "0");
-    gateway.fanout().stop();
+    server.fanout().stop();
 }
 
 #[tokio::test]
 async fn periodic_renewals_of_a_crowd_wait_for_no_timer() {
-    let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
+    let (server, _dir) = server(Arc::new(Leader::default())).await;
     tokio::time::pause();
     let renew_twice = async |number: u32| {
-        let mut client = Client::open(&gateway).await;
+        let mut client = Client::open(&server).await;
         for pause in [Duration::from_millis(4) * number, Duration::from_secs(5)] {
             tokio::time::sleep(pause).await;
             let sent = Instant::now();
@@ -148,17 +148,17 @@ async fn periodic_renewals_of_a_crowd_wait_for_no_timer() {
         }
     };
     join_all((0..100).map(&renew_twice)).await;
-    gateway.fanout().stop();
+    server.fanout().stop();
 }
 
 #[tokio::test]
 async fn a_renewal_does_not_wait_for_a_write_that_this_member_has_not_applied() {
-    let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
-    let mut client = Client::open(&gateway).await;
-    let mut ahead = gateway.place();
+    let (server, _dir) = server(Arc::new(Leader::default())).await;
+    let mut client = Client::open(&server).await;
+    let mut ahead = server.place();
     ahead.position.0 = 11;
-    gateway.remember_place(ahead);
+    server.remember_place(ahead);
     client.send(keepalives(15..=15)).await;
     assert_eq!(client.answer().await, Ok((15, 15)));
-    gateway.fanout().stop();
+    server.fanout().stop();
 }

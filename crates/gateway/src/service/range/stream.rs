@@ -16,13 +16,13 @@ use tailwater_model::{KeyRange, Keys, Revision};
 use tailwater_state::{Auth, AuthError, Right};
 
 use super::{RangeChunks, RangeMessage};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::{AuthView, Credentials};
 use crate::service::body::Chunks;
 use crate::wire::checks;
 use crate::wire::status::Fault;
 
-impl Gateway {
+impl ApiServer {
     /// `KV.RangeStream`.
     pub(crate) async fn range_stream(
         &self,
@@ -54,7 +54,7 @@ impl Gateway {
         self.check_not_moved(&request)?;
         self.remember();
         let guard = Guard { credentials: credentials.clone(), caller, range, view };
-        Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })
+        Ok(RangeStreamCall { server: self.clone(), list, keys_only, guard, message: None, fault: None })
     }
 }
 
@@ -74,10 +74,10 @@ struct Guard {
 impl Guard {
     /// Ends the stream if the client has lost its permission. As with a watch, the token only has to be valid at the
     /// start.
-    fn check(&mut self, gateway: &Gateway) -> Result<(), Fault> {
-        if !gateway.is_auth_at(&self.view) {
-            self.view = gateway.auth();
-            gateway.refresh_caller(&self.view, &self.credentials, &mut self.caller);
+    fn check(&mut self, server: &ApiServer) -> Result<(), Fault> {
+        if !server.is_auth_at(&self.view) {
+            self.view = server.auth();
+            server.refresh_caller(&self.view, &self.credentials, &mut self.caller);
             may_read(&self.range)(&self.view.rules, &self.caller)?;
         }
         Ok(())
@@ -86,7 +86,7 @@ impl Guard {
 
 /// One RangeStream RPC.
 pub(crate) struct RangeStreamCall {
-    gateway: Gateway,
+    server: ApiServer,
     list: ListStream,
     keys_only: bool,
     guard: Guard,
@@ -98,7 +98,7 @@ pub(crate) struct RangeStreamCall {
 impl RangeStreamCall {
     fn begin(&self, chunk: ListChunk) -> Result<RangeChunks, Fault> {
         let message = RangeMessage {
-            header: chunk.end.map(|end| self.gateway.header(end.header_revision)),
+            header: chunk.end.map(|end| self.server.header(end.header_revision)),
             kvs: super::Kvs::new(chunk.events, self.keys_only),
             more: chunk.end.is_some_and(|end| end.more),
             count: chunk.end.map_or(0, |end| end.count),
@@ -119,7 +119,7 @@ impl Chunks for RangeStreamCall {
                 return Poll::Ready(None);
             }
             let chunk = match ready!(self.list.poll_chunk(cx)) {
-                Ok(Some(chunk)) => self.guard.check(&self.gateway).and_then(|()| self.begin(chunk)),
+                Ok(Some(chunk)) => self.guard.check(&self.server).and_then(|()| self.begin(chunk)),
                 Ok(None) => return Poll::Ready(None),
                 Err(error) => Err(error.into()),
             };

@@ -7,7 +7,7 @@ use http::HeaderMap;
 use tailwater_api::grpc::SNAPSHOT;
 
 use super::{SnapshotPieces, memory};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::cell::detached;
 use crate::wire::origin::Via;
 use crate::wire::status::{Code, Fault};
@@ -44,7 +44,7 @@ impl Asked {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// `Maintenance.Snapshot`. Uses the local store if there is one, and a member's store otherwise.
     pub(crate) async fn snapshot(&self, asked: Asked, via: Via) -> Result<SnapshotPieces, Fault> {
         if asked != Asked::Detached && detached(&self.fanout().peek()).is_some() {

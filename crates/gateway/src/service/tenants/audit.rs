@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::CallRecord;
-use crate::Gateway;
+use crate::ApiServer;
 use crate::wire::methods::{Audited, Method};
 use crate::wire::status::{Code, Fault};
 
@@ -87,13 +87,13 @@ impl AuditLevel {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Audits the calls that this node serves. Only the first auditor that is set is used.
     pub fn audit_with(&self, auditor: Arc<dyn Auditor>) {
         self.tenants().auditor.get_or_init(|| auditor);
     }
 
-    /// Like [`Gateway::unready`], but for probes. Also reports a node that is refusing audited calls, because clients
+    /// Like [`ApiServer::unready`], but for probes. Also reports a node that is refusing audited calls, because clients
     /// should avoid it too.
     pub(crate) fn unfit(&self) -> Option<&'static str> {
         self.unready()

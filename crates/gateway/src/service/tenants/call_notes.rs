@@ -10,7 +10,7 @@ use http::request::Parts;
 use tailwater_api::grpc;
 
 use super::CallRecord;
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{framed, streaming};
 use crate::wire::call::{decode, refusal, requires_leader};
@@ -22,7 +22,7 @@ use crate::wire::status::{Code, Fault};
 
 /// The call that a note is about.
 struct NotedCall<'a> {
-    gateway: &'a Gateway,
+    server: &'a ApiServer,
     method: Method,
     sender: Sender,
     head: Parts,
@@ -31,21 +31,21 @@ struct NotedCall<'a> {
 }
 
 /// Serves one note from a proven node.
-pub(crate) async fn take_note(gateway: &Gateway, sender: Sender, head: Parts, body: Body) -> Response<Body> {
-    match take(gateway, sender, head, body).await {
+pub(crate) async fn take_note(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Response<Body> {
+    match take(server, sender, head, body).await {
         Ok(user) => streaming(futures_util::stream::iter([Ok(framed(&Noted { user }))])),
         Err(fault) => refusal(&fault),
     }
 }
 
-async fn take(gateway: &Gateway, sender: Sender, head: Parts, body: Body) -> Result<String, Fault> {
-    let bytes_max = gateway.config().message_bytes_max().saturating_add(ADDED_BYTES_MAX);
+async fn take(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Result<String, Fault> {
+    let bytes_max = server.config().message_bytes_max().saturating_add(ADDED_BYTES_MAX);
     let CallNote { method, request, end } = decode(grpc::collect_unary(body, bytes_max).await?)?;
     let method = Method::find(&method).ok().filter(|method| method.uses_queue());
     let method =
         method.ok_or_else(|| Fault::Other(Code::Unimplemented, "tailwater: no notes for this method".into()))?;
     let credentials = Credentials::with_origin(&head, sender.origin);
-    let call = NotedCall { gateway, method, sender, head, credentials, request };
+    let call = NotedCall { server, method, sender, head, credentials, request };
     match end {
         Some(end) => Ok(call.end(end)),
         None => call.begin().await,
@@ -55,38 +55,38 @@ async fn take(gateway: &Gateway, sender: Sender, head: Parts, body: Body) -> Res
 impl NotedCall<'_> {
     /// Returns the user, unless this node would refuse the call. The calls that it makes check the user's rights.
     async fn begin(&self) -> Result<String, Fault> {
-        let Self { gateway, sender, head, credentials, .. } = self;
-        if self.request.len() > gateway.config().message_bytes_max() {
+        let Self { server, sender, head, credentials, .. } = self;
+        if self.request.len() > server.config().message_bytes_max() {
             return Err(Fault::RequestTooLarge);
         }
         if requires_leader(&head.headers) {
-            gateway.await_leader().await?;
+            server.await_leader().await?;
         }
         if let Some(place) = sender.position {
-            gateway.reach_place(place, sender.may_refuse).await?;
+            server.reach_place(place, sender.may_refuse).await?;
         }
-        gateway.learn(credentials).await?;
-        let user = gateway.user_of(credentials);
-        gateway.check_audit(|| self.describe(user.clone()))?;
+        server.learn(credentials).await?;
+        let user = server.user_of(credentials);
+        server.check_audit(|| self.describe(user.clone()))?;
         Ok(user)
     }
 
     /// Records the call, also while the audit log is blocked, because the call has run. Returns the user.
     fn end(&self, end: CallEnd) -> String {
-        let Self { gateway, method, request, .. } = self;
+        let Self { server, method, request, .. } = self;
         let took = Duration::from_micros(end.took_micros);
         let mut call = self.describe(end.user);
         call.fault = (end.code != 0).then(|| Fault::Other(Code::from_number(end.code), end.text));
         call.response_bytes = end.response_bytes;
         call.read(*method, request.clone(), call.fault.is_none().then_some(end.response_start));
-        gateway.audit(&call);
-        gateway.calls().started(*method);
-        gateway.calls().received(*method, request.len());
-        gateway.calls().sent(*method, u64::from(end.response_bytes > 0), end.response_bytes);
-        gateway.calls().ended(*method, Code::from_number(end.code) as i32, took);
-        gateway.tenants().activity.add(&call, 1, end.response_bytes);
-        if call.is_refused() || method.kind() == Kind::Unary && took > gateway.config().slow_request {
-            gateway.tenants().log.write(&call, None, took);
+        server.audit(&call);
+        server.calls().started(*method);
+        server.calls().received(*method, request.len());
+        server.calls().sent(*method, u64::from(end.response_bytes > 0), end.response_bytes);
+        server.calls().ended(*method, Code::from_number(end.code) as i32, took);
+        server.tenants().activity.add(&call, 1, end.response_bytes);
+        if call.is_refused() || method.kind() == Kind::Unary && took > server.config().slow_request {
+            server.tenants().log.write(&call, None, took);
         }
         call.user
     }

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Turns, names};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{Answer, Chunks};
 use crate::wire::status::{Code, Fault};
@@ -54,7 +54,7 @@ struct Held {
     rest: Mutex<Option<(Answer, Instant)>>,
 }
 
-struct Sending(Gateway, Arc<Held>);
+struct Sending(ApiServer, Arc<Held>);
 
 impl Lists {
     pub(super) fn rows(&self) -> Vec<Activity> {
@@ -96,7 +96,7 @@ impl Lists {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// Reads a range, waiting for list memory if necessary. `beside` is the memory that the same response already
     /// holds.
     pub(crate) async fn range_in_turn(

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use tailwater_api::tenants::Activity;
 use tailwater_model::fair::Flow;
 
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 
 /// Longer names are truncated in `top` and in the request log.
@@ -35,7 +35,7 @@ impl Credentials {
     }
 }
 
-impl Gateway {
+impl ApiServer {
     /// The authenticated user; empty if there is none.
     pub(super) fn user_of(&self, credentials: &Credentials) -> String {
         self.identify(&self.auth(), credentials).unwrap_or_default().user

@@ -12,7 +12,7 @@ use http::request::Parts;
 use tailwater_model::Stage;
 
 use super::{AuditLevel, AuditNotes, CallRecord, Traced};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::metrics::Meter;
 use crate::service::auth::Credentials;
 use crate::service::body::Answer;
@@ -28,7 +28,7 @@ const KEPT_BYTES_MAX: usize = 8 << 10;
 
 /// Tracks one call. If it is dropped before [`Observation::end`], the call counts as cancelled.
 pub(crate) struct Observation {
-    gateway: Gateway,
+    server: ApiServer,
     method: Method,
     pub(crate) credentials: Credentials,
     start: Instant,
@@ -57,10 +57,10 @@ struct Wanted {
 impl Observation {
     /// Starts observing a call. The result is boxed, because it would otherwise be copied several times per call.
     #[inline]
-    pub(crate) fn start(gateway: Gateway, method: Method, head: &Parts, origin: Origin) -> Box<Self> {
-        gateway.calls().started(method);
+    pub(crate) fn start(server: ApiServer, method: Method, head: &Parts, origin: Origin) -> Box<Self> {
+        server.calls().started(method);
         let traced = head.extensions.get::<Traced>();
-        let wanted = (traced.is_some() || gateway.tenants().auditor.get().is_some()).then(|| {
+        let wanted = (traced.is_some() || server.tenants().auditor.get().is_some()).then(|| {
             Box::new(Wanted {
                 traced: traced.cloned(),
                 traceparent: head.headers.get("traceparent").cloned(),
@@ -71,7 +71,7 @@ impl Observation {
         let mut observation = Box::write(
             Box::new_uninit(),
             Self {
-                gateway,
+                server,
                 method,
                 credentials: Credentials::with_origin(head, origin),
                 start: Instant::now(),
@@ -85,7 +85,7 @@ impl Observation {
                 is_ended: false,
             },
         );
-        if observation.wanted.is_some() && observation.gateway.tenants().auditor.get().is_some() {
+        if observation.wanted.is_some() && observation.server.tenants().auditor.get().is_some() {
             let certificate = JsonCertificate::of(head, origin).map(|certificate| certificate.0);
             observation.credentials.notes = Some(Arc::new(AuditNotes::new(certificate)));
         }
@@ -95,17 +95,17 @@ impl Observation {
     /// # Errors
     /// Fails if the call must not run, because it can't be written to the audit log.
     pub(crate) fn received(&mut self, request: Bytes) -> Result<(), Fault> {
-        self.gateway.calls().received(self.method, request.len());
+        self.server.calls().received(self.method, request.len());
         if request.len() > SMALL_BYTES_MAX {
             self.credentials.stages.mark(Stage::Received, Instant::now());
         }
         self.request = request;
         match &mut self.wanted {
-            Some(wanted) if self.gateway.is_audited(AuditLevel::of(self.method, self.request.len())) => {
+            Some(wanted) if self.server.is_audited(AuditLevel::of(self.method, self.request.len())) => {
                 wanted.is_audited = true;
                 // Record the user now, because the token may expire while a Lock call is waiting.
                 if let Some(notes) = &self.credentials.notes {
-                    notes.note_user(&self.gateway.user_of(&self.credentials));
+                    notes.note_user(&self.server.user_of(&self.credentials));
                 }
                 self.check_audit(None)
             }
@@ -127,7 +127,7 @@ impl Observation {
 
     /// Fails if the call can't be audited. `level`, if set, overrides the call's own audit level.
     fn check_audit(&mut self, level: Option<AuditLevel>) -> Result<(), Fault> {
-        let checked = self.gateway.check_audit(|| {
+        let checked = self.server.check_audit(|| {
             let mut call = self.describe(None);
             call.level = level.or(call.level);
             call
@@ -154,30 +154,30 @@ impl Observation {
         if is_wanted || self.request.len() > KEPT_BYTES_MAX {
             self.conclude(Some(answer.start()), None);
         }
-        if answer.list_bytes() > 0 { self.gateway.hold(&self.credentials, answer) } else { answer }
+        if answer.list_bytes() > 0 { self.server.hold(&self.credentials, answer) } else { answer }
     }
 
     /// Counts the messages and bytes in a chunk of the response.
     pub(crate) fn sent(&mut self, piece: &[u8]) {
         let (messages, payload_bytes) = self.sent.push(piece);
         self.sent_bytes += payload_bytes;
-        self.gateway.calls().sent(self.method, messages, payload_bytes);
+        self.server.calls().sent(self.method, messages, payload_bytes);
         let is_due = self.sent_bytes - self.counted_bytes > SMALL_BYTES_MAX as u64 && self.method.kind() != Kind::Unary;
         // A gateway's shared watch doesn't count as a client.
         if is_due && self.credentials.origin.via != Via::Node {
             let bytes = self.sent_bytes - std::mem::replace(&mut self.counted_bytes, self.sent_bytes);
             let record = self.record.take().unwrap_or_else(|| Box::new(self.describe(None)));
-            self.gateway.tenants().activity.add(self.record.insert(record), 0, bytes);
+            self.server.tenants().activity.add(self.record.insert(record), 0, bytes);
         }
     }
 
     pub(crate) fn end(&mut self, fault: Option<Fault>) {
         self.is_ended = true;
         let took = self.start.elapsed();
-        self.gateway.calls().ended(self.method, fault.as_ref().map_or(0, |fault| fault.status().0 as i32), took);
-        let is_slow = self.method.kind() == Kind::Unary && took > self.gateway.config().slow_request;
+        self.server.calls().ended(self.method, fault.as_ref().map_or(0, |fault| fault.status().0 as i32), took);
+        let is_slow = self.method.kind() == Kind::Unary && took > self.server.config().slow_request;
         let is_small = self.record.is_none() && self.sent_bytes <= SMALL_BYTES_MAX as u64 && self.method.is_frequent();
-        let calls = if is_small && !is_slow && fault.is_none() { self.gateway.tenants().activity.sample() } else { 1 };
+        let calls = if is_small && !is_slow && fault.is_none() { self.server.tenants().activity.sample() } else { 1 };
         // Skip successful health checks. Gateways use them to test their connections, and would otherwise count as
         // clients.
         let is_check = self.method == Method::HealthCheck && fault.is_none();
@@ -196,7 +196,7 @@ impl Observation {
             // Only a successful login identifies its user.
             self.conclude((fault.is_none() && self.method == Method::Authenticate).then(Bytes::new), fault.clone());
         }
-        let tenants = self.gateway.tenants();
+        let tenants = self.server.tenants();
         let mut call = self.record.take().expect("it was concluded");
         call.fault = fault;
         call.response_bytes = self.sent_bytes;
@@ -215,7 +215,7 @@ impl Observation {
         let mut call = CallRecord { fault, ..self.describe(response) };
         // Only audit denied calls and those marked for auditing. Any other auditable call failed before it could run.
         if call.is_denied() || self.wanted.as_ref().is_some_and(|wanted| wanted.is_audited) {
-            self.gateway.audit(&call);
+            self.server.audit(&call);
         }
         call.shorten();
         self.record = Some(Box::new(call));
@@ -225,7 +225,7 @@ impl Observation {
     fn describe(&self, response: Option<Bytes>) -> CallRecord {
         let Self { method, credentials, request, wanted, .. } = self;
         let noted = credentials.notes.as_ref().and_then(|notes| notes.user());
-        let user = noted.unwrap_or_else(|| self.gateway.user_of(credentials));
+        let user = noted.unwrap_or_else(|| self.server.user_of(credentials));
         let mut call = CallRecord::new(*method, credentials, user, request.len());
         call.traceparent = wanted.as_ref().and_then(|wanted| wanted.traceparent.clone());
         call.read(*method, request.clone(), response);
@@ -247,7 +247,7 @@ mod tests {
     use tailwater_model::{AuthFacts, Fact, Frame, Position, Revision};
 
     use super::*;
-    use crate::service::gateway::tests::{Confirms, gateway_with_tail};
+    use crate::service::api_server::tests::{Confirms, server_with_tail};
     use crate::{Auditor, PeerIdentity};
 
     #[derive(Default)]
@@ -274,23 +274,23 @@ mod tests {
     /// A node that is behind learns of the user only when it checks the call's rights.
     #[tokio::test]
     async fn a_line_has_the_user_that_was_known_only_during_the_call() {
-        let (gateway, tail, _dir) = gateway_with_tail(Arc::new(Confirms(Arc::default()))).await;
+        let (server, tail, _dir) = server_with_tail(Arc::new(Confirms(Arc::default()))).await;
         let users = Arc::new(Users::default());
-        gateway.audit_with(users.clone());
+        server.audit_with(users.clone());
         let set_auth = async |enabled, position| {
             let facts = vec![Fact::Auth(AuthFacts { enabled, ..AuthFacts::default() })];
             tail.publish(vec![Arc::new(Frame { position, revision: Revision(1), facts, ..Frame::default() })]);
-            gateway.reach(position).await.expect("the fanout follows");
+            server.reach(position).await.expect("the fanout follows");
         };
         let (mut head, ()) = http::Request::new(()).into_parts();
         head.extensions.insert(PeerIdentity { common_name: Some("u".into()) });
-        let mut call = Observation::start(gateway.clone(), Method::Put, &head, Origin::default());
+        let mut call = Observation::start(server.clone(), Method::Put, &head, Origin::default());
         call.received(Bytes::new()).expect("the log works");
         set_auth(true, Position(11)).await;
-        gateway.authorize(&call.credentials, |_, _| Ok(())).await.expect("nothing is checked");
+        server.authorize(&call.credentials, |_, _| Ok(())).await.expect("nothing is checked");
         set_auth(false, Position(12)).await;
         call.answered(Answer::Done);
         assert_eq!(*users.0.lock(), ["u"]);
-        gateway.fanout().stop();
+        server.fanout().stop();
     }
 }

@@ -12,7 +12,7 @@ use tailwater_model::activity::REPORT_INTERVAL;
 use tailwater_state::machine::ANY_USER;
 use tokio::time::{Instant, timeout};
 
-use crate::Gateway;
+use crate::ApiServer;
 
 /// A new watcher waits for the limits if the last attempt to fetch them was longer ago than this.
 const AGE_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
@@ -46,8 +46,8 @@ impl WatchLimits {
     }
 }
 
-impl Gateway {
-    /// Whether a new watcher must wait for [`Gateway::learn_watch_limits`].
+impl ApiServer {
+    /// Whether a new watcher must wait for [`ApiServer::learn_watch_limits`].
     pub(crate) fn lacks_watch_limits(&self) -> bool {
         self.should_ask_for_limits(AGE_MAX)
     }
@@ -67,8 +67,8 @@ impl Gateway {
         let question = {
             let mut known = self.tenants().watch_limits.0.lock();
             known.asking.as_ref().and_then(WeakShared::upgrade).unwrap_or_else(|| {
-                let gateway = self.clone();
-                let question = async move { gateway.send_report(NodeActivity::default()).await }.boxed().shared();
+                let server = self.clone();
+                let question = async move { server.send_report(NodeActivity::default()).await }.boxed().shared();
                 known.asking = question.downgrade();
                 question
             })
@@ -110,7 +110,7 @@ mod tests {
     use tailwater_state::Applied;
 
     use super::*;
-    use crate::service::gateway::tests::{gateway, no_leader};
+    use crate::service::api_server::tests::{no_leader, server};
 
     /// Counts questions, and answers only the first, after a while on the paused clock.
     #[derive(Default)]
@@ -144,18 +144,18 @@ mod tests {
     #[tokio::test]
     async fn watchers_share_one_question_and_a_silent_leader_leaves_the_last_limits() {
         let leader = Arc::new(Leader::default());
-        let (gateway, _dir) = gateway(leader.clone()).await;
-        let limits = &gateway.tenants().watch_limits;
+        let (server, _dir) = server(leader.clone()).await;
+        let limits = &server.tenants().watch_limits;
         tokio::time::pause();
-        gateway.report_activity(Vec::new()).await;
+        server.report_activity(Vec::new()).await;
         assert_eq!(leader.0.load(Ordering::SeqCst), 0, "an idle node without auth asks nothing");
         for questions in [1, 2] {
             assert!(limits.is_older_than(AGE_MAX));
-            join_all([(); 10].map(|()| gateway.learn_watch_limits())).await;
+            join_all([(); 10].map(|()| server.learn_watch_limits())).await;
             assert_eq!((leader.0.load(Ordering::SeqCst), limits.of("u")), (questions, [Some(3), None]));
             assert!(!limits.is_older_than(AGE_MAX));
             tokio::time::advance(2 * AGE_MAX).await;
         }
-        gateway.fanout().stop();
+        server.fanout().stop();
     }
 }

@@ -11,7 +11,7 @@ use tailwater_fanout::CreateWatch;
 
 use super::names::row;
 use super::{AuditLevel, CallRecord};
-use crate::Gateway;
+use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::wire::marks::FIRST_SWAPPED;
 use crate::wire::methods::Method;
@@ -28,7 +28,7 @@ pub(super) struct Watches {
 
 /// The watchers of one stream. They are counted until this is dropped.
 pub(crate) struct WatchCount {
-    gateway: Gateway,
+    server: ApiServer,
     part: Part,
     /// Whether this stream carries a gateway's shared watch. The watchers that share it are counted and logged on their
     /// own streams.
@@ -56,10 +56,10 @@ impl Watches {
 }
 
 impl WatchCount {
-    pub(crate) fn new(gateway: Gateway, by: &Credentials) -> Self {
+    pub(crate) fn new(server: ApiServer, by: &Credentials) -> Self {
         let part = Part { name: String::new(), ip: by.origin.ip(), count: 0 };
         let is_shared = by.origin.via == Via::Node;
-        Self { gateway, part, is_shared, is_counted: !is_shared, swaps: BTreeMap::new() }
+        Self { server, part, is_shared, is_counted: !is_shared, swaps: BTreeMap::new() }
     }
 
     /// Sets the number of watches that are running on the stream.
@@ -67,7 +67,7 @@ impl WatchCount {
     pub(crate) fn set(&mut self, watches: usize) {
         let count = if self.is_counted { watches.saturating_sub(self.swaps.len() / 2) as u64 } else { 0 };
         if self.part.count != count {
-            self.part.change(&mut self.gateway.tenants().watches.counts.lock(), count);
+            self.part.change(&mut self.server.tenants().watches.counts.lock(), count);
         }
     }
 
@@ -106,21 +106,21 @@ impl WatchCount {
             return Ok(authorized.err().map(|fault| fault.in_band()));
         }
         let fault = authorized.and_then(|caller| self.check_quota(by, caller)).err();
-        let gateway = &self.gateway;
-        if fault.is_some() || gateway.is_audited(Some(AuditLevel::All)) {
+        let server = &self.server;
+        if fault.is_some() || server.is_audited(Some(AuditLevel::All)) {
             let level = Some(AuditLevel::All);
             let keys = vec![create.range.clone()];
             let call = CallRecord {
                 level,
                 keys,
                 fault: fault.clone(),
-                ..CallRecord::new(Method::Watch, by, gateway.user_of(by), 0)
+                ..CallRecord::new(Method::Watch, by, server.user_of(by), 0)
             };
-            gateway.check_audit(|| call.clone())?;
-            gateway.audit(&call);
+            server.check_audit(|| call.clone())?;
+            server.audit(&call);
             if call.is_refused() {
-                gateway.tenants().log.write(&call, None, Duration::ZERO);
-                gateway.tenants().activity.add(&call, 1, 0);
+                server.tenants().log.write(&call, None, Duration::ZERO);
+                server.tenants().activity.add(&call, 1, 0);
             }
         }
         Ok(fault
@@ -133,10 +133,10 @@ impl WatchCount {
         if !self.is_counted {
             return Ok(());
         }
-        let tenants = self.gateway.tenants();
+        let tenants = self.server.tenants();
         let [own, any] = tenants.watch_limits.of(&caller.user);
         // The default limit doesn't apply to root. With auth disabled, every client counts as root.
-        let limit = own.or(any.filter(|_| self.gateway.auth().rules.check_root(caller).is_err()));
+        let limit = own.or(any.filter(|_| self.server.auth().rules.check_root(caller).is_err()));
         let mut counts = tenants.watches.counts.lock();
         let count = self.part.count;
         let name = by.name(&caller.user);

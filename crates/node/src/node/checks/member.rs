@@ -10,7 +10,7 @@ use std::time::Duration;
 use tailwater_consensus::{Consensus, DivergedPeer};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::Gateway;
+use tailwater_gateway::ApiServer;
 use tailwater_mirror::Mirror;
 use tailwater_model::Member;
 use tailwater_transport::{Directory, Peers, TailService};
@@ -111,7 +111,7 @@ fn quarantined(consensus: &Consensus, rival: &DivergedPeer) -> Specifics {
 pub(in crate::node) fn enforce(
     health: &Health,
     tail: TailService,
-    read: Option<(Fanout, Gateway)>,
+    read: Option<(Fanout, ApiServer)>,
     is_quarantined: watch::Sender<bool>,
 ) {
     let mut enforced = None;
@@ -119,9 +119,9 @@ pub(in crate::node) fn enforce(
         let conditions = health.last_seen();
         let refusal = conditions.refusal();
         if std::mem::replace(&mut enforced, refusal) != refusal
-            && let Some((fanout, gateway)) = &read
+            && let Some((fanout, api_server)) = &read
         {
-            gateway.set_unready(refusal);
+            api_server.set_unready(refusal);
             if refusal.is_some() {
                 fanout.end_streams();
             }

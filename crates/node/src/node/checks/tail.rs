@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tailwater_fanout::{Fanout, ReadSnapshot};
-use tailwater_gateway::Gateway;
+use tailwater_gateway::ApiServer;
 use tailwater_model::{HistoryId, MemberId};
 use tailwater_transport::RemoteSource;
 
@@ -25,7 +25,7 @@ const SILENT_TIMEOUTS_MAX: u32 = 3;
 pub(in crate::node) struct Tail {
     pub(in crate::node) remote: Arc<RemoteSource>,
     pub(in crate::node) fanout: Fanout,
-    pub(in crate::node) gateway: Gateway,
+    pub(in crate::node) api_server: ApiServer,
     pub(in crate::node) is_ready: Arc<AtomicBool>,
     pub(in crate::node) loading: Loading,
     pub(in crate::node) given_up: GivenUp,
@@ -63,14 +63,14 @@ impl Tail {
             let before = seen.unready;
             let period = self.judge(health, &snapshot, &mut seen);
             if seen.history.is_some_and(|history| history != snapshot.cursor.history) {
-                self.gateway.forget_answered();
+                self.api_server.forget_answered();
             }
             if seen.unready.is_none() {
                 seen.history = Some(snapshot.cursor.history);
             }
             let refusal = health.last_seen().refusal();
             if std::mem::replace(&mut seen.refusal, refusal) != refusal {
-                self.gateway.set_unready(refusal);
+                self.api_server.set_unready(refusal);
                 self.is_ready.store(refusal.is_none(), Ordering::Relaxed);
                 match refusal {
                     None => on_ready(&snapshot, before == Some(Transfer)),

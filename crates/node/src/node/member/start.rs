@@ -8,7 +8,7 @@ use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
 use tailwater_eventlog::{EventLog, LocalSource};
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{AuthDelegate, Cells, Gateway};
+use tailwater_gateway::{ApiServer, AuthDelegate, Cells};
 use tailwater_model::Position;
 use tailwater_transport::ClusterReport;
 use tokio::runtime::Handle;
@@ -119,7 +119,8 @@ impl MemberNode {
         // A separate stream on the clients' runtime saves their writes two thread switches.
         let read =
             config.roles.serves_clients().then(|| parts.start_read_plane(&front, router_on(host.clients.handle())));
-        let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));
+        let cells =
+            read.as_ref().map(|(_, api_server)| Cells::beside(api_server, Some(config.tls.client_dialer.clone())));
         if let Some(cells) = &cells {
             front.show(cells.clone());
             checks::observe_addresses(health, cells.clone(), None);
@@ -132,7 +133,7 @@ impl MemberNode {
         own.serve_with(Handlers {
             logins: logins::answer(delegate.clone()),
             jwts: logins::answer_jwts(delegate),
-            maintainer: maintenance::own(consensus.clone(), config.gateway(identity)),
+            maintainer: maintenance::own(consensus.clone(), config.api_server(identity)),
         });
         let replica = consensus.clone();
         let pacing =
@@ -144,13 +145,13 @@ impl MemberNode {
         checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
         checks::member::enforce(health, tail, read.clone(), told);
         let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
-        if let Some((fanout, gateway)) = &read {
+        if let Some((fanout, api_server)) = &read {
             front.show_window(fanout.clone());
             checks::observe_read_plane(shared, fanout.clone());
             let stalled_disk = StalledDisk {
                 consensus: consensus.clone(),
                 age: peer.age(&consensus),
-                gateway: gateway.clone(),
+                api_server: api_server.clone(),
                 directory: peer.directory(),
                 upstream: Upstream::new(config),
                 clients: host.clients.handle().clone(),
@@ -206,7 +207,7 @@ impl Parts<'_> {
         front
     }
 
-    fn start_read_plane(&self, front: &Front, write_plane: Arc<dyn Plane>) -> (Fanout, Gateway) {
+    fn start_read_plane(&self, front: &Front, write_plane: Arc<dyn Plane>) -> (Fanout, ApiServer) {
         let Self { config, identity, host, peer, consensus, source } = *self;
         let _inside = host.clients.enter();
         // Values that no client reads are kept only in the local event log. See docs/internals/design/0010.
@@ -222,12 +223,12 @@ impl Parts<'_> {
         let render = Box::new(front.render_metrics());
         let members = Box::new(FromMember {
             tasks: maintenance::Sender { directory: peer.directory(), fanout: fanout.clone(), link: config.link() },
-            own: (consensus.member_id(), maintenance::own(consensus.clone(), config.gateway(identity))),
+            own: (consensus.member_id(), maintenance::own(consensus.clone(), config.api_server(identity))),
         });
-        let gateway =
-            Gateway::with_members(write_plane, fanout.clone(), storage, members, config.gateway(identity), render);
-        gateway.accept_forwarded_names(&config.forwarding_secret);
-        (fanout, gateway)
+        let api_server =
+            ApiServer::with_members(write_plane, fanout.clone(), storage, members, config.api_server(identity), render);
+        api_server.accept_forwarded_names(&config.forwarding_secret);
+        (fanout, api_server)
     }
 }
 

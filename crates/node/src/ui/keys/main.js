@@ -84,7 +84,7 @@ function linkToGranted({ key, range_end: rangeEnd }) {
   return [isPrefix ? (start ? `${readable(start)}…` : 'all keys') : `${readable(start)} to ${readable(end)}`, linkTo({ prefix: start })];
 }
 
-// Metrics ports and members without a gateway don't serve the API, so link to the client URLs.
+// Metrics ports and members without the gateway role don't serve the API, so link to the client URLs.
 async function explainAddress() {
   const { node, members } = await (await fetch('../status')).json();
   // The URLs come from other machines. Allow only HTTP and HTTPS, because other schemes can run code.

@@ -38,7 +38,7 @@ struct Side {
 }
 
 struct World {
-    gateway: Forwarder,
+    server: Forwarder,
     calls: mpsc::Receiver<Call>,
     requests: RequestSender,
     responses: mpsc::Receiver<pb::WatchResponse>,
@@ -74,15 +74,15 @@ impl Side {
 impl World {
     /// Opens the client's watch stream.
     async fn new() -> Self {
-        let gateway = Forwarder::new(1 << 20, None);
+        let server = Forwarder::new(1 << 20, None);
         let (to_replica, calls) = mpsc::channel(16);
-        gateway.add_served(1, move |request| {
+        server.add_served(1, move |request| {
             let (respond, response) = oneshot::channel();
             to_replica.try_send((request, respond)).unwrap();
             Box::pin(response.map(Result::unwrap))
         });
         let (requests, body) = channel();
-        let stream = gateway.call_from(peer(CLIENT), call_of(Method::Watch.path(), Body::new(body))).await;
+        let stream = server.call_from(peer(CLIENT), call_of(Method::Watch.path(), Body::new(body))).await;
         let mut stream = RequestStream::new(stream.into_body(), 1 << 20);
         let (to_client, responses) = mpsc::channel(16);
         tokio::spawn(async move {
@@ -90,7 +90,7 @@ impl World {
                 to_client.try_send(Message::decode(message).unwrap()).unwrap();
             }
         });
-        Self { gateway, calls, requests, responses }
+        Self { server, calls, requests, responses }
     }
 
     fn watch(&self, key: &'static str) {
@@ -114,8 +114,8 @@ impl World {
 
     fn start_write(&self, port: u16, method: Method, request: &impl Message) {
         let request = call_of(method.path(), with_prefix(&request.encode_to_vec()).into());
-        let gateway = self.gateway.clone();
-        tokio::spawn(async move { gateway.call_from(peer(port), request).await.into_body().collect().await.is_ok() });
+        let server = self.server.clone();
+        tokio::spawn(async move { server.call_from(peer(port), request).await.into_body().collect().await.is_ok() });
     }
 
     async fn write(&mut self, method: Method, request: &impl Message, answer: &impl Message) {

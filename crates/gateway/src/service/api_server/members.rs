@@ -15,7 +15,7 @@ use crate::wire::status::Fault;
 #[doc(hidden)]
 pub type Asking<T> = BoxFuture<'static, Result<T, Fault>>;
 
-/// What a [`Gateway`](crate::Gateway) asks of the members, apart from the writes and barriers of its write plane.
+/// What an [`ApiServer`](crate::ApiServer) asks of the members, apart from the writes and barriers of its write plane.
 ///
 /// A fanout has no store and no secrets, so it needs every method. A member returns `None` from all but the first.
 #[doc(hidden)]

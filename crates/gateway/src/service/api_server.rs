@@ -16,7 +16,7 @@ use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
 use tokio::sync::watch;
 
-use crate::GatewayConfig;
+use crate::ApiServerConfig;
 use crate::metrics::Calls;
 use crate::route::{Forwarder, WeakCells};
 use crate::service::auth::{AuthView, Credentials, Passwords, Tokens, is_stale};
@@ -46,7 +46,7 @@ mod members;
 /// a different log history. An earlier position is never used for a read, for the header of a watch's create response,
 /// or to start a watch that has no start revision.
 #[derive(Clone)]
-pub struct Gateway {
+pub struct ApiServer {
     shared: Arc<Shared>,
 }
 
@@ -81,9 +81,9 @@ struct Shared {
     render_metrics: Box<dyn Fn() -> String + Send + Sync>,
 }
 
-impl Gateway {
-    /// Creates a gateway over the two planes. `storage` is set if this process is a member. `render_metrics` returns
-    /// the body of `/metrics`.
+impl ApiServer {
+    /// Creates an API server over the two planes. `storage` is set if this process is a member. `render_metrics`
+    /// returns the body of `/metrics`.
     ///
     /// # Panics
     /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
@@ -94,7 +94,7 @@ impl Gateway {
         fanout: Fanout,
         storage: Option<EventLog>,
         members: Box<dyn Members>,
-        config: GatewayConfig,
+        config: ApiServerConfig,
         render_metrics: Box<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         let (serving, _) = watch::channel(true);
@@ -284,7 +284,7 @@ impl Gateway {
         }
     }
 
-    /// The highest position that any response from this gateway has reflected.
+    /// The highest position that any response from this node has reflected.
     pub(crate) fn answered(&self) -> Position {
         self.shared.answered.position(self.fanout().peek().past)
     }
@@ -296,7 +296,7 @@ impl Gateway {
         }
     }
 
-    /// Waits until a read may be served. Every read must reflect all earlier responses from this gateway. A
+    /// Waits until a read may be served. Every read must reflect all earlier responses from this node. A
     /// linearizable read must also reflect every write that any node acknowledged before the read arrived.
     pub(crate) async fn settle(&self, serializable: bool) -> Result<(), Fault> {
         let confirmed = if serializable { Position(0) } else { self.confirmed().await? };
@@ -343,7 +343,7 @@ impl Gateway {
     /// If called more than once.
     pub fn forward_with(&self, forwarder: Forwarder) {
         forwarder.prefer(self.clone());
-        assert!(self.shared.forwarder.set(forwarder).is_ok(), "the gateway's forwarder is already set");
+        assert!(self.shared.forwarder.set(forwarder).is_ok(), "the forwarder is already set");
     }
 
     /// Accepts user names that other nodes have signed with `secret`. Only the first secret to be set takes effect.
@@ -414,7 +414,7 @@ impl Gateway {
         }
     }
 
-    /// Returns the highest position that any response from this gateway has reflected, with its history ID and term.
+    /// Returns the highest position that any response from this node has reflected, with its history ID and term.
     pub(crate) fn place(&self) -> Place {
         let snapshot = self.fanout().peek();
         let Cursor { history, term, .. } = snapshot.cursor;

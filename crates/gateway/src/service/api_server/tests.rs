@@ -44,8 +44,8 @@ impl Plane for Confirms {
     }
 }
 
-pub(crate) fn config() -> GatewayConfig {
-    GatewayConfig {
+pub(crate) fn config() -> ApiServerConfig {
+    ApiServerConfig {
         cluster_id: 1,
         member_id: 1,
         request_bytes_max: 1 << 20,
@@ -71,16 +71,16 @@ fn open_log(dir: &tempfile::TempDir) -> EventLog {
     Box::leak(Box::new(log)).clone()
 }
 
-/// Creates a gateway with this write plane and a fanout at position 10. The directory must outlive the gateway.
-pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDir) {
-    let (gateway, _, dir) = gateway_with_tail(plane).await;
-    (gateway, dir)
+/// Creates an API server with this write plane and a fanout at position 10. The directory must outlive the server.
+pub(crate) async fn server(plane: Arc<dyn Plane>) -> (ApiServer, tempfile::TempDir) {
+    let (server, _, dir) = server_with_tail(plane).await;
+    (server, dir)
 }
 
-/// Like [`gateway`], with the tail that its fanout follows.
-pub(crate) async fn gateway_with_tail(plane: Arc<dyn Plane>) -> (Gateway, Tail, tempfile::TempDir) {
+/// Like [`server`], with the tail that its fanout follows.
+pub(crate) async fn server_with_tail(plane: Arc<dyn Plane>) -> (ApiServer, Tail, tempfile::TempDir) {
     let (fanout, tail, dir) = fanout_with_facts(Vec::new()).await;
-    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
+    (ApiServer::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
 }
 
 /// Starts a fanout at position 10. The directory must outlive it.
@@ -97,13 +97,13 @@ pub(crate) async fn fanout_with_facts(facts: Vec<Fact>) -> (Fanout, Tail, tempfi
 #[tokio::test]
 async fn a_node_that_is_ahead_of_the_leader_answers_no_linearizable_read() {
     let confirmed = Arc::new(AtomicU64::new(10));
-    let (gateway, _dir) = gateway(Arc::new(Confirms(confirmed.clone()))).await;
-    assert_eq!(gateway.settle(false).await, Ok(()));
+    let (server, _dir) = server(Arc::new(Confirms(confirmed.clone()))).await;
+    assert_eq!(server.settle(false).await, Ok(()));
     confirmed.store(9, Ordering::SeqCst);
-    let refused = gateway.settle(false).await.unwrap_err();
+    let refused = server.settle(false).await.unwrap_err();
     assert_eq!(refused.status().0, Code::Unavailable);
-    assert_eq!(gateway.settle(true).await, Ok(()), "serializable reads need no leader");
-    gateway.fanout().stop();
+    assert_eq!(server.settle(true).await, Ok(()), "serializable reads need no leader");
+    server.fanout().stop();
 }
 
 /// Members that the test can roll back to an earlier state.
@@ -173,16 +173,16 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     let fanout = Fanout::start(FanoutConfig::default(), members.clone());
     fanout.ready().await;
     let confirmed = Arc::new(AtomicU64::new(255));
-    let gateway = Gateway::with_plane(
+    let server = ApiServer::with_plane(
         Arc::new(Confirms(confirmed.clone())),
         fanout.clone(),
         None,
         config(),
         Box::new(String::new),
     );
-    gateway.remember();
-    assert_eq!(gateway.settle(false).await, Ok(()));
-    let served = gateway.place();
+    server.remember();
+    assert_eq!(server.settle(false).await, Ok(()));
+    let served = server.place();
     members.refuses_transfers.store(true, Ordering::SeqCst);
     members.put_back.store(true, Ordering::SeqCst);
     confirmed.store(60, Ordering::SeqCst);
@@ -190,16 +190,16 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // Calls go on between the two states.
-    gateway.remember();
-    assert_eq!(gateway.answered(), Position(0));
-    assert!(!gateway.is_visible(Position(60)), "the discarded state passes no barrier");
-    assert_eq!(gateway.reach_place(served, false).await, Err(Fault::Stopped));
+    server.remember();
+    assert_eq!(server.answered(), Position(0));
+    assert!(!server.is_visible(Position(60)), "the discarded state passes no barrier");
+    assert_eq!(server.reach_place(served, false).await, Err(Fault::Stopped));
     members.refuses_transfers.store(false, Ordering::SeqCst);
     while fanout.snapshot().cursor.position != Position(60) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     for serializable in [true, false] {
-        assert_eq!(gateway.settle(serializable).await, Ok(()));
+        assert_eq!(server.settle(serializable).await, Ok(()));
     }
     fanout.stop();
 }
