@@ -2,7 +2,8 @@
 //!
 //! 1. [`Sender`] reads who has sent it, and checks what its headers claim.
 //! 2. [`way`] decides who serves it: this node, a replica, or the cells that hold its keys.
-//! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`.
+//! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`. The crate's doc follows it from
+//!    there to the raft log.
 //!
 //! The first two steps hold all rules about what a client can't make a node believe.
 

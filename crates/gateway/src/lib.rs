@@ -26,8 +26,25 @@
 //! | `service` | serves it on this node |
 //! | `wire` | methods, errors and formats; `sender` lists the headers, and which ones a node believes |
 //!
-//! Invariants:
+//! # From a put to the raft log
+//! Files are below `crates/`, without `src/`. Steps 5 and 6 are calls through the trait `Plane`.
 //!
+//! | step | function | file | what it does |
+//! |---|---|---|---|
+//! | 1 | `serve_from` | `gateway/entry.rs` | decides that this node serves the call |
+//! | 2 | `answer` | `gateway/service/rpc.rs` | decodes the request |
+//! | 3 | `put` | `gateway/service/kv.rs` | checks it, and makes a command of it |
+//! | 4 | `propose` | `gateway/service/api_server.rs` | checks the user's rights, and calls the write plane |
+//! | 5 | `ask` | `transport/write/router/attempts.rs` | finds the leader, and sends the command there if it is another node |
+//! | 6 | `take_at` | `plane/route.rs` | on the leader, hands it to the replica, usually with a request ID |
+//! | 7 | `submit` | `consensus/handle/propose.rs` | checks the quota, and waits for the answer |
+//! | 8 | `enqueue` | `consensus/replica/enqueue.rs` | encodes it into the driver's inbox |
+//! | 9 | `take_proposals` | `consensus/replica/driver.rs` | moves the inbox into the raft core's queue |
+//! | 10 | `propose_batch` | `consensus/replica/core/proposals.rs` | makes one raft entry of all that waits |
+//! | 11 | `carry_out` | `consensus/replica/driver.rs` | sends the entry to the followers and to the log thread |
+//! | 12 | `round` | `consensus/replica/log.rs` | appends it to the raft log, and syncs |
+//!
+//! # Invariants
 //! * A node never serves a state older than the highest position that its clients have seen. This holds for reads,
 //!   for the header of a watch's create response, and for watches that have no start revision.
 //! * A write is only resent to a replica if the earlier attempt is known to have had no effect.

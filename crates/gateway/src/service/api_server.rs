@@ -511,6 +511,7 @@ impl ApiServer {
             caller: Some(caller),
             floor: self.seen().get(),
         };
+        // The write plane is the transport's `Router`. The call has a step if a gateway has given it a request ID.
         match &by.step {
             Some(step) => Box::pin(self.take_step(**step, proposal)),
             None => self.shared.write_plane.propose(proposal),

@@ -25,8 +25,7 @@ pub(crate) const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-clie
 pub(crate) struct NameKey {
     pub(crate) secret: ForwardingSecret,
     key: hmac::Key,
-    /// Sent as the value of [`PROXIED`], to prove that the client's address and any `WatchMarks` on watch requests were
-    /// set by a node. It doesn't identify a user.
+    /// Sent as the value of [`PROXIED`], to prove that a node has sent the call. It doesn't identify a user.
     pub(crate) proof: HeaderValue,
 }
 

@@ -1,45 +1,59 @@
 //! Who has sent a call, and which of its headers this node believes.
 //!
 //! Nodes call each other on the client port, and may share a CA with the clients. So neither the port nor a certificate
-//! shows that a call is a node's, and a client can send any header. Only two secrets prove anything. Both travel only
-//! between peer ports, so whoever can use a peer port counts as a node:
+//! shows that a call is a node's, and a client can send any header. Only two secrets prove anything. A node learns them
+//! on a peer port, so whoever can use a peer port counts as a node:
 //!
 //! * The *forwarding secret* is random for each run of a member or fanout. A [`NameKey`] derives the *proof* from it,
 //!   and signs names with it.
 //! * The *table's secret* is shared by all cells of a cluster. It is the first part of the routing header.
 //!
+//! The proof, the signatures and the table's secret are sent to client ports, and can be replayed. Only TLS keeps them
+//! from someone who reads that traffic.
+//!
 //! [`Sender::read`] checks every claim once. `entry/way.rs` then refuses the call if a claim that matters is unproven.
-//! In the other direction, [`name_sender`] replaces a client's claims before a node adds its own proof to the call.
+//! A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all of our headers.
+//!
+//! In the other direction, [`name_sender`] replaces a client's claims before a node adds its own proof to the call. A
+//! gateway checks nothing itself: a client's request ID travels on with the call, and the replica refuses it.
 //!
 //! # Request headers that need a secret
 //! | header | what it claims | believed with | otherwise |
 //! |---|---|---|---|
 //! | `grpcgateway-accept` | a node has sent the call | the proof as its value, and `tailwater-position-min` | the sender is no [`Kind::Node`] |
 //! | `tailwater-remote` | the client's address, and a JSON client's certificate | a [`Kind::Node`] | ignored |
+//! | no `tailwater-remote` | the call is the node's own, and has no client ([`Via::Node`]) | a [`Kind::Node`] | the call is the connection's |
 //! | `tailwater-cell-client` | the user in the client's certificate | a signature, or the routing header | ignored |
 //! | `tailwater-client-signature` | a node has set that name | the forwarding secret | refused if the call needs the name |
 //! | `tailwater-cell`, the routing header | the call is for this cell, at a revision floor | the table's secret | refused |
-//! | `tailwater-propose`, `tailwater-settle` | the write has a request ID | the proof as their value, and a [`Kind::Node`] | refused; ignored in a client's call |
+//! | `tailwater-propose`, `tailwater-settle` | the write has a request ID | the proof as their value, and a [`Kind::Node`] | refused if the call is marked as forwarded, or else ignored |
 //! | `tailwater-request-id` | that ID | one of those two, or a batch from a [`Kind::Node`] | refused in a batch; ignored otherwise |
 //!
-//! Two kinds of messages need a secret too. Only a [`Kind::Node`] may send [notes](crate::wire::call_notes), or swap a
-//! watch after its token has expired. Only a stream with the routing header may set floors in its
-//! [requests](crate::wire::marks).
+//! # What only a node may do
+//! | action | needs |
+//! |---|---|
+//! | send [notes](crate::wire::call_notes) for the audit log | a [`Kind::Node`] |
+//! | replace a running watch after its token has expired | a [`Kind::Node`] |
+//! | open a watch that no quota or record counts | [`Via::Node`]; or a [`Kind::Node`], and a watch ID from `FIRST_SWAPPED` on |
+//! | call `Tenants.Report`, or make calls that no tenant is charged for | [`Via::Node`] |
+//! | call `Cells.Consult` | the routing header |
+//! | [mark](crate::wire::marks) a watch request with a floor, or as a further leg | the routing header |
 //!
 //! # Request headers that anyone may send
-//! They grant no right, and affect only the sender's own call.
+//! They grant no right to data. The same holds for the other marks in watch requests.
 //!
 //! | header | effect |
 //! |---|---|
 //! | `grpcgateway-accept`, with any value | the connection's certificate names no user |
-//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is never passed on |
+//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is never passed on; a watch stream isn't moved to balance the load |
+//! | `tailwater-position-min` with `tailwater-remote` | a watch stream gets its own turn when the node drains, within the same grace period |
 //! | `tailwater-may-refuse` | the call is refused if it would wait too long |
 //! | `tailwater-node` | a health check is answered with the node's ID |
 //! | `tailwater-progress-on-close` | a watch stream gets progress before it ends |
 //! | `tailwater-member`, `tailwater-own-urls`, `tailwater-snapshot`, `tailwater-without-cell`, `tailwater-ignore-certificate` | options of our commands, which need the same rights as the call without them |
 //!
 //! # Response headers
-//! A node believes them because it has [checked](crate::wire::node_header) who answers on the connection.
+//! A node believes them because it has checked who answers on the connection, in `route/identify.rs`.
 //!
 //! | header | what it says |
 //! |---|---|
