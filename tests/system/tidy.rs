@@ -220,10 +220,24 @@ fn each_of_our_headers_is_listed_with_the_sender() {
     let mut files = vec![root().join("crates/api/src/grpc.rs")];
     rust_files(&root().join("crates/gateway/src"), &mut files);
     for file in files {
-        for rest in code(&file).split("\"tailwater-").skip(1) {
+        for rest in code(&file).split("\"tailwater-").skip(1).filter(|rest| !rest.starts_with('"')) {
             let name = format!("`tailwater-{}`", rest.split('"').next().unwrap_or_default());
             assert!(list.contains(&name), "wire/sender.rs doesn't list {name}, which {} uses", file.display());
         }
+    }
+}
+
+#[test]
+fn the_functions_on_the_way_of_a_put_exist() {
+    let text = fs::read_to_string(root().join("crates/gateway/src/lib.rs")).expect("the crate's doc");
+    let rows = text.lines().map(|line| line.split('`').collect::<Vec<_>>());
+    let steps: Vec<_> =
+        rows.filter(|row| row[0].starts_with("//! |") && row.len() > 3 && row[3].ends_with(".rs")).collect();
+    assert!(steps.len() > 10, "{steps:?}");
+    for step in steps {
+        let file = root().join("crates").join(step[3].replacen('/', "/src/", 1));
+        let is_there = ['(', '<'].iter().any(|next| code(&file).contains(&format!("fn {}{next}", step[1])));
+        assert!(is_there, "{} has no function {}", step[3], step[1]);
     }
 }
 
