@@ -48,20 +48,49 @@ enum Kept {
 pub(super) struct Applying {
     id: RequestId,
     revision: Revision,
-    reads_on_success: bool,
-    reads_on_failure: bool,
+    /// What the command reads if it succeeds, and if it is a txn whose comparison fails.
+    reads: [Reads; 2],
+}
+
+/// Where the answer to a branch may have stored values.
+#[derive(Default)]
+struct Reads {
+    /// In the results of its own operations.
+    itself: bool,
+    /// In both branches of each txn that it contains.
+    nested: Vec<[Reads; 2]>,
 }
 
 impl Applying {
     /// `revision` is that of the state before the command.
     pub(super) fn new(id: RequestId, command: &Command, revision: Revision) -> Self {
-        let (reads_on_success, reads_on_failure) = match command {
-            Command::Put(put) => (put.prev_kv, false),
-            Command::DeleteRange(delete) => (delete.prev_kv, false),
-            Command::Txn(txn) => (reads(&txn.success), reads(&txn.failure)),
-            _ => (false, false),
+        let plain = |itself| [Reads { itself, nested: Vec::new() }, Reads::default()];
+        let reads = match command {
+            Command::Put(put) => plain(put.prev_kv),
+            Command::DeleteRange(delete) => plain(delete.prev_kv),
+            Command::Txn(txn) => Reads::of_txn(txn),
+            _ => plain(false),
         };
-        Self { id, revision, reads_on_success, reads_on_failure }
+        Self { id, revision, reads }
+    }
+}
+
+impl Reads {
+    fn of_txn(txn: &pb::TxnRequest) -> [Self; 2] {
+        [Self::of_branch(&txn.success), Self::of_branch(&txn.failure)]
+    }
+
+    fn of_branch(branch: &[pb::RequestOp]) -> Self {
+        let mut reads = Self::default();
+        for request in branch.iter().filter_map(|operation| operation.request.as_ref()) {
+            match request {
+                Request::RequestRange(_) => reads.itself = true,
+                Request::RequestPut(put) => reads.itself |= put.prev_kv,
+                Request::RequestDeleteRange(delete) => reads.itself |= delete.prev_kv,
+                Request::RequestTxn(inner) => reads.nested.push(Self::of_txn(inner)),
+            }
+        }
+        reads
     }
 }
 
@@ -81,8 +110,10 @@ impl Outcomes {
         if is_about_keys && now.revision == command.revision {
             return;
         }
-        let has_failed = matches!(answer, Answer::Txn(txn) if !txn.succeeded);
-        let reads = if has_failed { command.reads_on_failure } else { command.reads_on_success };
+        let reads = match answer {
+            Answer::Txn(txn) => has_read(&command.reads, txn),
+            _ => command.reads[0].itself,
+        };
         let answer = if reads { Kept::Missing } else { Kept::of(answer, now.revision.0) };
         self.bytes += answer.bytes();
         while self.bytes > self.bytes_max
@@ -151,14 +182,14 @@ impl Kept {
     }
 }
 
-/// Whether the answer to a branch may have stored values.
-fn reads(branch: &[pb::RequestOp]) -> bool {
-    branch.iter().filter_map(|operation| operation.request.as_ref()).any(|request| match request {
-        Request::RequestRange(_) => true,
-        Request::RequestPut(put) => put.prev_kv,
-        Request::RequestDeleteRange(delete) => delete.prev_kv,
-        Request::RequestTxn(inner) => reads(&inner.success) || reads(&inner.failure),
-    })
+/// Whether any branch that a txn has taken reads stored values.
+fn has_read([success, failure]: &[Reads; 2], txn: &pb::TxnResponse) -> bool {
+    let taken = if txn.succeeded { success } else { failure };
+    let answers = txn.responses.iter().filter_map(|operation| match &operation.response {
+        Some(Response::ResponseTxn(inner)) => Some(inner),
+        _ => None,
+    });
+    taken.itself || taken.nested.iter().zip(answers).any(|(reads, inner)| has_read(reads, inner))
 }
 
 fn operations(txn: &pb::TxnResponse) -> usize {
@@ -209,6 +240,25 @@ mod tests {
         put(&mut read, 1, true);
         for outcomes in [Outcomes::new(Position(11)), copied, evicted, read] {
             assert!(matches!(outcomes.settle(ID, at(20, 6), None), Some(Settled::Unknown)));
+        }
+    }
+
+    #[test]
+    fn only_the_branches_that_a_nested_txn_has_taken_can_leave_its_outcome_unknown() {
+        let operation = |request| pb::RequestOp { request: Some(request) };
+        let put = operation(Request::RequestPut(pb::PutRequest::default()));
+        let failure = vec![operation(Request::RequestRange(pb::RangeRequest::default()))];
+        let inner = operation(Request::RequestTxn(pb::TxnRequest { failure, ..Default::default() }));
+        let command = Command::Txn(pb::TxnRequest { success: vec![put, inner], ..Default::default() });
+        for succeeded in [true, false] {
+            // A follower's answer leaves out the results of ranges.
+            let inner = Response::ResponseTxn(pb::TxnResponse { succeeded, ..Default::default() });
+            let responses = [Response::ResponsePut(pb::PutResponse::default()), inner];
+            let responses = responses.map(|response| pb::ResponseOp { response: Some(response) }).into();
+            let answer = Answer::Txn(pb::TxnResponse { header: None, succeeded: true, responses });
+            let mut outcomes = Outcomes::new(Position(10));
+            outcomes.add(&Applying::new(ID, &command, Revision(2)), &answer, at(11, 5));
+            assert_eq!(matches!(outcomes.settle(ID, at(20, 6), None), Some(Settled::Applied(_))), succeeded);
         }
     }
 }
