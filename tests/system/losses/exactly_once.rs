@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tailwater_testkit::{eventually, scaled};
+use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
+use tailwater_testkit::{eventually, scaled, until};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, Setup};
 use tokio::time::sleep;
 
 use super::ledger::{Ledger, WriteKind};
 use super::until_it_uses;
-use crate::gateway::support::client::Client;
+use crate::gateway::support::client::{Client, commit};
 use crate::gateway::support::proxy::{ErrorPage, Proxy, Settings};
 use crate::upgrade::released;
 
@@ -41,6 +42,8 @@ const SHAPES: [Shape; 4] = [
     Shape { name: "released replicas, new gateways", released: &[0, 1, 2, 3], proxy: None },
     Shape { name: "mixed replicas and gateways, with proxies", released: &[0, 3, 5], proxy: Some(ErrorPage::Nginx) },
 ];
+
+const NEW_NODES: Shape = Shape { name: "new nodes", released: &[], proxy: None };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -89,8 +92,12 @@ struct World {
 }
 
 impl World {
-    async fn start(shape: &Shape, release: Option<&PathBuf>) -> anyhow::Result<Self> {
-        let flags = ["--heartbeat-interval=50", "--election-timeout=500"].map(String::from).into();
+    async fn start(shape: &Shape, release: Option<&PathBuf>, flags: &[&str]) -> anyhow::Result<Self> {
+        let flags = ["--heartbeat-interval=50", "--election-timeout=500"]
+            .iter()
+            .chain(flags)
+            .map(|&flag| flag.to_owned())
+            .collect();
         let mut cluster = Cluster::new(Setup { flags, ..Setup::new(Kind::Tailwater, MEMBERS) }).await?;
         for roles in [&[][..], &["--roles=gateway"], &["--roles=gateway"]] {
             cluster.add_fanout(Fanout::following(0..MEMBERS).with(roles)).await?;
@@ -169,7 +176,7 @@ async fn write(ledger: &mut Ledger, gateways: &[Client]) {
 }
 
 async fn run(shape: &Shape, release: Option<&PathBuf>, faults: impl Iterator<Item = (Fault, Target)>) {
-    let mut world = World::start(shape, release).await.unwrap();
+    let mut world = World::start(shape, release, &[]).await.unwrap();
     let gateways: Vec<_> = world.cluster.urls()[REPLICAS..].iter().map(|url| Client::new(url)).collect();
     let mut ledger = Ledger::default();
     let mut counts = BTreeMap::<_, usize>::new();
@@ -196,4 +203,46 @@ async fn each_write_through_a_gateway_is_applied_once() {
     let shapes = SHAPES.iter().enumerate().filter(|(_, shape)| release.is_some() || shape.released.is_empty());
     let faults = |at: usize| FAULTS.into_iter().cycle().skip(at * each).take(each);
     join_all(shapes.map(|(at, shape)| Box::pin(run(shape, release.as_ref(), faults(at))))).await;
+}
+
+/// Each txn reads its own key, so it takes the branch without writes once it has been applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_settles_a_txn_whatever_its_branch_without_writes_reads() {
+    let operation = |request| vec![pb::RequestOp { request: Some(request) }];
+    let list = pb::RangeRequest { key: "list/".into(), range_end: "list0".into(), ..Default::default() };
+    let txns = [
+        ("keys", commit("keys", &["keys", "absent"])),
+        ("list", pb::TxnRequest { failure: operation(Request::RequestRange(list)), ..commit("list", &["list"]) }),
+        (
+            "inner",
+            pb::TxnRequest {
+                success: operation(Request::RequestTxn(commit("inner", &["inner"]))),
+                ..Default::default()
+            },
+        ),
+    ];
+    let mut world = World::start(&NEW_NODES, None, &["--list-memory-bytes=1048576"]).await.unwrap();
+    let leader = world.cluster.leader().await.unwrap();
+    let [member, gateway] = [leader, REPLICAS].map(|slot| Client::new(world.cluster.url(slot)));
+    // No txn may return a list of this size.
+    for key in ["list/1", "list/2"] {
+        gateway.put(key, 1 << 20).await.unwrap();
+    }
+    // The answers are lost on their way back, from the leader or from the fanout.
+    let set_gates = |link| [leader, FANOUT].map(|slot| world.gates[slot].set(link));
+    set_gates(Link::Delayed(Duration::from_millis(400)));
+    let lose_answers = async {
+        for (key, _) in &txns {
+            until("the txn is applied", async || member.get(key).await.unwrap().count == 1).await;
+        }
+        set_gates(Link::Cut);
+    };
+    let calls = join_all(txns.iter().map(|(_, txn)| gateway.call::<pb::TxnResponse>("KV/Txn", txn)));
+    let (answers, ()) = tokio::join!(calls, lose_answers);
+    for ((key, _), answer) in txns.iter().zip(answers) {
+        let answer = answer.expect(key);
+        let written = member.get(key).await.unwrap().kvs[0].mod_revision;
+        assert_eq!((answer.succeeded, answer.header.unwrap().revision), (true, written), "{key}");
+    }
+    world.cluster.finish();
 }

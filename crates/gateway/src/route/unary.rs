@@ -73,14 +73,15 @@ impl Forwarder {
         let kind = batch::kind_of(method, is_read).filter(|_| is_batched);
         let mut call = Unary { forwarder: self, method, message, kind, headers, routing_header, may_refuse: false };
         let is_about_a_lease = matches!(method, Method::LeaseGrant | Method::LeaseRevoke);
-        let repeat = match (is_read, wanted.is_small || is_about_a_lease) {
+        let is_about_keys = matches!(method, Method::Put | Method::DeleteRange | Method::Txn);
+        let repeat = match (is_read, is_about_keys || is_about_a_lease) {
             (true, _) => Repeat::Harmless,
             (false, true) => Repeat::OnProof,
             (false, false) => Repeat::Never,
         };
-        // An older leader would get a lease's call without an ID, while another replica's router gives it one.
+        // An older leader would get a call that isn't small without an ID, while another replica's router gives it one.
         let is_for = |leader: &Arc<Replica>| match repeat {
-            Repeat::OnProof => !is_about_a_lease || leader.takes_ids() == TakesIds::Everywhere,
+            Repeat::OnProof => wanted.is_small || leader.takes_ids() == TakesIds::Everywhere,
             Repeat::Harmless | Repeat::Never => method.is_for_leader(),
         };
         let may_be_for_leader = repeat == Repeat::OnProof || method.is_for_leader();

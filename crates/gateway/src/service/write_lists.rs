@@ -21,6 +21,7 @@ use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 use tailwater_fanout::ListPermit;
 use tailwater_model::{Event, KeyRange, Revision};
+use tailwater_plane::route::Step;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::ApiServer;
@@ -91,6 +92,10 @@ impl ApiServer {
     /// Fails if the caller isn't authorized for the command, other responses hold too much memory, or the lists exceed
     /// gRPC's message size limit. A txn also fails if its own lists exceed `--list-memory-bytes`.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        // Settling runs no command, and its answer never has stored values.
+        if matches!(credentials.step.as_deref(), Some(Step::Settle(_))) {
+            return Ok(WriteLists::default());
+        }
         let has_lists = match command {
             Command::Txn(request) => match values_max(request) {
                 1 if self.may_return_large_value(request) => {

@@ -161,6 +161,20 @@ pub(crate) fn put(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
+/// A commit of Go's STM. It puts `key` unless a key that it has read exists, and otherwise reads those keys again.
+pub(crate) fn commit(key: &str, read: &[&str]) -> pb::TxnRequest {
+    let mut txn = pb::TxnRequest::default();
+    txn.success.push(pb::RequestOp { request: Some(request_op::Request::RequestPut(put(key, 1))) });
+    for key in read.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())) {
+        let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
+        txn.failure.push(pb::RequestOp { request: Some(request_op::Request::RequestRange(range)) });
+        let target_union = Some(pb::compare::TargetUnion::ModRevision(0));
+        let target = pb::compare::CompareTarget::Mod.into();
+        txn.compare.push(pb::Compare { key, target, target_union, ..Default::default() });
+    }
+    txn
+}
+
 /// A watch of one key.
 pub(crate) fn key(key: &str) -> pb::WatchCreateRequest {
     range(key, "")
