@@ -1,5 +1,6 @@
 //! Kills, cuts and pauses behind gateways leave each acknowledged write in the history once, and each failed one at most
-//! once. Four clusters run side by side. `ACCEPTANCE=1` gives them 300 faults in all.
+//! once. Clusters run side by side. `ACCEPTANCE=1` gives them 300 faults under all kinds of writes, and 100 kills under
+//! txns.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -84,6 +85,13 @@ const FAULTS: [(Fault, Target); 16] = [
     (Fault::KillDeaf, Target::Leader),
 ];
 
+const KILLS: [(Fault, Target); 4] = [
+    (Fault::Kill, Target::Leader),
+    (Fault::Kill, Target::Follower),
+    (Fault::KillDeaf, Target::Leader),
+    (Fault::Kill, Target::Fanout),
+];
+
 struct World {
     cluster: Cluster,
     /// The gateways reach each replica through its proxy, if there is one, and then through its gate.
@@ -159,13 +167,11 @@ impl World {
     }
 }
 
-/// Sends writes of each kind through each gateway, and records their answers.
-async fn write(ledger: &mut Ledger, gateways: &[Client]) {
+/// Sends the writes through each gateway, and records their answers.
+async fn write(ledger: &mut Ledger, gateways: &[Client], kinds: &[WriteKind]) {
     let mut calls = Vec::new();
     for gateway in gateways {
-        // One grant more than revocations leaves leases to check.
-        let kinds = WriteKind::ALL.repeat(WRITES).into_iter().chain([WriteKind::Grant]);
-        calls.extend(kinds.filter_map(|kind| ledger.plan(kind)).map(|write| async move {
+        calls.extend(kinds.iter().filter_map(|&kind| ledger.plan(kind)).map(|write| async move {
             sleep(Duration::from_millis(rand::random_range(0..SPAN_MILLIS))).await;
             (write, write.send(gateway).await)
         }));
@@ -175,24 +181,29 @@ async fn write(ledger: &mut Ledger, gateways: &[Client]) {
     }
 }
 
-async fn run(shape: &Shape, release: Option<&PathBuf>, faults: impl Iterator<Item = (Fault, Target)>) {
+async fn run(
+    shape: &Shape,
+    release: Option<&PathBuf>,
+    kinds: &[WriteKind],
+    faults: impl Iterator<Item = (Fault, Target)>,
+) {
     let mut world = World::start(shape, release, &[]).await.unwrap();
     let gateways: Vec<_> = world.cluster.urls()[REPLICAS..].iter().map(|url| Client::new(url)).collect();
     let mut ledger = Ledger::default();
     let mut counts = BTreeMap::<_, usize>::new();
-    write(&mut ledger, &gateways).await;
+    write(&mut ledger, &gateways, kinds).await;
     for (fault, target) in faults {
         let slot = world.slot_of(target).await.unwrap();
-        let (suffered, ()) = tokio::join!(world.suffer(fault, slot), write(&mut ledger, &gateways));
+        let (suffered, ()) = tokio::join!(world.suffer(fault, slot), write(&mut ledger, &gateways, kinds));
         suffered.unwrap();
         *counts.entry((fault, target)).or_default() += 1;
     }
-    write(&mut ledger, &gateways).await;
+    write(&mut ledger, &gateways, kinds).await;
     eprintln!("{}: {} faults\n  {counts:?}\n{ledger}", shape.name, counts.values().sum::<usize>());
     let reader = Client::new(world.cluster.url(0));
     let problems = eventually("a member lists its keys and leases", async || ledger.problems(&reader).await.ok()).await;
     assert!(problems.is_empty(), "{}: {problems:#?}", shape.name);
-    assert!(WriteKind::ALL.iter().all(|&kind| ledger.count(kind).0 > 0), "{}: some kind never succeeded", shape.name);
+    assert!(kinds.iter().all(|&kind| ledger.count(kind).0 > 0), "{}: some kind never succeeded", shape.name);
     world.cluster.finish();
 }
 
@@ -202,7 +213,18 @@ async fn each_write_through_a_gateway_is_applied_once() {
     let each = scaled(FAULTS.len(), 300) / SHAPES.len();
     let shapes = SHAPES.iter().enumerate().filter(|(_, shape)| release.is_some() || shape.released.is_empty());
     let faults = |at: usize| FAULTS.into_iter().cycle().skip(at * each).take(each);
-    join_all(shapes.map(|(at, shape)| Box::pin(run(shape, release.as_ref(), faults(at))))).await;
+    // One grant more than revocations leaves leases to check.
+    let kinds = [WriteKind::ALL.repeat(WRITES), vec![WriteKind::Grant]].concat();
+    join_all(shapes.map(|(at, shape)| Box::pin(run(shape, release.as_ref(), &kinds, faults(at))))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_leave_each_acknowledged_txn_in_the_history_once() {
+    let shapes = [&NEW_NODES, &SHAPES[1]];
+    let each = scaled(KILLS.len(), 100) / shapes.len();
+    let kills = |at: usize| KILLS.into_iter().cycle().skip(at * each).take(each);
+    let kinds = [WriteKind::Txn; 5 * WRITES];
+    join_all(shapes.iter().enumerate().map(|(at, shape)| Box::pin(run(shape, None, &kinds, kills(at))))).await;
 }
 
 /// Each txn reads its own key, so it takes the branch without writes once it has been applied.

@@ -1,15 +1,15 @@
 //! Records writes that are never repeated, and finds out how often each was applied.
 //!
-//! Each put has a key of its own, so the key's version counts its runs. Each grant has a TTL of its own and no ID, so
+//! Each put or txn has a key of its own, so its version counts the runs. Each grant has a TTL of its own and no ID, so
 //! each run leaves a lease with that TTL. Each lease is revoked at most once, so only a second run can miss it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tailwater_api::etcdserverpb as pb;
 use tonic::{Code, Status};
 
-use crate::gateway::support::client::Client;
+use crate::gateway::support::client::{Client, commit};
 use crate::gateway::support::node::Node;
 
 /// No lease expires during a test.
@@ -21,6 +21,8 @@ const LARGE_BYTES: usize = 70 << 10;
 pub(super) enum WriteKind {
     Put,
     LargePut,
+    /// Its branch without writes reads two keys. Its comparison always holds, so a second run writes again.
+    Txn,
     Grant,
     Revocation,
 }
@@ -28,11 +30,11 @@ pub(super) enum WriteKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write {
     kind: WriteKind,
-    /// A put's key, a grant's TTL, or the lease to revoke.
+    /// The key of a put or txn, a grant's TTL, or the lease to revoke.
     number: i64,
 }
 
-/// A put's revision, or the ID of a lease.
+/// The revision of a put or txn, or the ID of a lease.
 type Answer = Result<i64, Status>;
 
 #[derive(Default)]
@@ -52,7 +54,7 @@ struct Stored {
 }
 
 impl WriteKind {
-    pub(super) const ALL: [Self; 4] = [Self::Put, Self::LargePut, Self::Grant, Self::Revocation];
+    pub(super) const ALL: [Self; 5] = [Self::Put, Self::LargePut, Self::Txn, Self::Grant, Self::Revocation];
 }
 
 impl Write {
@@ -60,6 +62,10 @@ impl Write {
         match self.kind {
             WriteKind::Put => client.put(&self.number.to_string(), 1).await,
             WriteKind::LargePut => client.put(&self.number.to_string(), LARGE_BYTES).await,
+            WriteKind::Txn => {
+                let request = commit(&self.number.to_string(), &["absent", "also absent"]);
+                Ok(client.call::<pb::TxnResponse>("KV/Txn", &request).await?.header.unwrap().revision)
+            }
             WriteKind::Grant => {
                 let request = pb::LeaseGrantRequest { id: 0, ttl: self.number };
                 Ok(client.call::<pb::LeaseGrantResponse>("Lease/LeaseGrant", &request).await?.id)
@@ -104,7 +110,7 @@ impl Ledger {
     fn problem(&self, write: Write, answer: &Answer, stored: &Stored) -> Option<&'static str> {
         let acknowledged = answer.as_ref().ok();
         let (is_repeated, is_lost) = match write.kind {
-            WriteKind::Put | WriteKind::LargePut => {
+            WriteKind::Put | WriteKind::LargePut | WriteKind::Txn => {
                 let (version, revision) = stored.keys.get(&write.number).copied().unwrap_or_default();
                 (version > 1, acknowledged.is_some_and(|acknowledged| *acknowledged != revision))
             }
@@ -130,7 +136,8 @@ impl fmt::Display for Ledger {
             let (acknowledged, failed) = self.count(kind);
             writeln!(f, "  {kind:?}: {acknowledged} acknowledged, {failed} failed")?;
         }
-        Ok(())
+        let errors = self.answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
+        writeln!(f, "  errors: {:?}", errors.map(Status::message).collect::<BTreeSet<_>>())
     }
 }
 
