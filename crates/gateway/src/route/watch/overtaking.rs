@@ -21,7 +21,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
-use tailwater_api::etcdserverpb::{self as pb, request_op, response_op};
+use tailwater_api::etcdserverpb::{self as pb, request_op};
 use tailwater_api::grpc::PREFIX_BYTES;
 use tailwater_model::KeyRange;
 use tokio::sync::watch;
@@ -29,9 +29,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::range_of;
 use crate::wire::methods::Method;
+use answer::AnswerScan;
 
-/// Only this much of an answer is inspected. The revision and the number of deleted keys precede any values.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+mod answer;
 
 type Address = (IpAddr, u16);
 
@@ -57,11 +57,10 @@ pub(super) struct NewWatch {
 /// The writes that have followed one watch request.
 pub(super) struct LaterWrites(watch::Receiver<i64>);
 
-/// An unanswered write that new watches may need. They learn its revision when it is dropped.
+/// An unanswered write that new watches may need. They wait until its answer shows a new revision, or ends.
 pub(crate) struct LaterWrite {
-    method: Method,
     watches: Vec<watch::Sender<i64>>,
-    answer: Vec<u8>,
+    answer: AnswerScan,
 }
 
 impl WatchingConnections {
@@ -93,7 +92,7 @@ impl WatchingConnections {
         };
         let affected = new_watches.iter().filter_map(Weak::upgrade).filter(is_affected);
         let watches: Vec<_> = affected.map(|watch| watch.first.clone()).collect();
-        (!watches.is_empty()).then(|| LaterWrite { method, watches, answer: Vec::new() })
+        (!watches.is_empty()).then(|| LaterWrite { watches, answer: AnswerScan::new(method) })
     }
 }
 
@@ -160,21 +159,14 @@ impl LaterWrite {
     }
 
     fn on_frame(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
-        let room = ANSWER_BYTES_MAX - self.answer.len();
-        if let Some(data) = frame.data_ref() {
-            self.answer.extend_from_slice(&data[..data.len().min(room)]);
+        if let Some(data) = frame.data_ref()
+            && let Some(revision) = self.answer.read(data)
+        {
+            for watch in self.watches.drain(..) {
+                watch.send_modify(|first| *first = revision.min(*first));
+            }
         }
         frame
-    }
-}
-
-impl Drop for LaterWrite {
-    fn drop(&mut self) {
-        let answer = self.answer.get(PREFIX_BYTES..);
-        let Some(revision) = answer.and_then(|answer| new_revision(self.method, answer)) else { return };
-        for watch in &self.watches {
-            watch.send_modify(|first| *first = revision.min(*first));
-        }
     }
 }
 
@@ -230,36 +222,6 @@ fn written_ranges(method: Method, message: Bytes) -> Option<Vec<KeyRange>> {
 
 fn overlap(one: &KeyRange, other: &KeyRange) -> bool {
     one.contains(other.start()) || other.contains(one.start())
-}
-
-/// Returns the revision of a write, if the start of its answer shows that it changed a key.
-fn new_revision(method: Method, answer: &[u8]) -> Option<i64> {
-    let header = match method {
-        Method::Put => decode_start::<pb::PutResponse>(answer).header,
-        Method::DeleteRange => Some(decode_start::<pb::DeleteRangeResponse>(answer)).filter(has_deleted)?.header,
-        _ => Some(decode_start::<pb::TxnResponse>(answer)).filter(has_written)?.header,
-    };
-    header.map(|header| header.revision).filter(|revision| *revision > 0)
-}
-
-/// Decodes the complete fields of a message that may be cut off.
-fn decode_start<M: Message + Default>(bytes: &[u8]) -> M {
-    let mut message = M::default();
-    message.merge(bytes).ok();
-    message
-}
-
-fn has_deleted(delete: &pb::DeleteRangeResponse) -> bool {
-    delete.deleted > 0
-}
-
-fn has_written(txn: &pb::TxnResponse) -> bool {
-    txn.responses.iter().filter_map(|op| op.response.as_ref()).any(|response| match response {
-        response_op::Response::ResponseRange(_) => false,
-        response_op::Response::ResponsePut(_) => true,
-        response_op::Response::ResponseDeleteRange(delete) => has_deleted(delete),
-        response_op::Response::ResponseTxn(txn) => has_written(txn),
-    })
 }
 
 #[cfg(test)]

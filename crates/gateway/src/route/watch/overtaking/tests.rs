@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::Request;
-use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_api::etcdserverpb::{response_op, watch_request::RequestUnion};
 use tailwater_api::grpc::RequestStream;
 use tailwater_api::mvccpb::{Event, KeyValue};
 use tailwater_testkit::PATIENCE;
@@ -322,11 +322,24 @@ async fn the_missed_events_end_with_a_last_fragment() {
     assert_eq!(world.seen().await, [Seen::Created(6), Seen::Fragment(vec![7, 7]), Seen::Events(vec![7])]);
 }
 
-#[test]
-fn the_start_of_a_long_answer_is_enough() {
-    let prev_kvs = vec![KeyValue { value: vec![0; 2 * ANSWER_BYTES_MAX].into(), ..Default::default() }];
-    let answer = pb::DeleteRangeResponse { header: header(7), deleted: 1, prev_kvs }.encode_to_vec();
-    assert_eq!(new_revision(Method::DeleteRange, &answer[..ANSWER_BYTES_MAX]), Some(7));
+#[tokio::test(start_paused = true)]
+async fn a_txn_counts_as_soon_as_its_long_answer_shows_a_write() {
+    let mut world = World::new().await;
+    let mut replica = world.first_watch().await;
+    let kv = KeyValue { value: vec![0; 100_000].into(), ..Default::default() };
+    let results = [
+        response_op::Response::ResponseRange(pb::RangeResponse { kvs: vec![kv.clone()], ..Default::default() }),
+        response_op::Response::ResponsePut(pb::PutResponse { header: None, prev_kv: Some(kv) }),
+    ];
+    let responses = results.map(|result| pb::ResponseOp { response: Some(result) }).into();
+    let answer = pb::TxnResponse { header: header(7), succeeded: true, responses };
+    let success = vec![pb::RequestOp { request: Some(request_op::Request::RequestPut(put("k"))) }];
+    world.start_write(CLIENT, Method::Txn, &pb::TxnRequest { success, ..Default::default() });
+    let unfinished = world.accept(Method::Txn).await;
+    unfinished.sender.send(with_prefix(&answer.encode_to_vec()).slice(..150_000));
+    replica.create_at(7).await;
+    world.replay(7, &[7], 7).await;
+    assert_eq!(world.seen().await, [Seen::Created(6), Seen::Events(vec![7])]);
 }
 
 #[test]
