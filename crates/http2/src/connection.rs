@@ -627,8 +627,13 @@ where
         });
         self.slots[at].stream = Some(stream);
         self.by_id.insert(id, at);
+        if !self.slots[at].waker.queue() {
+            // The slot is still queued for its last stream. Calls must start in the order of their requests.
+            self.woken.take(&mut self.queue);
+            self.queue.retain(|queued| *queued != at);
+        }
         // Defer calling the service until all received frames have been handled. By then, most requests are complete.
-        self.enqueue(at);
+        self.queue.push_back(at);
     }
 
     fn on_reset(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {

@@ -28,6 +28,9 @@ const TURN_BYTES: usize = 16 << 10;
 pub type Call<B> = Pin<Box<dyn Future<Output = Response<B>> + Send>>;
 
 /// Handles the requests on a connection.
+///
+/// Calls are started and first polled in the order of their requests. Data that arrives for a request body wakes its
+/// reader at once, before any call is polled.
 pub trait Service<B> {
     /// Starts handling a request. The future is dropped if the client cancels the call.
     fn call(&self, request: Request<Incoming>) -> Call<B>;

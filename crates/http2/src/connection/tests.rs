@@ -8,6 +8,16 @@ use super::*;
 use crate::Call;
 use crate::body::Incoming;
 
+const CONFIG: Config = Config {
+    stream_window_bytes: 1 << 16,
+    connection_window_bytes: 1 << 16,
+    streams_max: u32::MAX,
+    headers_bytes_max: 1 << 14,
+    pings_apart: Duration::ZERO,
+    keepalive_interval: Duration::ZERO,
+    keepalive_timeout: Duration::ZERO,
+};
+
 /// A body that never ends.
 struct Endless;
 
@@ -24,26 +34,18 @@ fn answer(_: Request<Incoming>) -> Call<Endless> {
     Box::pin(async { Response::new(Endless) })
 }
 
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let head = Head { len: payload.len(), kind, flags, stream };
+    [&head.to_bytes()[..], payload].concat()
+}
+
 type Tested = Connection<DuplexStream, fn(Request<Incoming>) -> Call<Endless>, Endless>;
 
 /// Creates a connection with endless responses. The client grants `window` extra bytes and has a socket buffer of
 /// `socket` bytes.
 async fn stalled(streams: u32, window: u32, socket: usize) -> (DuplexStream, Tested) {
     let (mut client, server) = duplex(socket);
-    let config = Config {
-        stream_window_bytes: 1 << 16,
-        connection_window_bytes: 1 << 16,
-        streams_max: u32::MAX,
-        headers_bytes_max: 1 << 14,
-        pings_apart: Duration::ZERO,
-        keepalive_interval: Duration::ZERO,
-        keepalive_timeout: Duration::ZERO,
-    };
-    let mut connection: Tested = Connection::new(server, config, answer);
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        let head = Head { len: payload.len(), kind, flags, stream };
-        [&head.to_bytes()[..], payload].concat()
-    };
+    let mut connection: Tested = Connection::new(server, CONFIG, answer);
     let mut sent = frame(kind::SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
     if window > 0 {
         sent.extend(frame(kind::WINDOW_UPDATE, 0, 0, &window.to_be_bytes()));
@@ -73,5 +75,30 @@ async fn a_blocked_stream_joins_the_wait_list_only_once() {
             assert!(Pin::new(&mut connection).poll(&mut cx).is_pending());
         }
         assert_eq!(waiting(&connection), before);
+    }
+}
+
+#[tokio::test]
+async fn calls_start_in_order_although_a_reused_slot_is_still_queued() {
+    let open = |stream, name| frame(kind::HEADERS, flag::END_HEADERS, stream, &[0x83, 0x86, 0x04, 2, b'/', name]);
+    let reset = |stream| frame(kind::RST_STREAM, 0, stream, &[0; 4]);
+    // The freed slot has been woken in the first case, and is in the connection's own queue in the second.
+    for packet in [
+        [reset(1), open(3, b'b'), open(5, b'c')].concat(),
+        [open(3, b'x'), open(5, b'b'), reset(3), open(7, b'c')].concat(),
+    ] {
+        let started = RefCell::new(String::new());
+        let service = |request: Request<Incoming>| -> Call<Endless> {
+            started.borrow_mut().push_str(request.uri().path());
+            Box::pin(std::future::pending())
+        };
+        let (mut client, server) = duplex(1 << 12);
+        let mut connection = Connection::new(server, CONFIG, service);
+        for packet in [[frame(kind::SETTINGS, 0, 0, &[]), open(1, b'a')].concat(), packet] {
+            client.write_all(&packet).await.unwrap();
+            assert!(Pin::new(&mut connection).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            connection.slots[0].task.wake_by_ref();
+        }
+        assert_eq!(*started.borrow(), "/a/b/c");
     }
 }
