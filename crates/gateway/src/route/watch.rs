@@ -89,15 +89,16 @@ pub(super) fn open(
     let fanout = || Some(forwarder.server_here()?.fanout().clone());
     let ready = Ready::default();
     let waker = ready.source(0);
-    let control = (ready, waker);
     let connection = forwarder.watching_connections().enter(Origin::named(&headers).peer);
+    let client = Arrivals::new(RequestStream::new(body, forwarder.message_bytes_max()), connection, waker.clone());
+    let control = (ready, waker);
     let watch = WatchBody {
         forwarder: forwarder.clone(),
         cells,
         is_admitted: false,
         header: None,
         headers,
-        client: Arrivals::new(RequestStream::new(body, forwarder.message_bytes_max()), connection),
+        client,
         new_watch: None,
         deferred: None,
         step: None,
@@ -220,7 +221,7 @@ struct WatchBody {
 
 impl WatchBody {
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
-        self.client.read(cx);
+        self.client.read();
         for _ in 0..REQUESTS_PER_TURN {
             if let Some(step) = &mut self.step {
                 let Poll::Ready(done) = step.as_mut().poll(cx) else { return Ok(()) };
@@ -242,7 +243,7 @@ impl WatchBody {
                 None if std::mem::take(&mut self.progress.is_due) => {
                     RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
                 }
-                None => match self.poll_client(cx)? {
+                None => match self.next_request()? {
                     Some(request) => request,
                     None => return Ok(()),
                 },
@@ -262,8 +263,8 @@ impl WatchBody {
     }
 
     /// Returns the client's next request, if one is available.
-    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<Option<RequestUnion>, Fault> {
-        while let Some(Arrival { request, marks, new_watch, .. }) = self.client.next(cx)? {
+    fn next_request(&mut self) -> Result<Option<RequestUnion>, Fault> {
+        while let Some(Arrival { request, marks, new_watch, .. }) = self.client.next()? {
             self.new_watch = new_watch;
             self.progress.is_last |= marks.is_last;
             self.progress.is_only_for_notified |= marks.is_last && marks.is_only_for_notified;

@@ -70,6 +70,14 @@ impl Routes {
         body: Body,
     ) -> Result<Response<Body>, Fault> {
         let shared = &self.cells.shared;
+        if method == Method::Watch {
+            // The stream is opened before any wait, so that the next write on the connection finds it.
+            let response = self.watch(head, body)?;
+            if !shared.has_heard.load(Ordering::Relaxed) {
+                Box::pin(self.client(head)?.refresh()).await;
+            }
+            return Ok(response);
+        }
         if !shared.has_heard.load(Ordering::Relaxed) {
             Box::pin(self.client(head)?.refresh()).await;
         }
@@ -93,12 +101,14 @@ impl Routes {
         }
     }
 
+    fn watch(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+        let client = self.client(head)?;
+        let headers = call_headers(&client.headers());
+        Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, head.extensions.get(), body))
+    }
+
     async fn stream(self: &Arc<Self>, method: Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
         let client = self.client(head)?;
-        if method == Method::Watch {
-            let headers = call_headers(&client.headers());
-            return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, head.extensions.get(), body));
-        }
         if let Some(server) = self.here(Slot::HOME) {
             return Ok(server.call_here(&Sender::in_process(&head.headers), method, head, Input::Unread(body)).await);
         }

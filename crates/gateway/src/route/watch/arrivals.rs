@@ -1,11 +1,13 @@
 //! Reads a client's requests as they arrive, also while an earlier one waits. A write can only count as
-//! [following](super::overtaking) a request that has been read.
+//! [following](super::overtaking) a request that has been read. So a write reads them too, in case the stream hasn't
+//! had its turn, or has no room to send.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Wake, Waker, ready};
 
 use axum::body::Body;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::grpc::{FrameError, RequestStream};
@@ -19,9 +21,13 @@ const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// The memory overhead per request, on top of its encoded size.
 const OVERHEAD_BYTES: usize = 1 << 10;
 
-pub(super) struct Arrivals {
+/// A watch stream's handle to its requests.
+pub(super) struct Arrivals(Arc<Mutex<Inbox>>);
+
+/// The requests of one stream. The writes on its connection have access too.
+pub(super) struct Inbox {
     client: RequestStream<Body>,
-    connection: Arc<Connection>,
+    on_data: Arc<OnData>,
     queue: VecDeque<Arrival>,
     queued_bytes: usize,
     /// Set once the client has closed its side, or has failed.
@@ -37,15 +43,49 @@ pub(super) struct Arrival {
     bytes: usize,
 }
 
+/// The waker of the request body. It tells both the connection's writes and the stream.
+struct OnData {
+    connection: Arc<Connection>,
+    inbox: Weak<Mutex<Inbox>>,
+    stream: Waker,
+}
+
 impl Arrivals {
-    pub(super) fn new(client: RequestStream<Body>, connection: Arc<Connection>) -> Self {
-        Self { client, connection, queue: VecDeque::new(), queued_bytes: 0, end: None }
+    /// `stream` is woken whenever there may be a new request.
+    pub(super) fn new(client: RequestStream<Body>, connection: Arc<Connection>, stream: Waker) -> Self {
+        let inbox = Arc::new_cyclic(|inbox| {
+            let on_data = Arc::new(OnData { connection, inbox: inbox.clone(), stream });
+            Mutex::new(Inbox { client, on_data, queue: VecDeque::new(), queued_bytes: 0, end: None })
+        });
+        inbox.lock().on_data.wake_by_ref();
+        Self(inbox)
     }
 
+    /// See [`Inbox::read`].
+    pub(super) fn read(&self) {
+        self.0.lock().read();
+    }
+
+    /// Returns the next request, if one is available. Watches continue after a half-close, as in etcd.
+    pub(super) fn next(&self) -> Result<Option<Arrival>, Fault> {
+        let mut inbox = self.0.lock();
+        inbox.read();
+        let Some(arrival) = inbox.queue.pop_front() else {
+            // An idle stream keeps no memory.
+            inbox.queue = VecDeque::new();
+            return inbox.end.clone().transpose().map(|_| None);
+        };
+        inbox.queued_bytes -= arrival.bytes;
+        Ok(Some(arrival))
+    }
+}
+
+impl Inbox {
     /// Queues the available requests, as far as there is room.
-    pub(super) fn read(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn read(&mut self) {
+        let waker = Waker::from(self.on_data.clone());
         while self.end.is_none() && self.queued_bytes < QUEUED_BYTES_MAX {
-            match self.poll_client(cx) {
+            match self.poll_client(&mut Context::from_waker(&waker)) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(Some(arrival))) => {
                     self.queued_bytes += arrival.bytes;
@@ -54,18 +94,6 @@ impl Arrivals {
                 Poll::Ready(end) => self.end = Some(end.map(drop)),
             }
         }
-    }
-
-    /// Returns the next request, if one is available. Watches continue after a half-close, as in etcd.
-    pub(super) fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Arrival>, Fault> {
-        self.read(cx);
-        let Some(arrival) = self.queue.pop_front() else {
-            // An idle stream keeps no memory.
-            self.queue = VecDeque::new();
-            return self.end.clone().transpose().map(|_| None);
-        };
-        self.queued_bytes -= arrival.bytes;
-        Ok(Some(arrival))
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Arrival>, Fault>> {
@@ -80,10 +108,23 @@ impl Arrivals {
         let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
         let new_watch = match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if create.start_revision == 0 => {
-                Some(self.connection.on_request(create))
+                Some(self.on_data.connection.on_request(create))
             }
             _ => None,
         };
         Poll::Ready(Ok(Some(Arrival { request: request.request_union, marks, new_watch, bytes })))
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.on_data.connection.on_closed(&self.on_data.inbox);
+    }
+}
+
+impl Wake for OnData {
+    fn wake(self: Arc<Self>) {
+        self.connection.on_data(&self.inbox);
+        self.stream.wake_by_ref();
     }
 }

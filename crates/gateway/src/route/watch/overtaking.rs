@@ -4,20 +4,22 @@
 //! says where the watch should have started, and [`missed`](super::missed) reads the events in between. The write was
 //! sent after the request had arrived, so its revision is above all that this node had acknowledged by then.
 //!
+//! The order comes from the connection, which starts calls in the order of their headers, and wakes a request body as
+//! soon as data arrives. Before a write is sent, it reads the requests of the watch streams that are new or have been
+//! woken. So it doesn't matter which stream is polled first.
+//!
 //! Only puts, deletes and txns count. Other answers don't say whether their revision is new, and an old revision would
 //! repeat old events.
 
-use std::collections::HashMap;
-use std::future::poll_fn;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::Response;
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -27,6 +29,7 @@ use tailwater_model::KeyRange;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::arrivals::Inbox;
 use super::range_of;
 use crate::wire::methods::Method;
 use answer::AnswerScan;
@@ -43,6 +46,8 @@ pub(crate) struct WatchingConnections(Arc<RwLock<HashMap<Address, Weak<Connectio
 pub(super) struct Connection {
     all: WatchingConnections,
     address: Address,
+    /// The watch streams that may have unread requests, by the address of their inbox.
+    unread: Mutex<BTreeMap<usize, Weak<Mutex<Inbox>>>>,
     new_watches: Mutex<Vec<Weak<NewWatch>>>,
 }
 
@@ -68,7 +73,12 @@ impl WatchingConnections {
         let address = address_of(peer);
         let mut all = self.0.write();
         all.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let connection = Arc::new(Connection { all: self.clone(), address, new_watches: Mutex::default() });
+            let connection = Arc::new(Connection {
+                all: self.clone(),
+                address,
+                unread: Mutex::default(),
+                new_watches: Mutex::default(),
+            });
             all.insert(address, Arc::downgrade(&connection));
             connection
         })
@@ -80,13 +90,13 @@ impl WatchingConnections {
             return None;
         }
         let connection = self.0.read().get(&address_of(peer)).and_then(Weak::upgrade)?;
-        // If a watch request came in the same packet, the connection may poll its stream after this call.
-        let_other_streams_run().await;
+        // Some clients send the headers of several calls first, and then their messages.
+        let message = peek(body).await;
         let new_watches = connection.new_watches();
         if new_watches.is_empty() {
             return None;
         }
-        let written = peek(body).await.and_then(|message| written_ranges(method, message));
+        let written = message.and_then(|message| written_ranges(method, message));
         let is_affected = |watch: &Arc<NewWatch>| {
             written.as_ref().is_none_or(|written| written.iter().any(|range| overlap(range, &watch.range)))
         };
@@ -97,6 +107,20 @@ impl WatchingConnections {
 }
 
 impl Connection {
+    /// Call this when a watch stream opens, and whenever data arrives for it.
+    pub(super) fn on_data(&self, inbox: &Weak<Mutex<Inbox>>) {
+        let mut unread = self.unread.lock();
+        // A waker can outlive its inbox, and nothing would remove the entry.
+        if inbox.strong_count() > 0 {
+            unread.insert(inbox.as_ptr().addr(), inbox.clone());
+        }
+    }
+
+    /// Call this when a watch stream's inbox is dropped.
+    pub(super) fn on_closed(&self, inbox: &Weak<Mutex<Inbox>>) {
+        self.unread.lock().remove(&inbox.as_ptr().addr());
+    }
+
     /// Call this as soon as a request for a watch without a start revision has arrived.
     pub(super) fn on_request(&self, create: &pb::WatchCreateRequest) -> Arc<NewWatch> {
         let first = watch::Sender::new(i64::MAX);
@@ -112,7 +136,12 @@ impl Connection {
         watch
     }
 
+    /// Returns the new watches of all requests that have arrived.
     fn new_watches(&self) -> Vec<Weak<NewWatch>> {
+        let unread = std::mem::take(&mut *self.unread.lock());
+        for inbox in unread.values().filter_map(Weak::upgrade) {
+            inbox.lock().read();
+        }
         let mut new_watches = self.new_watches.lock();
         new_watches.retain(|watch| watch.strong_count() > 0);
         new_watches.clone()
@@ -152,7 +181,7 @@ impl LaterWrite {
     /// Reads the write's revision from its response, while that is passed on.
     pub(crate) fn observe(write: Option<Self>, response: Response<Body>) -> Response<Body> {
         let Some(mut write) = write else { return response };
-        if http_body::Body::is_end_stream(response.body()) {
+        if response.body().is_end_stream() {
             return response;
         }
         response.map(|body| Body::new(body.map_frame(move |frame| write.on_frame(frame))))
@@ -175,25 +204,14 @@ fn address_of(peer: SocketAddr) -> Address {
     (peer.ip().to_canonical(), peer.port())
 }
 
-/// Unlike tokio's `yield_now`, this doesn't make the connection wait for other tasks.
-async fn let_other_streams_run() {
-    let mut has_yielded = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 /// Returns the request's message if the first frame holds all of it. The frame stays in `body`.
 async fn peek(body: &mut Body) -> Option<Bytes> {
     let frame = body.frame().await?;
     let data = frame.as_ref().ok().and_then(Frame::data_ref).cloned();
-    let rest = BodyStream::new(std::mem::take(body));
-    *body = Body::new(StreamBody::new(stream::iter([frame]).chain(rest)));
+    *body = match &data {
+        Some(data) if body.is_end_stream() => data.clone().into(),
+        _ => Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(std::mem::take(body))))),
+    };
     let data = data?;
     let (&[_, len @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()?;
     (message.len() == u32::from_be_bytes(len) as usize).then(|| data.slice_ref(message))

@@ -74,6 +74,13 @@ impl Side {
 impl World {
     /// Opens the client's watch stream.
     async fn new() -> Self {
+        let (world, start_reading) = Self::unread().await;
+        start_reading();
+        world
+    }
+
+    /// Like `new`, but nothing polls the stream until the returned function is called.
+    async fn unread() -> (Self, impl FnOnce()) {
         let server = Forwarder::new(1 << 20, None);
         let (to_replica, calls) = mpsc::channel(16);
         server.add_served(1, move |request| {
@@ -85,12 +92,12 @@ impl World {
         let stream = server.call_from(peer(CLIENT), call_of(Method::Watch.path(), Body::new(body))).await;
         let mut stream = RequestStream::new(stream.into_body(), 1 << 20);
         let (to_client, responses) = mpsc::channel(16);
-        tokio::spawn(async move {
+        let reading = async move {
             while let Ok(Some(message)) = stream.message().await {
                 to_client.try_send(Message::decode(message).unwrap()).unwrap();
             }
-        });
-        Self { server, calls, requests, responses }
+        };
+        (Self { server, calls, requests, responses }, || drop(tokio::spawn(reading)))
     }
 
     fn watch(&self, key: &'static str) {
@@ -217,6 +224,40 @@ async fn a_write_counts_if_it_is_polled_before_the_request_in_its_packet() {
     assert_eq!(world.seen().await, [Seen::Created(5)]);
     world.start_write(CLIENT, Method::Put, &put("k"));
     world.watch("k");
+    world.accept(Method::Put).await.send(&put_answer(7));
+    replica.create_at(7).await;
+    world.replay(7, &[7], 7).await;
+    assert_eq!(world.seen().await, [Seen::Created(6), Seen::Events(vec![7])]);
+}
+
+/// A connection doesn't poll a stream that has no room to send.
+#[tokio::test(start_paused = true)]
+async fn a_write_counts_for_a_request_on_a_stream_that_is_not_polled() {
+    for is_new in [true, false] {
+        let (mut world, start_reading) = World::unread().await;
+        if !is_new {
+            world.put("k", 6).await;
+        }
+        world.watch("k");
+        world.put("k", 7).await;
+        start_reading();
+        let mut replica = world.accept(Method::Watch).await;
+        replica.create_at(7).await;
+        world.replay(7, &[7], 7).await;
+        assert_eq!(world.seen().await, [Seen::Created(6), Seen::Events(vec![7])]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_counts_if_only_its_headers_precede_the_request() {
+    let mut world = World::new().await;
+    let (message, body) = channel();
+    let (server, request) = (world.server.clone(), call_of(Method::Put.path(), Body::new(body)));
+    tokio::spawn(async move { server.call_from(peer(CLIENT), request).await.into_body().collect().await.is_ok() });
+    run_until_idle().await;
+    let mut replica = world.first_watch().await;
+    message.send(with_prefix(&put("k").encode_to_vec()));
+    drop(message);
     world.accept(Method::Put).await.send(&put_answer(7));
     replica.create_at(7).await;
     world.replay(7, &[7], 7).await;
@@ -350,4 +391,13 @@ fn a_connection_is_forgotten_with_its_last_stream() {
     assert_eq!(all.0.read().len(), 1);
     streams.pop();
     assert!(all.0.read().is_empty());
+}
+
+#[tokio::test]
+async fn a_connection_forgets_the_streams_that_have_closed() {
+    let (world, stream) = World::unread().await;
+    let connection = world.server.watching_connections().enter(peer(CLIENT));
+    assert_eq!(connection.unread.lock().len(), 1);
+    drop(stream);
+    assert!(connection.unread.lock().is_empty());
 }
