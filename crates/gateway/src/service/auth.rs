@@ -29,6 +29,7 @@ mod delegated_jwts;
 pub(crate) mod fuzzing;
 mod jwt;
 mod password;
+mod refusals;
 mod service;
 mod simple;
 mod token;

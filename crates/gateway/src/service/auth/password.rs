@@ -3,19 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::Mutex;
 use tailwater_model::fair::Flow;
+use tokio::time::Instant;
 
+use super::refusals::Refusals;
 use crate::service::tenants::Turns;
 use crate::wire::status::{Code, Fault};
 
 /// bcrypt ignores bytes beyond this length, and etcd rejects longer passwords.
 const PASSWORD_BYTES_MAX: usize = 72;
-const REMEMBERED_MAX: usize = 4096;
+const MATCHED_MAX: usize = 4096;
+/// A wrong password that clients keep repeating costs one run of bcrypt in this time.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Hashes and verifies passwords. Each operation takes a tenth of a second of CPU time, and any client can trigger one.
 /// Running more than a few at a time would slow down everything else.
@@ -23,9 +28,23 @@ const REMEMBERED_MAX: usize = 4096;
 pub(crate) struct Passwords {
     cost: Arc<AtomicU32>,
     turns: Turns,
-    /// Maps each stored hash to a keyed hash of the password that last matched it. Neither the keyed hash nor the key
-    /// leaves this process.
-    remembered: Arc<(hmac::Key, Mutex<BTreeMap<String, hmac::Tag>>)>,
+    remembered: Arc<Remembered>,
+}
+
+/// The results of earlier checks. Passwords are kept as keyed hashes. Neither those nor the key leave this process.
+struct Remembered {
+    key: hmac::Key,
+    /// Maps each stored hash to the password that last matched it.
+    matched: Mutex<BTreeMap<String, hmac::Tag>>,
+    /// How long bcrypt took to refuse each pair of a stored hash and a password.
+    refused: Refusals<Duration>,
+}
+
+enum Checked {
+    Matches,
+    Refused,
+    /// The password was refused earlier, which took this long.
+    RefusedBefore(Duration),
 }
 
 impl Passwords {
@@ -33,7 +52,8 @@ impl Passwords {
     pub(crate) fn new(cost: u32, at_once: usize) -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &aws_lc_rs::rand::SystemRandom::new())
             .expect("the system has random numbers");
-        Self { cost: Arc::new(cost.into()), turns: Turns::new(at_once), remembered: Arc::new((key, Mutex::default())) }
+        let remembered = Remembered { key, matched: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) };
+        Self { cost: Arc::new(cost.into()), turns: Turns::new(at_once), remembered: Arc::new(remembered) }
     }
 
     pub(crate) fn set_cost(&self, cost: u32) {
@@ -64,19 +84,15 @@ impl Passwords {
         let remembered = self.remembered.clone();
         // Even a password that matches the cache waits in the queue. Otherwise a correct guess would return at once,
         // and an attacker could cheaply tell from any delay that a guess is wrong.
-        let check = move || {
-            let (key, tags) = &*remembered;
-            let known = tags.lock().get(&hash).copied();
-            let fits = known.is_some_and(|tag| hmac::verify(key, password.as_bytes(), tag.as_ref()).is_ok())
-                || bcrypt::verify(&password, &hash).unwrap_or(false);
-            let mut tags = tags.lock();
-            if fits && tags.insert(hash, hmac::sign(key, password.as_bytes())).is_none() && tags.len() > REMEMBERED_MAX
-            {
-                tags.clear();
+        match self.run(flow, move || remembered.check(&password, hash)).await? {
+            Checked::Matches => Ok(true),
+            Checked::Refused => Ok(false),
+            Checked::RefusedBefore(took) => {
+                // A quick answer would show that someone else has tried this password. The turn has already passed on.
+                tokio::time::sleep(took).await;
+                Ok(false)
             }
-            fits
-        };
-        self.run(flow, check).await
+        }
     }
 
     async fn run<T: Send + 'static>(&self, flow: Flow, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Fault> {
@@ -87,6 +103,39 @@ impl Passwords {
             work()
         };
         tokio::task::spawn_blocking(work).await.map_err(|_| Fault::Stopped)
+    }
+}
+
+impl Remembered {
+    fn check(&self, password: &str, hash: String) -> Checked {
+        let matched = self.matched.lock().get(&hash).copied();
+        if matched.is_some_and(|tag| hmac::verify(&self.key, password.as_bytes(), tag.as_ref()).is_ok()) {
+            return Checked::Matches;
+        }
+        let pair = self.pair(password, &hash);
+        if let Some(took) = self.refused.get(&pair) {
+            return Checked::RefusedBefore(took);
+        }
+        let began = Instant::now();
+        if !bcrypt::verify(password, &hash).unwrap_or(false) {
+            self.refused.insert(pair, began.elapsed());
+            return Checked::Refused;
+        }
+        let mut matched = self.matched.lock();
+        matched.insert(hash, hmac::sign(&self.key, password.as_bytes()));
+        if matched.len() > MATCHED_MAX {
+            matched.clear();
+        }
+        Checked::Matches
+    }
+
+    /// A refusal holds for one stored hash, so it ends when the user's password changes.
+    fn pair(&self, password: &str, hash: &str) -> [u8; 32] {
+        let mut context = hmac::Context::with_key(&self.key);
+        context.update(&hash.len().to_be_bytes());
+        context.update(hash.as_bytes());
+        context.update(password.as_bytes());
+        context.sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 }
 
@@ -114,5 +163,35 @@ mod tests {
         assert!(passwords.hash(longest.clone()).await.is_ok());
         let text = "bcrypt: password length exceeds 72 bytes";
         assert_eq!(passwords.hash(longest + "x").await, Err(Fault::Other(Code::Unknown, text.into())));
+    }
+
+    #[test]
+    fn a_wrong_password_is_checked_once_for_each_stored_hash() {
+        let remembered = Passwords::new(4, 1).remembered;
+        let [old, new] = ["old", "new"].map(|password| bcrypt::hash(password, 4).expect("hashed"));
+        assert!(matches!(remembered.check("new", old.clone()), Checked::Refused));
+        assert!(matches!(remembered.check("new", old.clone()), Checked::RefusedBefore(_)));
+        assert!(matches!(remembered.check("other", old.clone()), Checked::Refused));
+        assert!(matches!(remembered.check("old", old), Checked::Matches));
+        assert!(matches!(remembered.check("new", new), Checked::Matches));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_wrong_password_queues_and_takes_as_long_but_delays_nobody() {
+        let (passwords, took) = (Passwords::new(4, 1), Duration::from_secs(10));
+        let hash = bcrypt::hash("right", 4).expect("hashed");
+        passwords.remembered.refused.insert(passwords.remembered.pair("wrong", &hash), took);
+        let log_in = async |password: &str| {
+            let fits = passwords.fits(Flow(1), password.into(), hash.clone().into()).await;
+            (fits, Instant::now())
+        };
+        let turn = passwords.turns.take(Flow(2)).await;
+        let end_turn = async {
+            tokio::time::sleep(2 * took).await;
+            drop(turn);
+            Instant::now()
+        };
+        let (wrong, right, free) = tokio::join!(log_in("wrong"), log_in("right"), end_turn);
+        assert_eq!((wrong, right), ((Ok(false), free + took), (Ok(true), free)));
     }
 }
