@@ -19,7 +19,7 @@ use std::time::Duration;
 use tailwater_api::cells;
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction};
+use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction, TokenConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
@@ -472,6 +472,13 @@ impl Config {
             tracing::warn!(
                 "--watch-progress-pace and --resume-quiet-watches have no effect on this node; set them on the \
                  members and fanouts that serve watches"
+            );
+        }
+        let only_verifies = matches!(&self.auth.token, TokenConfig::Jwt(jwt) if jwt.private_key.is_none());
+        if only_verifies && self.roles != Roles::Gateway {
+            tracing::warn!(
+                "--auth-token has no priv-key, so this node verifies tokens, but logins with a password fail here; add \
+                 the priv-key, unless clients get their tokens elsewhere"
             );
         }
     }

@@ -215,3 +215,12 @@ async fn a_simple_token_expires_at_a_fanout_as_it_does_at_the_members() {
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert_eq!(outcome_of(&node, &token).await, Err(INVALID_TOKEN.to_owned()));
 }
+
+#[test]
+fn a_node_that_can_only_verify_jwts_warns_and_starts() {
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/testdata/jwt/p256");
+    for (option, warns) in [(format!("pub-key={key}.pub"), true), (format!("priv-key={key}.pem"), false)] {
+        let member = Server::start(&[&format!("--auth-token=jwt,sign-method=ES256,{option}")]);
+        assert_eq!(member.log().contains("--auth-token has no priv-key"), warns);
+    }
+}
