@@ -32,7 +32,7 @@ use crate::rounds::next_round;
 #[derive(Clone, Debug, PartialEq)]
 struct InUse {
     settings: Settings,
-    /// Identifies the members' keys if this node has them issue and verify JWTs.
+    /// Identifies the running members' keys if this node has them issue and verify JWTs.
     member_keys: Option<BTreeSet<u64>>,
 }
 
@@ -130,7 +130,7 @@ impl Inheritance {
 
     fn inherit(&self, apply: impl Fn(&Config, Option<BTreeSet<u64>>)) {
         let members: Vec<_> = self.heard.lock().settings().into_iter().map(|(_, settings)| settings).collect();
-        let next = rule::inherit(&self.own, &self.config.given, &members);
+        let next = rule::inherit(&self.own, &self.config.given, &members, self.heard.lock().running_keys());
         if self.in_use.borrow().as_ref() == Some(&next) {
             return;
         }

@@ -6,6 +6,7 @@
 //! * [`answers`] compares each shape's answers with the leader's.
 //! * [`losses`] does so while a node behind the client's own is stopped, killed or frozen.
 //! * [`exceptions`] lists what may fail then.
+//! * [`tokens`] changes the members' key and the nodes' clocks.
 //!
 //! `COPY_FLAGS=1` gives the members' settings to all nodes, for a release that doesn't inherit them.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -16,6 +17,7 @@ mod losses;
 mod nodes;
 mod rows;
 mod run;
+mod tokens;
 mod transcript;
 
 #[track_caller]

@@ -16,8 +16,8 @@ pub(super) const TOKEN_HOURS: u64 = 3;
 pub(super) const MEMBERS: usize = 3;
 pub(super) const FANOUT: usize = 3;
 pub(super) const RELAY: usize = 4;
-const BELOW_RELAY: usize = 5;
-const GATEWAY: usize = 6;
+pub(super) const BELOW_RELAY: usize = 5;
+pub(super) const GATEWAY: usize = 6;
 
 /// The kind of node that a client is connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) struct Members {
 
 pub(super) struct Nodes {
     pub(super) cluster: Cluster,
-    _key: NamedTempFile,
+    key: NamedTempFile,
 }
 
 impl Shape {
@@ -84,10 +84,15 @@ impl Nodes {
             cluster.add_fanout(node).await.unwrap();
         }
         cluster.proxy_client_ports().await.unwrap();
-        let mut nodes = Self { cluster, _key: key };
+        let mut nodes = Self { cluster, key };
         nodes.start_members().await;
         enable(&nodes.client(0)).await;
         nodes
+    }
+
+    /// Gives each member another JWT key from its next start on.
+    pub(super) fn change_key(&self) {
+        std::fs::write(self.key.path(), "another secret").unwrap();
     }
 
     /// Starts the members that don't run, and waits until all serve.

@@ -256,9 +256,13 @@ pub(super) async fn unary(client: &RawClient, method: &str, request: &impl Messa
 }
 
 pub(super) async fn log_in(client: &RawClient, user: &str) -> Result<RawClient, Failure> {
+    Ok(client.with_token(&token_for(client, user).await?).unwrap())
+}
+
+pub(super) async fn token_for(client: &RawClient, user: &str) -> Result<String, Failure> {
     let request = pb::AuthenticateRequest { name: user.into(), password: password(user) };
     let answer: pb::AuthenticateResponse = decode(unary(client, "Auth/Authenticate", &request).await?);
-    Ok(client.with_token(&answer.token).unwrap())
+    Ok(answer.token)
 }
 
 async fn within_limit<T>(call: impl Future<Output = Result<T, impl Into<Failure>>>) -> Result<T, Failure> {

@@ -1,13 +1,17 @@
 //! What a node has heard of each member's settings. This does no IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use tailwater_api::tail::settings::Tokens;
 use tailwater_api::tail::{self as wire, CellSettings, MemberSettings, Settings};
 use tailwater_model::{Member, MemberId};
 
+/// A member counts as down once its answer is this much older than another member's.
+const DOWN_AFTER: Duration = Duration::from_secs(3);
+
 /// The members, and the latest answer of each. An answer stays for as long as its member is listed, so a member that is
-/// down still counts.
+/// down still counts, except for its JWT key.
 #[derive(Debug, Default)]
 pub(super) struct Heard {
     members: Vec<Member>,
@@ -34,6 +38,16 @@ impl Heard {
             Some((name, self.answers.get(&member.id)?.settings.clone()?))
         };
         self.members.iter().filter_map(named).collect()
+    }
+
+    /// Returns the IDs of the running members' JWT keys. Ages count from the newest answer, so the result stays the same
+    /// while no member is heard of.
+    pub(super) fn running_keys(&self) -> BTreeSet<u64> {
+        let answers = || self.members.iter().filter_map(|member| self.answers.get(&member.id));
+        let newest = answers().map(|answer| answer.given).max();
+        let running = answers().filter(|answer| Some(answer.given + DOWN_AFTER) > newest);
+        let with_jwts = running.filter_map(|answer| answer.settings.as_ref()).filter(|it| it.tokens() == Tokens::Jwt);
+        with_jwts.map(|settings| settings.jwt_key_id).collect()
     }
 
     pub(super) fn report(&self, now: Instant) -> CellSettings {
@@ -112,6 +126,20 @@ mod tests {
         assert_eq!(hear(&mut heard, report_of(2, 20, &[1, 2], a_day_later), a_day_later), [10, 20]);
         assert_eq!(hear(&mut Heard::default(), heard.report(a_day_later), a_day_later), [10, 20]);
         assert_eq!(hear(&mut heard, report_of(2, 20, &[2], a_day_later), a_day_later), [20]);
+    }
+
+    #[test]
+    fn a_key_counts_only_while_its_member_runs() {
+        let (mut heard, start) = (Heard::default(), Instant::now());
+        let mut keys_after = |id, jwt_key_id, seconds| {
+            let settings = Settings { tokens: Tokens::Jwt.into(), jwt_key_id, ..Default::default() };
+            heard.set_own(MemberId(id), &settings, members(&[1, 2]), start + Duration::from_secs(seconds));
+            Vec::from_iter(heard.running_keys())
+        };
+        assert_eq!(keys_after(1, 10, 0), [10]);
+        assert_eq!(keys_after(2, 20, 2), [10, 20]);
+        assert_eq!(keys_after(2, 20, 3), [20]);
+        assert_eq!(keys_after(1, 10, 4), [10, 20]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Combines the members' settings with a node's own. The result depends neither on the order of the members, nor on
 //! which of them leads or feeds the node.
 
+use std::collections::BTreeSet;
+
 use tailwater_api::tail::Settings;
 use tailwater_api::tail::settings::Tokens;
 
@@ -9,7 +11,7 @@ use super::flag::{self, Flag};
 use crate::flags::Given;
 
 /// Returns the settings for a node that has `own` from its flags and their defaults.
-pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings]) -> InUse {
+pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings], running_keys: BTreeSet<u64>) -> InUse {
     // A flag that was given wins, so no member counts for it.
     let of = |flag: Flag| members.iter().filter(move |_| !given.has(flag.name));
     let highest = |flag, limit: fn(&Settings) -> u32| of(flag).map(limit).fold(limit(own), u32::max);
@@ -36,8 +38,7 @@ pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings]) -> In
         jwt_key_id: own.jwt_key_id,
         serves_clients: own.serves_clients,
     };
-    let keys = members.iter().filter(|it| it.tokens() == Tokens::Jwt).map(|it| it.jwt_key_id);
-    InUse { settings, member_keys: (tokens == Some(Tokens::Jwt)).then(|| keys.collect()) }
+    InUse { settings, member_keys: (tokens == Some(Tokens::Jwt)).then_some(running_keys) }
 }
 
 /// Whichever member is lost, one with at most the second lowest timeout starts the election. So a long timeout that

@@ -66,7 +66,7 @@ fn config(line: &str) -> Config {
 
 fn in_use(node: &Config, members: &[&str]) -> InUse {
     let members: Vec<_> = members.iter().map(|line| config(line).settings()).collect();
-    rule::inherit(&node.settings(), &node.given, &members)
+    rule::inherit(&node.settings(), &node.given, &members, BTreeSet::from([7]))
 }
 
 /// Returns the flags that a fanout without any inherits. Their order must not matter.
@@ -159,7 +159,7 @@ fn jwts_are_delegated_unless_the_node_has_a_key() {
     let ((_first, first), (_second, second)) = (jwt("a first secret"), jwt("a second secret"));
     let fanout = config(FANOUT);
     let found = in_use(&fanout, &[&first, &second, ""]);
-    assert_eq!((found.settings.tokens(), found.member_keys.map(|keys| keys.len())), (Tokens::Jwt, Some(2)));
+    assert_eq!((found.settings.tokens(), found.member_keys), (Tokens::Jwt, Some([7].into())));
     assert_eq!(in_use(&fanout, &[&first, "", ""]).member_keys, None);
     assert_eq!(in_use(&config(&format!("{FANOUT} {first}")), &[&first]).member_keys, None);
 }

@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use tailwater_model::fair::Flow;
 use tailwater_model::{AuthFacts, Position};
 use tailwater_plane::Plane;
-use tailwater_state::{Auth, Authenticated, LoginMark, Shown};
+use tailwater_state::{Auth, Authenticated, Shown};
 use tokio::time::Instant;
 
+use super::delegated_jwts::Validity;
 use super::jwt::JwtTokens;
 use super::service::{LOGINS_MAX, choose_secret};
 use super::token::wall_ms;
@@ -97,15 +98,22 @@ impl AuthDelegate {
             return Ok(None);
         }
         // A signature can take milliseconds, and this thread also carries raft's messages.
-        let signing = tokio::task::spawn_blocking(move || match shown {
-            Shown::Token(token) => Ok(jwts.caller(&token, wall_ms() / 1000).map(|caller| (caller.user, token))),
-            Shown::Password { name, .. } => {
-                let token = jwts.assign(&name, rules.revision(), wall_ms() / 1000);
-                token.map(|token| Some((name, token))).ok_or(Fault::VerifyOnly)
-            }
+        let signing = tokio::task::spawn_blocking(move || {
+            let now_ms = wall_ms();
+            let (user, token) = match shown {
+                Shown::Token(token) => match jwts.caller(&token, now_ms / 1000) {
+                    Some(caller) => (caller.user, token),
+                    None => return Ok(None),
+                },
+                Shown::Password { name, .. } => {
+                    let token = jwts.assign(&name, rules.revision(), now_ms / 1000).ok_or(Fault::VerifyOnly)?;
+                    (name, token)
+                }
+            };
+            let mark = Validity::of(&token, &jwts, now_ms).to_mark();
+            Ok(Some(Authenticated { user, token, mark }))
         });
-        let found = signing.await.map_err(|_| Fault::Stopped)??;
-        Ok(found.map(|(user, token)| Authenticated { user, token, mark: LoginMark::default() }))
+        signing.await.map_err(|_| Fault::Stopped)?
     }
 
     async fn fits(&self, rules: &Auth, name: &str, password: &str) -> Result<bool, Fault> {
@@ -164,6 +172,9 @@ impl ApiServer {
         let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
         // The answer only holds for the kind of token and the keys that were current when it was asked for.
         let tokens = Arc::clone(&self.tokens());
+        if let Tokens::Delegated(jwts) = &*tokens {
+            return Box::pin(jwts.verify(token, wall_ms() / 1000)).await;
+        }
         if let Some(authenticated) = Box::pin(self.ask_elsewhere(&tokens, Shown::Token(token))).await? {
             tokens.learn(&authenticated);
         }

@@ -61,7 +61,7 @@ struct Claims<'a> {
 }
 
 /// The claims of a token, which may come from another issuer.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Claimed {
     exp: Option<f64>,
     nbf: Option<f64>,
@@ -150,15 +150,25 @@ impl Claimed {
     }
 
     /// Returns the user, unless the token has expired or isn't valid yet.
-    pub(super) fn caller(&self, now_seconds: u64) -> Option<Caller> {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "it saturates, as a claim may be anything"
-        )]
-        let auth_revision = self.revision as u64;
-        self.is_current(now_seconds).then(|| Caller { user: self.username.clone(), auth_revision })
+    fn caller(&self, now_seconds: u64) -> Option<Caller> {
+        self.is_current(now_seconds).then(|| self.user())
     }
+
+    /// Returns the time until the token expires, which is always at a whole second.
+    pub(super) fn lasts_ms(&self, now_ms: u64) -> u64 {
+        let end_seconds = self.exp.map_or(u64::MAX, |exp| whole(exp.ceil()));
+        end_seconds.saturating_mul(1000).saturating_sub(now_ms)
+    }
+
+    /// Returns the user, whatever the time.
+    pub(super) fn user(&self) -> Caller {
+        Caller { user: self.username.clone(), auth_revision: whole(self.revision) }
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates, as a claim may be anything")]
+fn whole(claim: f64) -> u64 {
+    claim as u64
 }
 
 impl Signer {

@@ -81,7 +81,7 @@ impl Tokens {
     pub(crate) fn learn(&self, authenticated: &Authenticated) {
         match self {
             Self::Simple(tokens) => tokens.learn(authenticated, tokens.now()),
-            Self::Delegated(tokens) => tokens.learn(&authenticated.token, wall_ms() / 1000),
+            Self::Delegated(tokens) => tokens.learn(authenticated, wall_ms() / 1000),
             Self::Jwt(_) | Self::None => {}
         }
     }
@@ -94,7 +94,11 @@ impl Tokens {
                 tokens.set_ttl_ms(wanted.ttl_ms());
                 true
             }
-            (Self::Delegated(tokens), Self::Delegated(wanted)) => tokens.key_ids == wanted.key_ids,
+            (Self::Delegated(tokens), Self::Delegated(wanted)) if tokens.key_ids == wanted.key_ids => true,
+            (Self::Delegated(tokens), Self::Delegated(wanted)) => {
+                wanted.copy_from(tokens);
+                false
+            }
             _ => false,
         }
     }
