@@ -170,6 +170,7 @@ impl ApiServer {
         body: Body,
     ) -> Response<Body> {
         name_sender(head, peer);
+        self.token_uses().on_forwarded(&head.headers);
         let response = routes.route(method, head, body).await.unwrap_or_else(|fault| refusal(&fault));
         self.highest_term().apply(method, response)
     }

@@ -47,6 +47,7 @@ use crate::wire::position::Answered;
 use crate::wire::sender::{Sender, name_sender};
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
+use crate::wire::token_use::TokenUses;
 
 mod attempts;
 mod batcher;
@@ -118,6 +119,8 @@ struct Shared {
     election_timeout: ElectionTimeout,
     tls: Option<ClientTls>,
     memory: Memory,
+    /// The forwarders to all cells share this.
+    token_uses: Arc<TokenUses>,
     replicas: RwLock<Vec<Arc<Replica>>>,
     expected: probe::Expected,
     client_urls: OnceLock<Vec<String>>,
@@ -162,13 +165,20 @@ impl Forwarder {
             counter!(SETTLED_WRITES, "outcome" => outcome).increment(0);
         }
         let election_timeout = ElectionTimeout::new(defaults::HEARTBEAT_INTERVAL * defaults::ELECTION_TICKS);
-        Self::with((MessageLimit::new(message_bytes_max), election_timeout), tls, Memory::default(), true)
+        Self::with(
+            (MessageLimit::new(message_bytes_max), election_timeout),
+            tls,
+            Memory::default(),
+            Arc::default(),
+            true,
+        )
     }
 
     fn with(
         (message_limit, election_timeout): (MessageLimit, ElectionTimeout),
         tls: Option<ClientTls>,
         memory: Memory,
+        token_uses: Arc<TokenUses>,
         is_counted: bool,
     ) -> Self {
         let shared = Shared {
@@ -181,6 +191,7 @@ impl Forwarder {
             election_timeout,
             tls,
             memory,
+            token_uses,
             replicas: RwLock::default(),
             expected: Arc::default(),
             client_urls: OnceLock::new(),
@@ -404,6 +415,10 @@ impl Forwarder {
         self.shared.election_timeout.set(timeout);
     }
 
+    pub(crate) fn token_uses(&self) -> &Arc<TokenUses> {
+        &self.shared.token_uses
+    }
+
     pub(crate) fn highest_term(&self) -> &HighestTerm {
         &self.shared.highest_term
     }
@@ -458,6 +473,7 @@ impl Forwarder {
     /// Forwards a call from the client at `peer` to a replica, or to the cells that hold its keys.
     pub(crate) async fn serve(&self, peer: SocketAddr, method: Method, mut head: Parts, body: Body) -> Response<Body> {
         name_sender(&mut head, peer);
+        self.token_uses().on_forwarded(&head.headers);
         let answer = match self.routes() {
             Some(routes) => Box::pin(routes.route(method, &head, body)).await,
             None if method == Method::Watch => self.watch(&head, body),
@@ -554,6 +570,7 @@ impl Forwarder {
     fn headers(&self, of_client: &HeaderMap) -> HeaderMap {
         let mut headers = call_headers(of_client);
         self.answered().ask(&mut headers);
+        self.token_uses().tell(&mut headers);
         headers
     }
 

@@ -26,4 +26,5 @@ pub(crate) mod routing_header;
 pub(crate) mod sender;
 pub(crate) mod status;
 pub(crate) mod term;
+pub(crate) mod token_use;
 pub(crate) mod verdict;

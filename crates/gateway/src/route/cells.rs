@@ -114,7 +114,7 @@ impl Cells {
     pub fn beside(server: &ApiServer, tls: Option<ClientTls>) -> Self {
         let forwarder = server.forwarder().cloned().unwrap_or_else(|| {
             let settings = (server.config().message_limit.clone(), server.config().election_timeout.clone());
-            let forwarder = Forwarder::with(settings, tls, Arc::default(), false);
+            let forwarder = Forwarder::with(settings, tls, Arc::default(), server.token_uses().clone(), false);
             forwarder.prefer(server.clone());
             forwarder
         });
@@ -345,6 +345,7 @@ impl Cells {
                     (own.message_limit().clone(), own.shared.election_timeout.clone()),
                     own.shared.tls.clone(),
                     own.shared.memory.clone(),
+                    own.token_uses().clone(),
                     false,
                 ),
             };

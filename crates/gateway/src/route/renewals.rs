@@ -27,6 +27,7 @@ use crate::wire::answers::Answers;
 use crate::wire::call::{mark_as_grpc, refusal, with_prefix};
 use crate::wire::methods::Method;
 use crate::wire::status::Fault;
+use crate::wire::token_use::TokenKey;
 use crate::wire::verdict::Verdict;
 
 /// No request is read while this many bytes of them wait for answers.
@@ -100,7 +101,11 @@ impl Renewals {
                     self.upstream = None;
                     self.losses += usize::from(!self.unanswered.is_empty());
                     let is_lost = matches!(Verdict::of(&refusal(&fault)), Verdict::Elsewhere | Verdict::LostByProxy);
-                    if !is_lost || self.losses >= ATTEMPTS_MAX {
+                    // The client may have used its token at other replicas meanwhile. A new stream says so.
+                    let may_be_in_use = self.losses == 1
+                        && fault.status() == Fault::InvalidAuthToken.status()
+                        && TokenKey::of_call(&self.headers).is_some();
+                    if !(is_lost || may_be_in_use) || self.losses >= ATTEMPTS_MAX {
                         return Err(fault);
                     }
                 }
@@ -129,8 +134,11 @@ impl Renewals {
             }
         }
         let has_requests = !batch.is_empty();
-        if let Some(upstream) = self.upstream.as_ref().filter(|_| has_requests) {
-            upstream.requests.send(batch.into());
+        if has_requests {
+            self.forwarder.token_uses().on_forwarded(&self.headers);
+            if let Some(upstream) = &self.upstream {
+                upstream.requests.send(batch.into());
+            }
         }
         has_requests || self.end.is_some()
     }

@@ -312,6 +312,9 @@ impl WatchBody {
     }
 
     fn send(&mut self, at: usize, request: RequestUnion) {
+        if matches!(request, RequestUnion::CreateRequest(_)) {
+            self.forwarder.token_uses().on_forwarded(&self.headers);
+        }
         let seen = self.cells.as_ref().map_or(0, |client| client.seen().get().0);
         let floor = match &request {
             // Any write made after the watcher is created must get a revision that the watcher will see.

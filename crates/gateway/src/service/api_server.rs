@@ -32,6 +32,7 @@ use crate::wire::position::Place;
 use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
+use crate::wire::token_use::TokenUses;
 use answered::Answered;
 pub use members::{Asking, Members};
 use tailwater_plane::{Plane, Proposal, ProposeError, Reply, Request, Response, flow_of};
@@ -381,6 +382,11 @@ impl ApiServer {
 
     pub(crate) fn forwarder(&self) -> Option<&Forwarder> {
         self.shared.forwarder.get()
+    }
+
+    /// Returns the record that this node shares with its forwarders.
+    pub(crate) fn token_uses(&self) -> &Arc<TokenUses> {
+        self.forwarder().map_or(&self.config().token_uses, Forwarder::token_uses)
     }
 
     /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't

@@ -15,13 +15,15 @@ use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{AuthFacts, Stages};
 use tailwater_plane::route::Step;
 use tailwater_state::{Auth, AuthError};
+use tokio::time::Instant;
 
 use crate::ApiServer;
 use crate::service::tenants::AuditNotes;
 use crate::wire::identity::{TOKEN, certificate_name, token_of};
 use crate::wire::methods::{Access, Method};
-use crate::wire::origin::Origin;
+use crate::wire::origin::{Origin, Via};
 use crate::wire::status::Fault;
+use crate::wire::token_use::{TokenKey, TokenUse};
 
 mod config;
 mod delegated_auth;
@@ -46,6 +48,8 @@ pub(crate) use token::{Tokens, millis};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Credentials {
     token: Option<HeaderValue>,
+    /// What the forwarding node has last said about the token, and when.
+    token_use: Option<(TokenUse, Instant)>,
     common_name: Option<Arc<str>>,
     pub(crate) origin: Origin,
     pub(crate) stages: Stages,
@@ -62,13 +66,24 @@ impl Credentials {
 
     #[inline]
     pub(crate) fn with_origin(head: &request::Parts, origin: Origin) -> Self {
+        let token = token_of(&head.headers).cloned();
+        let token_use =
+            if token.is_some() && origin.via == Via::Forwarded { TokenUse::told(&head.headers) } else { None };
         Self {
-            token: token_of(&head.headers).cloned(),
+            token,
+            token_use: token_use.map(|told| (told, Instant::now())),
             common_name: certificate_name(head),
             origin,
             stages: Stages::default(),
             notes: None,
             step: head.extensions.get().copied().map(Box::new),
+        }
+    }
+
+    /// Takes what a request on a stream says about the token, if a node has opened the stream.
+    pub(crate) fn on_token_use(&mut self, told: TokenUse) {
+        if self.origin.via != Via::Direct {
+            self.token_use = Some((told, Instant::now()));
         }
     }
 
@@ -123,11 +138,27 @@ impl ApiServer {
             return Ok(Caller::default());
         }
         if let Some(token) = &credentials.token {
-            return self.tokens().caller(rules, token).ok_or(Fault::InvalidAuthToken);
+            return self.holder_of(rules, token, credentials.token_use).ok_or(Fault::InvalidAuthToken);
         }
         let user = credentials.common_name.as_ref();
         let known = |user: &Arc<str>| Caller { user: user.to_string(), auth_revision: rules.revision() };
         Ok(user.map(known).unwrap_or_default())
+    }
+
+    /// Returns the token's user. Uses of a simple token that this node hasn't served [count too](crate::wire::token_use):
+    /// those that it was `told` of, and those that it has forwarded.
+    fn holder_of(&self, rules: &Auth, token: &HeaderValue, told: Option<(TokenUse, Instant)>) -> Option<Caller> {
+        let tokens = self.tokens();
+        let Some(key) = TokenKey::of(token.as_bytes()) else { return tokens.caller(rules, token) };
+        let caller = tokens.caller(rules, token).or_else(|| {
+            let forwarded = self.token_uses().get(key).map(|uses| (uses, Instant::now()));
+            for (uses, until) in told.into_iter().chain(forwarded) {
+                tokens.extend(rules, token, uses, until.elapsed());
+            }
+            tokens.caller(rules, token)
+        })?;
+        self.token_uses().on_accepted(key);
+        Some(caller)
     }
 
     /// Updates a running stream's `caller` after the auth state has changed to `view`.
@@ -283,6 +314,18 @@ mod tests {
         assert_eq!(token(&[]), None);
         assert_eq!(token(&[("authorization", "b")]).expect("there"), "b");
         assert_eq!(token(&[("authorization", "b"), ("token", "a")]).expect("there"), "a");
+    }
+
+    #[test]
+    fn only_a_node_can_report_uses_of_a_token() {
+        for (via, is_believed) in [(Via::Direct, false), (Via::Forwarded, true)] {
+            let call = http::Request::builder().header(TOKEN, "t").header("tailwater-remote", "use:9:0").body(());
+            let head = call.expect("valid headers").into_parts().0;
+            let mut credentials = Credentials::with_origin(&head, Origin { via, ..Origin::default() });
+            assert_eq!(credentials.token_use.take().is_some(), is_believed);
+            credentials.on_token_use(TokenUse::default());
+            assert_eq!(credentials.token_use.is_some(), is_believed);
+        }
     }
 
     /// CVE-2018-16886: a proxy's certificate authenticated every client of that proxy.

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 
 use crate::config::{ElectionTimeout, MessageLimit};
 use crate::service::auth::{DelegatedJwts, Passwords, Tokens, millis};
+use crate::wire::token_use::TokenUses;
 use crate::{AccessControl, ApiServerConfig};
 
 /// The current values of a [`ApiServerConfig`]. Those that can change have no other copy, so none is out of date.
@@ -22,6 +23,7 @@ pub struct CurrentConfig {
     pub(crate) message_limit: MessageLimit,
     pub(crate) election_timeout: ElectionTimeout,
     pub(crate) tokens: ArcSwap<Tokens>,
+    pub(crate) token_uses: Arc<TokenUses>,
     pub(crate) passwords: Passwords,
     request_bytes_max: AtomicUsize,
     txn_ops_max: AtomicUsize,
@@ -41,6 +43,7 @@ impl CurrentConfig {
             json_gateway: config.json_gateway,
             message_limit: MessageLimit::new(config.message_bytes_max()),
             tokens: ArcSwap::from_pointee(tokens_of(&config)),
+            token_uses: Arc::default(),
             passwords: config.auth.passwords(),
             request_bytes_max: config.request_bytes_max.into(),
             txn_ops_max: config.txn_ops_max.into(),

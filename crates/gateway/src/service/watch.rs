@@ -194,6 +194,9 @@ impl WatchCall {
             return Ok(());
         }
         self.is_ending |= marks.is_last;
+        if let Some(told) = marks.token_use {
+            self.credentials.on_token_use(told);
+        }
         if marks.replaces.is_some() {
             self.last_told_id = i64::MAX;
         }

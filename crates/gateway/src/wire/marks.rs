@@ -2,6 +2,8 @@
 
 use http::HeaderName;
 
+use crate::wire::token_use::TokenUse;
+
 /// The lowest ID for the watches that a gateway swaps in to replace a client's own watch. All of the gateway's other
 /// watch IDs are lower.
 pub(crate) const FIRST_SWAPPED: i64 = 1 << 48;
@@ -45,6 +47,9 @@ pub(crate) struct WatchMarks {
     /// With `is_last`: only watchers that have `progress_notify` are eligible. This mark never leaves its node.
     #[prost(bool, tag = "105")]
     pub(crate) is_only_for_notified: bool,
+    /// For a create request: the uses of the stream's token at the node that has sent it.
+    #[prost(message, optional, tag = "106")]
+    pub(crate) token_use: Option<TokenUse>,
 }
 
 impl WatchMarks {

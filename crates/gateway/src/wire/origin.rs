@@ -13,8 +13,9 @@ use tailwater_model::fair::Flow;
 use crate::wire::headers;
 
 /// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls. An optional second value
-/// holds the [`JsonCertificate`] in base64. Nodes of every release replace all values of this header, so a client can't
-/// forge either one.
+/// holds the [`JsonCertificate`] in base64, and an optional last one the
+/// [`TokenUse`](crate::wire::token_use::TokenUse). Nodes of every release replace all values of this header, so a client
+/// can't forge any.
 pub(crate) const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
 
 #[derive(Clone, Copy, Debug)]

@@ -27,6 +27,7 @@ use crate::wire::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};
 use crate::wire::methods::Method;
 use crate::wire::position::Place;
 use crate::wire::status::{Code, Fault};
+use crate::wire::token_use::TokenKey;
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -44,6 +45,7 @@ pub(super) struct Link {
     pub(super) forwarder: Forwarder,
     pub(super) replica: Arc<Replica>,
     pub(super) requests: RequestSender,
+    token: Option<TokenKey>,
     body: Body,
     decoder: FrameDecoder,
     /// The highest position that the replica is known to have reached.
@@ -127,6 +129,7 @@ impl Link {
             unready: Box::pin(replica.found_unready()),
             replica,
             requests,
+            token: TokenKey::of_call(headers),
             knows_forwarder: call.response.headers().contains_key(KNOWS_FORWARDER),
             has_progress_on_close: call.response.headers().contains_key(PROGRESS_ON_CLOSE),
             body: call.response.into_body(),
@@ -174,7 +177,10 @@ impl Link {
         }
     }
 
-    pub(super) fn send(&self, request: Request) {
+    pub(super) fn send(&self, mut request: Request) {
+        if matches!(request.request, RequestUnion::CreateRequest(_)) {
+            request.marks.token_use = self.token.and_then(|token| self.forwarder.token_uses().get(token));
+        }
         self.requests.send(request.framed());
     }
 

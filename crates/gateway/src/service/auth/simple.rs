@@ -13,7 +13,8 @@
 //! As in etcd, a token expires one TTL after this process issued it or last saw it, as measured by a monotonic clock. A
 //! token that this process hasn't seen before may come from a machine whose clock is wrong, so its issue time is
 //! unreliable. It is treated as fresh, unless that would imply a clock skew of more than an hour. A client with an
-//! expired token must log in again, which clients do automatically.
+//! expired token must log in again, which clients do automatically. A node that forwards calls also
+//! [reports the uses at its own address](crate::wire::token_use).
 //!
 //! Format: `tw1.` + base64url(Unix time in milliseconds; auth revision; user) + `.` + base64url(HMAC-SHA-256 of
 //! everything before the second dot). Numbers are big-endian 64-bit integers.
@@ -29,8 +30,8 @@ use tailwater_state::{Auth, Authenticated, LoginMark};
 use tokio::time::Instant;
 
 use super::token::{millis, wall_ms};
+use crate::wire::token_use::{SIMPLE_PREFIX as PREFIX, TokenUse};
 
-const PREFIX: &str = "tw1.";
 /// Maximum number of tokens whose last use is tracked. Tokens beyond this limit expire one TTL after they were issued.
 const SEEN_MAX: usize = 1 << 16;
 /// Maximum clock skew tolerated when a token is first seen.
@@ -139,8 +140,31 @@ impl SimpleTokens {
     /// Returns the token's user if the token is currently valid.
     pub(super) fn user(&self, rules: &Auth, token: &str, now: Moment) -> Option<String> {
         let said = Said::read(token)?;
-        let is_true = if rules.has_marks() { self.is_authenticated(rules, &said, token) } else { said.is_true(rules) };
-        (is_true && self.is_alive(said.signature, said.made_ms, now)).then_some(said.user)
+        (self.is_true(rules, &said, token) && self.is_alive(said.signature, said.made_ms, now)).then_some(said.user)
+    }
+
+    /// Counts `uses` that were reported `ago_ms` before now, unless the token had expired before or between them.
+    pub(super) fn extend(&self, rules: &Auth, token: &str, uses: TokenUse, ago_ms: u64, now: Moment) {
+        let Some(said) = Said::read(token).filter(|said| self.is_true(rules, said, token)) else { return };
+        let before_uses = |age_ms: u64| age_ms.saturating_sub(ago_ms).saturating_sub(uses.span_ms);
+        let mut seen = self.seen.lock();
+        let was_alive = match seen.get(&said.signature) {
+            Some(last_ms) => before_uses(now.steady_ms.saturating_sub(*last_ms)) < self.ttl_ms(),
+            None => seen.len() < SEEN_MAX && before_uses(said.made_ms.abs_diff(now.wall_ms)) < self.age_ms_max(),
+        };
+        if was_alive && uses.pause_ms < self.ttl_ms() {
+            let last_ms = seen.entry(said.signature).or_default();
+            *last_ms = now.steady_ms.saturating_sub(ago_ms).max(*last_ms);
+        }
+    }
+
+    fn is_true(&self, rules: &Auth, said: &Said<'_>, token: &str) -> bool {
+        if rules.has_marks() { self.is_authenticated(rules, said, token) } else { said.is_true(rules) }
+    }
+
+    /// The age from which a token that this process hasn't seen is refused.
+    fn age_ms_max(&self) -> u64 {
+        self.ttl_ms().saturating_add(CLOCKS_DIFFER_MS_MAX)
     }
 
     /// Whether another node must be asked to verify this token.
@@ -187,7 +211,7 @@ impl SimpleTokens {
             }
             return is_alive;
         }
-        let age_ms_max = self.ttl_ms().saturating_add(CLOCKS_DIFFER_MS_MAX);
+        let age_ms_max = self.age_ms_max();
         if seen.len() >= SEEN_MAX {
             seen.retain(|_, last_ms| is_seen_within(*last_ms, age_ms_max));
         }
@@ -326,6 +350,28 @@ mod tests {
             assert_eq!(other.user(&rules, &token, moment(now)), None, "{now}");
         }
         assert_eq!(maker.user(&rules, &token, moment(6000)), None, "nobody has used it here");
+    }
+
+    #[test]
+    fn uses_at_another_node_count_only_if_the_token_never_expired() {
+        let rules = rules("s", &[("u", "hash")]);
+        let now = 2 * CLOCKS_DIFFER_MS_MAX;
+        for (is_issuer, span_ms, pause_ms, ago_ms, is_taken) in [
+            (true, now - TTL + 1, TTL - 1, 0, true),
+            (true, now - TTL, 0, 0, false),
+            (true, now, TTL, 0, false),
+            (true, now, 0, TTL - 1, true),
+            (true, now, 0, TTL, false),
+            (false, CLOCKS_DIFFER_MS_MAX, 0, 0, true),
+            (false, CLOCKS_DIFFER_MS_MAX - TTL, 0, 0, false),
+        ] {
+            let (issuer, other) = (SimpleTokens::new(TTL), SimpleTokens::new(TTL));
+            let token = issuer.assign(&rules, "u", moment(0)).expect("made");
+            let tokens = if is_issuer { issuer } else { other };
+            tokens.extend(&rules, &token, TokenUse { span_ms, pause_ms }, ago_ms, moment(now));
+            let user = tokens.user(&rules, &token, moment(now));
+            assert_eq!(user.is_some(), is_taken, "{is_issuer}, {span_ms}, {pause_ms}, {ago_ms}");
+        }
     }
 
     /// Clocks can differ when a machine resumes without a time service.

@@ -10,6 +10,7 @@ use super::DelegatedJwts;
 use super::jwt::JwtTokens;
 use super::simple::SimpleTokens;
 use crate::wire::status::Fault;
+use crate::wire::token_use::TokenUse;
 
 /// Issues and verifies tokens.
 pub(crate) enum Tokens {
@@ -48,6 +49,13 @@ impl Tokens {
                 let user = tokens.user(rules, token, tokens.now())?;
                 Some(Caller { user, auth_revision: rules.revision() })
             }
+        }
+    }
+
+    /// Counts the `uses` of a simple token, which were reported this long `ago`.
+    pub(crate) fn extend(&self, rules: &Auth, token: &HeaderValue, uses: TokenUse, ago: Duration) {
+        if let (Self::Simple(tokens), Some(token)) = (self, text_of(token)) {
+            tokens.extend(rules, token, uses, millis(ago), tokens.now());
         }
     }
 

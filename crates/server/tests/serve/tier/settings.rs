@@ -1,6 +1,7 @@
 //! Fanouts, relays and gateways inherit the settings that only the members have.
 
 use tailwater_testkit::wait_until;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::logins::{by, login, outcome_of};
 use super::*;
@@ -223,4 +224,66 @@ fn a_node_that_can_only_verify_jwts_warns_and_starts() {
         let member = Server::start(&[&format!("--auth-token=jwt,sign-method=ES256,{option}")]);
         assert_eq!(member.log().contains("--auth-token has no priv-key"), warns);
     }
+}
+
+/// Each node sends some of these calls to a replica that sees none of the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_simple_token_lasts_while_it_is_used_at_one_address() {
+    const TTL: Duration = Duration::from_secs(3);
+    let tiers = Tiers::start(&["--auth-token-ttl=3", "--bcrypt-cost=4"]);
+    with_auth(&tiers.member).await;
+    let try_at = async |node: &Server, token: String, is_used_for_renewals: bool| {
+        let mut leases = pb::lease_client::LeaseClient::new(node.channel().await);
+        let grant = by(&token, pb::LeaseGrantRequest { ttl: 600, id: 0 });
+        let id = leases.lease_grant(grant).await.unwrap().into_inner().id;
+        let (renewals, requests) = tokio::sync::mpsc::channel(1);
+        let mut renewed =
+            leases.lease_keep_alive(by(&token, ReceiverStream::new(requests))).await.unwrap().into_inner();
+        let mut renew = async || {
+            renewals.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
+            renewed.message().await.unwrap().unwrap();
+        };
+        let (watches, requests) = tokio::sync::mpsc::channel(1);
+        let mut watcher = pb::watch_client::WatchClient::new(node.channel().await);
+        let mut created = watcher.watch(by(&token, ReceiverStream::new(requests))).await.unwrap().into_inner();
+        // Each watch has its own key, because starting a shared watch would be a later use.
+        let mut watch_refusal = async |key: &'static str| {
+            let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+            watches.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await.unwrap();
+            created.message().await.unwrap().unwrap().cancel_reason
+        };
+        let write = async |key| node.kv().await.put(by(&token, put(key, "v"))).await.map(drop);
+        renew().await;
+        assert_eq!(watch_refusal("/c").await, "");
+        write("/b").await.unwrap();
+
+        let began = Instant::now();
+        while began.elapsed() < TTL + TTL / 4 {
+            if is_used_for_renewals {
+                renew().await
+            } else {
+                write("/a/k").await.unwrap()
+            }
+            tokio::time::sleep(TTL / 20).await;
+        }
+        renew().await;
+        assert_eq!(watch_refusal("/d").await, "");
+        write("/b").await.unwrap();
+
+        // An attempt with an expired token doesn't count as a use.
+        tokio::time::sleep(TTL).await;
+        for _ in 0..2 {
+            assert_eq!(write("/b").await.unwrap_err().message(), INVALID_TOKEN);
+            assert!(watch_refusal("/e").await.contains(INVALID_TOKEN));
+        }
+    };
+    let mut trials = Vec::new();
+    for node in [&tiers.gateway, &tiers.with_prefix] {
+        for is_used_for_renewals in [false, true] {
+            // Logins within one millisecond would get the same token.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            trials.push(try_at(node, login(node, "root", "word").await.unwrap(), is_used_for_renewals));
+        }
+    }
+    futures_util::future::join_all(trials).await;
 }
