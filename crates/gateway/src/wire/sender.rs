@@ -21,7 +21,7 @@
 //! | header | what it claims | believed with | otherwise |
 //! |---|---|---|---|
 //! | `grpcgateway-accept` | a node has sent the call | the proof as its value, and `tailwater-position-min` | the sender is no [`Kind::Node`] |
-//! | `tailwater-remote` | the client's address, and a JSON client's certificate | a [`Kind::Node`] | ignored |
+//! | `tailwater-remote` | the client's address, a JSON client's certificate, and the [uses of its token](crate::wire::token_use) | a [`Kind::Node`] | ignored |
 //! | no `tailwater-remote` | the call is the node's own, and has no client ([`Via::Node`]) | a [`Kind::Node`] | the call is the connection's |
 //! | `tailwater-cell-client` | the user in the client's certificate | a signature, or the routing header | ignored |
 //! | `tailwater-client-signature` | a node has set that name | the forwarding secret | refused if the call needs the name |
@@ -34,6 +34,7 @@
 //! |---|---|
 //! | send [notes](crate::wire::call_notes) for the audit log | a [`Kind::Node`] |
 //! | replace a running watch after its token has expired | a [`Kind::Node`] |
+//! | mark a watch request with the uses of its token | a [`Kind::Node`] |
 //! | open a watch that no quota or record counts | [`Via::Node`]; or a [`Kind::Node`], and a watch ID from `FIRST_SWAPPED` on |
 //! | call `Tenants.Report`, or make calls that no tenant is charged for | [`Via::Node`] |
 //! | call `Cells.Consult` | the routing header |
