@@ -21,6 +21,8 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const MATCHED_MAX: usize = 4096;
 /// A wrong password that clients keep repeating costs one run of bcrypt in this time.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(60);
+/// It is logged once in this time. bcrypt doesn't limit how often it is refused.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Hashes and verifies passwords. Each operation takes a tenth of a second of CPU time, and any client can trigger one.
 /// Running more than a few at a time would slow down everything else.
@@ -38,6 +40,8 @@ struct Remembered {
     matched: Mutex<BTreeMap<String, hmac::Tag>>,
     /// How long bcrypt took to refuse each pair of a stored hash and a password.
     refused: Refusals<Duration>,
+    /// The pairs of a user and a password whose refusal was just logged.
+    logged: Refusals<()>,
 }
 
 enum Checked {
@@ -52,7 +56,8 @@ impl Passwords {
     pub(crate) fn new(cost: u32, at_once: usize) -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &aws_lc_rs::rand::SystemRandom::new())
             .expect("the system has random numbers");
-        let remembered = Remembered { key, matched: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) };
+        let (refused, logged) = (Refusals::new(REFUSAL_LIFETIME), Refusals::new(LOG_INTERVAL));
+        let remembered = Remembered { key, matched: Mutex::default(), refused, logged };
         Self { cost: Arc::new(cost.into()), turns: Turns::new(at_once), remembered: Arc::new(remembered) }
     }
 
@@ -93,6 +98,16 @@ impl Passwords {
                 Ok(false)
             }
         }
+    }
+
+    /// Whether to log a refusal. Every new guess is logged, but not every repetition.
+    pub(crate) fn is_news(&self, user: &str, password: &str) -> bool {
+        let pair = self.remembered.pair(password, user);
+        let is_news = self.remembered.logged.get(&pair).is_none();
+        if is_news {
+            self.remembered.logged.insert(pair, ());
+        }
+        is_news
     }
 
     async fn run<T: Send + 'static>(&self, flow: Flow, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Fault> {
@@ -174,6 +189,15 @@ mod tests {
         assert!(matches!(remembered.check("other", old.clone()), Checked::Refused));
         assert!(matches!(remembered.check("old", old), Checked::Matches));
         assert!(matches!(remembered.check("new", new), Checked::Matches));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_guess_is_logged_and_its_repetitions_once_a_second() {
+        let passwords = Passwords::new(4, 1);
+        let logins = [("u", "a"), ("u", "a"), ("u", "b"), ("v", "a")];
+        assert_eq!(logins.map(|(user, password)| passwords.is_news(user, password)), [true, false, true, true]);
+        tokio::time::advance(LOG_INTERVAL).await;
+        assert!(passwords.is_news("u", "a"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -58,7 +58,7 @@ impl ApiServer {
                 continue;
             }
             if !fits {
-                return Err(wrong_password(&request.name));
+                return Err(self.wrong_password(&request));
             }
             if view.rules.token_secret().is_empty() && tokens.needs_secret() {
                 let chosen = choose_secret(self.write_plane()).await?;
@@ -77,9 +77,8 @@ impl ApiServer {
         tokens: &Tokens,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, Fault> {
-        let pb::AuthenticateRequest { name, password } = request;
-        let authenticated = self.ask_elsewhere(tokens, Shown::Password { name: name.clone(), password }).await?;
-        let authenticated = authenticated.ok_or_else(|| wrong_password(&name))?;
+        let shown = Shown::Password { name: request.name.clone(), password: request.password.clone() };
+        let authenticated = self.ask_elsewhere(tokens, shown).await?.ok_or_else(|| self.wrong_password(&request))?;
         let token = tokens.take_over(&self.auth().rules, authenticated)?;
         Ok(pb::AuthenticateResponse { header: Some(self.current_header()), token })
     }
@@ -273,11 +272,13 @@ impl ApiServer {
             other => mismatched("change of auth", &other),
         }
     }
-}
 
-fn wrong_password(user: &str) -> Fault {
-    tracing::warn!(user, "invalid authentication was requested");
-    Fault::AuthFailed
+    fn wrong_password(&self, login: &pb::AuthenticateRequest) -> Fault {
+        if self.passwords().is_news(&login.name, &login.password) {
+            tracing::warn!(user = login.name, "invalid authentication was requested");
+        }
+        Fault::AuthFailed
+    }
 }
 
 /// Proposes a secret for signing tokens, and returns a position at which the auth state has a secret. A state that was
