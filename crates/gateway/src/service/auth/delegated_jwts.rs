@@ -9,7 +9,7 @@ use bytes::{Buf as _, BufMut as _};
 use parking_lot::Mutex;
 use tailwater_api::write::Caller;
 use tailwater_state::{Authenticated, LoginMark, Shown};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::LoginForwarder;
 use super::jwt::{Claimed, JwtTokens};
@@ -24,6 +24,8 @@ const VERIFIED_MAX: usize = 1 << 16;
 const UNLISTED_KEY_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a member's refusal holds. It is short because the next member may have another key.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
+/// How long to wait for a member's answer about a token that has expired by this node's clock, which is usually right.
+const EXPIRED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Has the members issue and verify JWTs.
 #[doc(hidden)]
@@ -89,7 +91,9 @@ impl DelegatedJwts {
     pub(super) async fn verify(&self, token: String, now_seconds: u64) -> Result<(), Fault> {
         let digest = digest(&token);
         let is_current = Claimed::read(&token).is_some_and(|claimed| claimed.is_current(now_seconds));
-        match (self.forwarder)(Shown::Token(token)).await {
+        let asked = (self.forwarder)(Shown::Token(token));
+        let answer = if is_current { asked.await } else { timeout(EXPIRED_PATIENCE, asked).await.unwrap_or(Ok(None)) };
+        match answer {
             Ok(Some(authenticated)) => self.learn(&authenticated, now_seconds),
             Err(fault) if is_current => return Err(fault),
             Ok(None) | Err(_) => self.refused.insert(digest, is_current),

@@ -108,6 +108,14 @@ async fn without_a_member_only_an_expired_token_is_refused() {
     assert_eq!(fanout.verify(token, NOW + 60).await, Ok(()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_silent_member_delays_the_refusal_of_an_expired_token_by_a_second() {
+    let fanout = DelegatedJwts::new(BTreeSet::new(), Box::new(|_| Box::pin(std::future::pending())));
+    let (token, began) = (login("secret", "u").token, Instant::now());
+    assert_eq!(fanout.verify(token.clone(), NOW + 60).await, Ok(()));
+    assert_eq!((began.elapsed(), fanout.caller(&token, NOW + 60)), (EXPIRED_PATIENCE, None));
+}
+
 #[test]
 fn no_member_is_asked_about_malformed_tokens() {
     for token in ["", "a.b.c", "tw1.AAAA.AAAA"] {
