@@ -88,10 +88,15 @@ pub(super) fn difference(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_shape_answers_as_the_leader_does() {
     let mut nodes = Nodes::start().await;
+    // As in etcd, a member refuses to add another until its peers have been connected for 5 s.
+    let healthy_at = tokio::time::Instant::now() + std::time::Duration::from_secs(6);
     nodes.start_front(true).await;
     let mut runner = Runner::new(&nodes).await;
     let mut differences = Vec::new();
     for row in rows() {
+        if row.kind == Kind::Alone {
+            tokio::time::sleep_until(healthy_at).await;
+        }
         let leaders = runner.reference(&row, &mut differences).await;
         runner.compare(&row, row.user, &leaders, &mut differences).await;
         if row.kind != Kind::Alone {
