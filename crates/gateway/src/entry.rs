@@ -5,7 +5,8 @@
 //! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`. The crate's doc follows it from
 //!    there to the raft log.
 //!
-//! The first two steps hold all rules about what a client can't make a node believe.
+//! The files of the first two steps list all that a client can't make a node believe. Later code only looks at the
+//! [`Sender`] that they have checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -27,7 +27,8 @@
 //! | `wire` | methods, errors and formats; `sender` lists the headers, and which ones a node believes |
 //!
 //! # From a put to the raft log
-//! Files are below `crates/`, without `src/`. Steps 5 and 6 are calls through the trait `Plane`.
+//! Files are below `crates/`, without `src/`. The calls that lead to steps 5 and 7 go through the traits `Plane` and
+//! `Settler`. Their implementations only pass the command on, unless the cell is a mirror.
 //!
 //! | step | function | file | what it does |
 //! |---|---|---|---|
@@ -39,8 +40,8 @@
 //! | 6 | `take_at` | `plane/route.rs` | on the leader, hands it to the replica, usually with a request ID |
 //! | 7 | `submit` | `consensus/handle/propose.rs` | checks the quota, and waits for the answer |
 //! | 8 | `enqueue` | `consensus/replica/enqueue.rs` | encodes it into the driver's inbox |
-//! | 9 | `take_proposals` | `consensus/replica/driver.rs` | moves the inbox into the raft core's queue |
-//! | 10 | `propose_batch` | `consensus/replica/core/proposals.rs` | makes one raft entry of all that waits |
+//! | 9 | `take_proposals` | `consensus/replica/driver.rs` | in the driver's next turn, moves the inbox into the raft core's queue |
+//! | 10 | `propose_batch` | `consensus/replica/core/proposals.rs` | when the driver calls `take_ready`, makes one raft entry of all that waits |
 //! | 11 | `carry_out` | `consensus/replica/driver.rs` | sends the entry to the followers and to the log thread |
 //! | 12 | `round` | `consensus/replica/log.rs` | appends it to the raft log, and syncs |
 //!

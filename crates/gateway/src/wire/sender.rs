@@ -14,8 +14,11 @@
 //! [`Sender::read`] checks every claim once. `entry/way.rs` then refuses the call if a claim that matters is unproven.
 //! A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all of our headers.
 //!
-//! In the other direction, [`name_sender`] replaces a client's claims before a node adds its own proof to the call. A
-//! gateway checks nothing itself: a client's request ID travels on with the call, and the replica refuses it.
+//! In the other direction, a node must remove a client's claims before it adds its own proof to the call:
+//!
+//! * [`name_sender`] replaces the client's address, name and routing header.
+//! * `route/watch.rs` decodes each watch request and builds a new one, which drops the marks that need a node.
+//! * A client's `tailwater-propose` or `tailwater-settle` may travel on. It lacks the proof, so the replica refuses it.
 //!
 //! # Request headers that need a secret
 //! | header | what it claims | believed with | otherwise |
@@ -37,6 +40,7 @@
 //! | mark a watch request with the uses of its token | a [`Kind::Node`] |
 //! | open a watch that no quota or record counts | [`Via::Node`]; or a [`Kind::Node`], and a watch ID from `FIRST_SWAPPED` on |
 //! | call `Tenants.Report`, or make calls that no tenant is charged for | [`Via::Node`] |
+//! | pass on a client's `MoveLeader` to a follower | a [`Kind::Node`] |
 //! | call `Cells.Consult` | the routing header |
 //! | [mark](crate::wire::marks) a watch request with a floor, or as a further leg | the routing header |
 //!
@@ -46,7 +50,7 @@
 //! | header | effect |
 //! |---|---|
 //! | `grpcgateway-accept`, with any value | the connection's certificate names no user |
-//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is never passed on; a watch stream isn't moved to balance the load |
+//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is refused where it would have to be passed on; a watch stream chooses its own follow-ups, and isn't moved to balance the load |
 //! | `tailwater-position-min` with `tailwater-remote` | a watch stream gets its own turn when the node drains, within the same grace period |
 //! | `tailwater-may-refuse` | the call is refused if it would wait too long |
 //! | `tailwater-node` | a health check is answered with the node's ID |
