@@ -29,7 +29,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 #[doc(hidden)]
-pub use self::journal::error_prefix;
+pub use self::journal::{error_prefix, report_panics_as_errors};
 use self::rotation::{Rotated, Settings};
 pub use self::terminal::SERVER_STOPPED;
 use crate::flags::Flags;

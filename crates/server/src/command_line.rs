@@ -154,7 +154,7 @@ fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Result<Pars
             Err(ExitCode::SUCCESS)
         }
         Asked::Misspelt(text) => {
-            eprint!("{text}");
+            eprint!("{}{text}", telemetry::error_prefix());
             Err(ExitCode::from(2))
         }
         Asked::Refused(refused) => {
@@ -274,6 +274,8 @@ fn report(error: &clap::Error) -> ExitCode {
             ExitCode::FAILURE
         }
         _ => {
+            // The first line names the mistake, and the others show the usage.
+            eprint!("{}", telemetry::error_prefix());
             error.print().ok();
             ExitCode::from(2)
         }

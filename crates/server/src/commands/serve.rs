@@ -14,6 +14,7 @@ use super::print::refuse;
 
 /// Runs a node, and exits the process when the node stops. Returns only if the flags are invalid.
 pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
+    telemetry::report_panics_as_errors();
     let config = match configure(&mut flags, notes, as_etcd) {
         Ok(config) => config,
         Err(reason) if as_etcd => return etcd_name::refuse(&reason),

@@ -277,3 +277,14 @@ fn systemd_gets_the_status_and_the_priorities() {
     assert!(text.contains("<6>{\"level\":\"info\"") && text.contains("<4>{\"level\":\"warn\""), "{text}");
     assert!(text.lines().all(|line| line.starts_with('<')), "{text}");
 }
+
+#[test]
+fn an_unknown_flag_is_an_error_in_the_journal() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let journal = log.as_file().metadata().unwrap();
+    let mut command = tailwater(&["serve", "--nope"]);
+    command.env("JOURNAL_STREAM", format!("{}:{}", journal.dev(), journal.ino()));
+    command.stderr(log.reopen().unwrap()).status().unwrap();
+    let text = std::fs::read_to_string(&log).unwrap();
+    assert!(text.starts_with("<3>error: unexpected argument '--nope'"), "{text}");
+}
