@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tailwater_testkit::free_port;
 
-use crate::support::{Server, command};
+use crate::support::{Server, command, limited, tailwater};
 
 const THREE: &str = "m1=192.0.2.1 m2=2001:db8::2 m3=m3.example.com,etcd.example.com";
 
@@ -124,6 +124,15 @@ fn a_damaged_bundle_or_one_for_another_machine_is_refused() {
         let error = command(&format!("bundle install {}", file.display())).unwrap_err();
         assert!(error.contains(reason), "{reason}: {error}");
     }
+}
+
+#[test]
+fn a_cluster_may_have_more_nodes_than_the_command_may_have_open_files() {
+    let home = tempfile::tempdir().unwrap();
+    let mut create = tailwater(&["bundle", "create", home.path().to_str().unwrap(), "m1=192.0.2.1"]);
+    create.args((2..42).map(|number| format!("--fanout=f{number}=192.0.2.{number}")));
+    let done = limited("ulimit -n 32", &create).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
 
 #[test]

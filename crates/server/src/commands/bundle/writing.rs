@@ -9,25 +9,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 pub(super) const PRIVATE: u32 = 0o600;
 pub(super) const PUBLIC: u32 = 0o644;
 
 /// Files that are written under temporary names. Dropping this removes them.
 #[derive(Default)]
-pub(super) struct Staged(Vec<(NamedTempFile, PathBuf)>);
+pub(super) struct Staged(Vec<(TempPath, PathBuf)>);
 
 impl Staged {
     /// `owner` is a user's ID. The directory must exist.
     pub(super) fn add(&mut self, path: PathBuf, text: &str, mode: u32, owner: Option<u32>) -> anyhow::Result<()> {
-        let write = || -> io::Result<NamedTempFile> {
+        let write = || -> io::Result<TempPath> {
             let mut file = NamedTempFile::new_in(folder_of(&path))?;
             file.write_all(text.as_bytes())?;
             fchown(&file, owner, None)?;
             file.as_file().set_permissions(Permissions::from_mode(mode))?;
             file.as_file().sync_all()?;
-            Ok(file)
+            // Close it, since a cluster may have more nodes than a process may have open files.
+            Ok(file.into_temp_path())
         };
         let file = write().with_context(|| format!("can't write {}", path.display()))?;
         self.0.push((file, path));
