@@ -8,6 +8,7 @@ mod founding;
 mod healing;
 pub(crate) mod ids;
 mod inherited;
+pub mod misleading;
 pub(crate) mod roles;
 pub mod text_file;
 mod tls;

@@ -2,6 +2,7 @@
 //! file into our own command line, and reports mistakes with etcd's messages.
 
 pub mod config_file;
+mod doubts;
 mod misspelt_key;
 pub mod table;
 mod value;
@@ -61,6 +62,7 @@ pub enum Note {
     Meaningless { flag: String, why: &'static str },
     Renamed { flag: String, to: &'static str },
     File { path: String },
+    Doubtful { line: usize, why: String },
 }
 
 impl Note {
@@ -80,6 +82,9 @@ impl Note {
             Self::Unknown { key } => tracing::warn!(key, "the configuration file has an unknown key"),
             Self::Misspelt { key, meant } => {
                 tracing::warn!(key, right_key = meant, "the configuration file has an unknown key");
+            }
+            Self::Doubtful { line, why } => {
+                tracing::warn!(line, why, "a line of the configuration file may not mean what it looks like");
             }
             Self::Meaningless { flag, why } => tracing::warn!(flag, why, "this flag has no effect in Tailwater"),
             Self::Renamed { flag, to } => tracing::warn!(flag, to, "this flag has been renamed"),
@@ -273,6 +278,7 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
     let read = config_file::read(&file).map_err(Refused::flags)?;
     let mut notes = vec![Note::File { path: path.to_owned() }];
     notes.extend(read.unknown.into_iter().map(misspelt_key::note));
+    notes.extend(doubts::find(&file));
     for (name, text) in &read.flags {
         // Check only the values of known flags that aren't plain text. etcd's own sample configuration sets fallback
         // options that etcd no longer has.

@@ -34,7 +34,7 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
 }
 
 /// Decodes the file and strips any byte order mark.
-fn decode(file: &[u8]) -> Result<String, String> {
+pub(super) fn decode(file: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16(&units)
@@ -95,7 +95,7 @@ fn set(map: &mut Vec<(String, Value)>, key: String, value: Value) {
 }
 
 /// Interprets an unquoted scalar.
-fn plain(text: &str) -> Value {
+pub(super) fn plain(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Nothing,
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => return Value::Bool(true),
