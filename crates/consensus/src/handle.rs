@@ -38,7 +38,7 @@ mod tenant_reports;
 mod tenants;
 
 pub use freshness::MemberFreshness;
-pub use healing::{Claim, ClaimError};
+pub use healing::{Claim, ClaimError, Promotion};
 pub use rejected::{RejectReason, RejectedMember};
 
 /// A handle to the running replica. Clones share the same replica.

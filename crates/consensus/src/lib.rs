@@ -43,7 +43,7 @@ mod status;
 
 pub use config::{Chosen, ConsensusConfig};
 pub use error::{InstallError, StartError};
-pub use handle::{Claim, ClaimError, Consensus, MemberFreshness, RejectReason, RejectedMember};
+pub use handle::{Claim, ClaimError, Consensus, MemberFreshness, Promotion, RejectReason, RejectedMember};
 pub use history::{Difference, DivergedPeer, LogHistory, Rank};
 pub use parts::Parts;
 pub use peers::{NoPeers, PeerTransport};

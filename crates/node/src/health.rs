@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::Problem;
+use tailwater_consensus::Promotion;
 use tailwater_gateway::ProbeFailure;
 use tailwater_model::AlarmKind;
 use tokio::sync::Notify;
@@ -32,6 +33,7 @@ use self::condition::Logged;
 pub(crate) use self::condition::{Condition, Effect, see};
 pub(crate) use self::lasting::Lasting;
 pub(crate) use self::monitor::Monitor;
+use self::service_manager::StatusLine;
 
 /// How long a condition must last for [`Logged::WarningIfItLasts`]. Also the least time between two lines about one
 /// condition.
@@ -51,6 +53,7 @@ struct Shared {
     raised: Mutex<BTreeMap<Condition, Raised>>,
     observers: Mutex<Vec<Observer>>,
     checks: Mutex<Vec<Check>>,
+    status_line: Mutex<StatusLine>,
     wake: Notify,
 }
 
@@ -132,6 +135,13 @@ impl Health {
             }
         }
         self.wake();
+    }
+
+    /// Tells the service manager at once whether this member is a learner.
+    pub(crate) fn show_promotion(&self, promotion: Option<Promotion>) {
+        let mut status_line = self.0.status_line.lock();
+        status_line.promotion = promotion;
+        status_line.show(&self.last_seen());
     }
 
     /// Adds an observer. It runs on any thread, so it must be quick, and change nothing but the list.

@@ -41,4 +41,6 @@ pub mod telemetry;
 mod ui;
 
 #[doc(hidden)]
+pub use self::health::service_manager::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};
+#[doc(hidden)]
 pub use serve::serve;

@@ -284,6 +284,47 @@ class Bundle(Machine):
         self.sh("diff -r /var/before /etc/tailwater")
 
 
+class BundleBesideOtherMembers(Machine):
+    """The unit runs m1, and m2 and m3 run beside it."""
+
+    CLIENT = "source /var/cluster/client.env; export ETCDCTL_ENDPOINTS=https://127.0.0.2:2379\n"
+    INSTALL = "tailwater bundle install /var/cluster/m1.bundle"
+
+    def setUp(self):
+        super().setUp()
+        self.install("new")
+        self.sh(r"""cd /var
+            tailwater bundle create cluster m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3
+            # All connect from 127.0.0.1. With slow ticks, a learner stays one long enough to be seen.
+            for line in PEER_SKIP_CLIENT_SAN_VERIFICATION=true HEARTBEAT_INTERVAL=400 ELECTION_TIMEOUT=2000; do
+              sed -i "/^TAILWATER_NAME=/a TAILWATER_$line" cluster/*.bundle
+            done
+            for name in m2 m3; do
+              mkdir $name
+              awk -v to=$name/ '/^==>/ { file = to $2; next } file { print >file }' cluster/$name.bundle
+              sed -i "s,/etc/tailwater/pki,/var/$name," $name/tailwater.env
+              systemd-run -p EnvironmentFile=/var/$name/tailwater.env tailwater serve --data-dir=/var/$name/data
+            done""")
+        self.sh(f"{self.INSTALL}; systemctl start tailwater")
+
+    def lose_the_machine(self):
+        self.sh(
+            "systemctl stop tailwater; rm -r /etc/tailwater /var/lib/tailwater; tailwater bundle renew /var/cluster"
+        )
+
+    def test_member_that_replaces_itself_serves_only_once_it_votes(self):
+        self.lose_the_machine()
+        printed = self.sh(f"{self.CLIENT}{self.INSTALL}; tailwater member list")
+        self.assertRegex(printed, r"(?s)m1 serves\..*, m1, [^\n]*, false")
+
+    def test_added_learner_is_called_one(self):
+        self.wait_for(f"{self.CLIENT}tailwater member remove $(tailwater member list | grep m1, | cut -d, -f1)")
+        self.lose_the_machine()
+        self.wait_for(f"{self.CLIENT}tailwater member add m1 --learner --peer-urls=https://127.0.0.1:2380")
+        for _ in range(2):
+            self.assertIn("m1 is a learner", self.sh(self.INSTALL))
+
+
 class PackageUpgrade(Machine):
     def upgrade(self):
         self.sh("dpkg --force-depends --force-confold --install /run/files/new.deb")

@@ -54,6 +54,15 @@ pub enum ClaimError {
     Failed(ProposeError),
 }
 
+/// Who gives a learner its vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promotion {
+    /// The learner replaces a lost voter, so the leader promotes it once it has caught up.
+    ByLeader,
+    /// An operator has added the learner.
+    ByOperator,
+}
+
 pub(super) fn level_reason(members: &[String]) -> String {
     match members {
         [] => "the cluster is still upgrading its format level".to_owned(),
@@ -66,6 +75,14 @@ pub(super) fn level_reason(members: &[String]) -> String {
 }
 
 impl Consensus {
+    /// Returns `None` unless the member is a learner.
+    #[must_use]
+    pub fn pending_promotion(&self, id: MemberId) -> Option<Promotion> {
+        let cell = self.shared.cell.lock();
+        let is_learner = cell.members.iter().any(|member| member.id == id && member.is_learner);
+        is_learner.then(|| if cell.successors.contains(&id) { Promotion::ByLeader } else { Promotion::ByOperator })
+    }
+
     /// Adds the claiming member as a learner and, in the same raft entry, removes the existing member with the same
     /// name and peer URLs. The leader later promotes the learner, unless it replaces a learner that an operator added.
     /// Returns once the entry is applied locally. Idempotent.

@@ -7,7 +7,6 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Health;
-use super::service_manager::StatusLine;
 use crate::rounds::{SLOW_ROUND, next_round};
 
 /// The longest pause while a condition waits to be logged.
@@ -44,10 +43,9 @@ impl Drop for Monitor {
 }
 
 async fn run(health: Health, _running: watch::Sender<()>) {
-    let mut status_line = StatusLine::default();
     loop {
         let period = health.run_round(Instant::now());
-        status_line.show(&health.last_seen());
+        health.0.status_line.lock().show(&health.last_seen());
         tokio::select! {
             () = next_round(period) => {}
             () = health.0.wake.notified() => {}

@@ -5,6 +5,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use tailwater_consensus::Promotion;
 use tailwater_text::without_controls;
 
 use super::Conditions;
@@ -12,22 +13,37 @@ use super::Conditions;
 /// systemd ignores a message above 4 KiB.
 const STATUS_CHARS_MAX: usize = 500;
 
-/// The last `STATUS=` that was sent.
+/// How the status of a learner begins. `tailwater bundle install` looks for these texts.
+pub const STATUS_OF_SUCCESSOR: &str = "this member replaces a lost one, and doesn't vote yet";
+/// See [`STATUS_OF_SUCCESSOR`].
+pub const STATUS_OF_LEARNER: &str = "this member is a learner";
+
 #[derive(Default)]
-pub(super) struct StatusLine(String);
+pub(super) struct StatusLine {
+    /// Set for a learner. That is no condition, because a learner may be meant to stay one.
+    pub(super) promotion: Option<Promotion>,
+    /// The last `STATUS=` that was sent.
+    sent: String,
+}
 
 impl StatusLine {
     pub(super) fn show(&mut self, conditions: &Conditions) {
-        let message = status(conditions);
+        let message = status(self.promotion, conditions);
         // The monitor must not wait for the service manager. After a failure, the next round tries again.
-        if message != self.0 && notify(&message, false).is_ok() {
-            self.0 = message;
+        if message != self.sent && notify(&message, false).is_ok() {
+            self.sent = message;
         }
     }
 }
 
-pub(super) fn status(conditions: &Conditions) -> String {
-    let summary = conditions.summary();
+pub(super) fn status(promotion: Option<Promotion>, conditions: &Conditions) -> String {
+    let learner = match promotion {
+        Some(Promotion::ByLeader) => STATUS_OF_SUCCESSOR,
+        Some(Promotion::ByOperator) => STATUS_OF_LEARNER,
+        None => "",
+    };
+    let problems = conditions.summary();
+    let summary = [learner, &problems].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ");
     // A newline would begin another assignment.
     let line: String = without_controls(&summary, &[]).chars().take(STATUS_CHARS_MAX).collect();
     format!("STATUS={}", if line.is_empty() { "all is well" } else { &line })

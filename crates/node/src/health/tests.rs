@@ -53,7 +53,7 @@ fn cluster_of(status: Status) -> ClusterStatus {
 fn views(health: &Health) -> [String; 4] {
     let cluster = cluster_of(status_of(health));
     let page = String::from_utf8(crate::ui::Frame::new(&cluster, "one", Duration::ZERO, false).encode().into());
-    let manager = service_manager::status(&health.current());
+    let manager = service_manager::status(None, &health.current());
     [status::json(&status_of(health)), table::render(&cluster), page.expect("text"), manager]
 }
 
@@ -178,7 +178,7 @@ fn a_short_election_is_not_logged_and_progress_only_once() {
 fn a_name_cannot_add_an_assignment_for_the_service_manager() {
     let health = Health::default();
     health.report(Condition::NoSpace, Some(Specifics::default().summary("a\nMAINPID=1")));
-    assert_eq!(service_manager::status(&health.current()), "STATUS=a\\u000aMAINPID=1");
+    assert_eq!(service_manager::status(None, &health.current()), "STATUS=a\\u000aMAINPID=1");
 }
 
 #[tokio::test]

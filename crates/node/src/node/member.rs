@@ -129,10 +129,12 @@ impl MemberNode {
                 // An unreachable archive store must not keep the member from serving.
                 let checked = tokio::time::timeout(ARCHIVE_CHECK_MAX, &mut revisions).await.ok().transpose()?;
                 self.open()?;
+                let own = MemberId(self.identity.member_id);
+                // Whoever sees the unit running must not take a learner for a voter.
+                checks::member::show_promotion(&self.health, self.consensus.clone(), own);
                 self.host.announcer.tell_ready(None);
                 let names = &self.config.healing.initial_names;
                 checks::member::observe_alone(&self.health, &self.data_dir.members, names, self.peer.directory());
-                let own = MemberId(self.identity.member_id);
                 // A mirror follows the compactions of its source, and other cells follow those of the home cell. In
                 // both cases, report revision 0 so that this member doesn't start a compaction of its own.
                 let views = self.consensus.mirror();

@@ -12,13 +12,14 @@ use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::ApiServer;
 use tailwater_mirror::Mirror;
-use tailwater_model::Member;
+use tailwater_model::{Member, MemberId};
 use tailwater_transport::{Directory, Peers, TailService};
 use tokio::sync::watch;
 
 use super::{USUAL_PERIOD, report_alarms};
 use crate::health::{Condition, Health, Specifics};
 use crate::node::freshness::{self, MemberAge};
+use crate::rounds::SLOW_ROUND;
 
 const UNREADY_PERIOD: Duration = Duration::from_millis(100);
 
@@ -44,6 +45,17 @@ pub(in crate::node) fn observe_alarms(health: &Health, source: LocalSource, dire
         let members = if alarms.is_empty() { Vec::new() } else { directory.members() };
         report_alarms(health, &alarms, &members);
     });
+}
+
+/// Keeps the service manager told whether the member is a learner. It knows that on return.
+pub(in crate::node) fn show_promotion(health: &Health, consensus: Consensus, own: MemberId) {
+    let check = move |health: &Health| {
+        let promotion = consensus.pending_promotion(own);
+        health.show_promotion(promotion);
+        if promotion.is_some() { USUAL_PERIOD } else { SLOW_ROUND }
+    };
+    check(health);
+    health.check(check);
 }
 
 /// Warns of a member that runs alone although `--initial-cluster` has several `names`, until a second one is added.

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use tailwater_node::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};
 
 use super::node::Role;
 use super::settings::STATE;
@@ -78,20 +79,25 @@ impl Service {
         started.with_context(|| format!("the files are installed; run `systemctl enable --now {unit}`"))
     }
 
-    /// Waits until the node serves. A founder only has to wait for the others, whose bundles are installed next.
+    /// Waits until the node serves. A founder only has to wait for the others, whose bundles are installed next. A
+    /// member that replaces a lost one must also vote, because its operator may stop the next member then.
     pub(super) fn wait(&self, name: &str, founds: bool) -> anyhow::Result<()> {
         let unit = self.unit;
         let (mut status, mut changed) = (String::new(), Instant::now());
         remark(&format!("Waiting for {name}. It keeps starting if you stop this command."));
         while changed.elapsed() < PATIENCE {
-            match show(unit, "SubState")?.as_str() {
-                "running" => return say(&format!("{name} serves.")),
+            // A learner sets its status before it counts as running, so ask in this order.
+            let (state, now) = (show(unit, "SubState")?, show(unit, "StatusText")?);
+            match state.as_str() {
+                "running" if now.starts_with(STATUS_OF_LEARNER) => {
+                    return say(&format!("{name} is a learner. To give it a vote, run `tailwater member promote ID`."));
+                }
+                "running" if !now.starts_with(STATUS_OF_SUCCESSOR) => return say(&format!("{name} serves.")),
                 "failed" | "auto-restart" => {
                     bail!("{name} has failed to start, and systemd keeps trying. {}", self.last_error())
                 }
                 _ => {}
             }
-            let now = show(unit, "StatusText")?;
             if let Some((_, others)) = now.split_once(WAITS_FOR).filter(|_| founds) {
                 let others = others.split(';').next().unwrap_or_default();
                 return say(&format!("{name} waits for {others}. It serves once all members are installed."));
@@ -107,13 +113,23 @@ impl Service {
             }
             std::thread::sleep(LOOK_INTERVAL);
         }
+        ensure!(
+            !status.starts_with(STATUS_OF_SUCCESSOR),
+            "{name} is still a learner. Stop no other member until `tailwater member list` shows that it votes. See \
+             `journalctl -u {unit}`"
+        );
         bail!("{name} doesn't serve yet, and keeps trying: {status}. See `journalctl -u {unit}`")
     }
 
     /// Reports on a node that has only got new certificates. Doesn't start the unit, because a member may have to stay off.
     pub(super) fn report(&self, name: &str) -> anyhow::Result<()> {
         let unit = self.unit;
-        match show(unit, "ActiveState")?.as_str() {
+        let (state, status) = (show(unit, "ActiveState")?, show(unit, "StatusText")?);
+        match state.as_str() {
+            "active" if status.starts_with(STATUS_OF_SUCCESSOR) => self.wait(name, false),
+            "active" if status.starts_with(STATUS_OF_LEARNER) => {
+                say(&format!("{name} is a learner, and needs no restart."))
+            }
             "active" => say(&format!("{name} serves, and needs no restart.")),
             _ if !show(unit, "Job")?.is_empty() => self.wait(name, false),
             _ => say(&format!("{name} is stopped. To start it, run `sudo systemctl enable --now {unit}`.")),
