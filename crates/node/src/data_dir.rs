@@ -32,11 +32,14 @@ pub(crate) mod log_label;
 mod log_owner;
 mod log_place;
 pub(crate) mod old_data;
+mod owner;
 mod restore;
 
 pub use access::{keep_new_files_private, original_umask};
 pub(crate) use log_owner::claim as claim_log;
 pub(crate) use log_place::move_to as move_log_to;
+#[doc(hidden)]
+pub use owner::owner_in_cluster;
 #[doc(hidden)]
 pub use restore::Restore;
 

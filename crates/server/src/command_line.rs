@@ -103,7 +103,7 @@ pub(crate) fn parse(program: &str, arguments: impl Iterator<Item = OsString>) ->
     if etcd_name::is_meant_by(program) {
         return parse_as_etcd(&arguments, &environment);
     }
-    parse_as_tailwater(&with_command_first(arguments), &environment)
+    parse_as_tailwater(&with_command_first(arguments), &environment).map_err(|error| report(&error))
 }
 
 /// Moves any flags that precede the command to after it, as in `tailwater --endpoints=… snapshot save`.
@@ -126,7 +126,7 @@ fn with_command_first(mut arguments: Vec<String>) -> Vec<String> {
     arguments
 }
 
-fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Result<Parsed, ExitCode> {
+fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Result<Parsed, clap::Error> {
     let read_with = |renamed: &[String]| read(arguments.to_vec(), renamed, |name| environment.get(name));
     let (renamed, mut notes) = etcd_name::variables::translate(&environment.variables, |line| match read_with(line) {
         Ok(Command::Serve(flags)) => config::check_renamed(&flags),
@@ -134,8 +134,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Result
         Err(_) => Err("its value is invalid".into()),
     });
     notes.extend(environment.warnings());
-    let command = read_with(&renamed).map_err(|error| report(&error))?;
-    Ok(Parsed { command, notes, as_etcd: false })
+    Ok(Parsed { command: read_with(&renamed)?, notes, as_etcd: false })
 }
 
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "no log exists yet, and none is asked for")]
@@ -222,10 +221,14 @@ fn read(
     Ok(Cli::from_arg_matches(&matches)?.command)
 }
 
-/// Checks that `tailwater serve` can parse these variables.
-pub(crate) fn check_variables(environment: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+/// Checks that `tailwater serve` can parse these variables, and returns what it would log about them.
+pub(crate) fn check_variables<'a>(
+    variables: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Result<Vec<Note>, String> {
+    let variables = variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let parsed = parse_as_tailwater(&["serve".into()], &Environment { variables, unreadable: Vec::new() });
     let first_line = |text: String| text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-    read(vec!["serve".into()], &[], environment).map(drop).map_err(|error| first_line(error.to_string()))
+    parsed.map(|parsed| parsed.notes).map_err(|error| first_line(error.to_string()))
 }
 
 /// Returns the parser for the whole command line.

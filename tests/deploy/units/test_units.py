@@ -283,6 +283,48 @@ class Bundle(Machine):
             self.assertIn(reason, self.attempt(f"tailwater bundle install /var/{bundle}.bundle").stderr)
         self.sh("diff -r /var/before /etc/tailwater")
 
+    def test_kept_data_is_recognised_and_nobody_is_told_to_empty_it(self):
+        self.sh("""tailwater bundle install /var/cluster/m1.bundle
+            source /var/cluster/client.env
+            tailwater put greeting hello
+            tailwater bundle create /var/cluster m2=127.0.0.2
+            tailwater bundle create /var/other m1=127.0.0.1""")
+        self.sh(manual("bundles.md", "tailwater.old"))
+        for bundle, reason in {"other/m1": "may belong to another cluster", "cluster/m2": "the data of m1"}.items():
+            refused = self.attempt(f"tailwater bundle install /var/{bundle}.bundle").stderr
+            self.assertRegex(refused, f"{reason}.*To keep the data")
+        self.assertIn("m1 serves.", self.sh("tailwater bundle install /var/cluster/m1.bundle"))
+        self.assertIn(
+            "hello", self.sh("source /var/cluster/client.env; tailwater get greeting --endpoints=127.0.0.1:2379")
+        )
+
+    def test_data_that_is_not_recognised_can_be_kept(self):
+        self.sh("tailwater bundle install /var/cluster/m1.bundle; sed -i 's/TOKEN=.*/TOKEN=b/' /var/cluster/m1.bundle")
+        self.sh(manual("bundles.md", "tailwater.old"))
+        self.assertIn("To keep the data", self.attempt("tailwater bundle install /var/cluster/m1.bundle").stderr)
+        steps = manual("bundles.md", "install -D").replace("ssh 10.0.0.1 ", "")
+        self.assertIn("m1 serves.", self.sh(f"cd /var\n{steps}"))
+
+    def test_systemd_reads_edited_values_as_the_install_does(self):
+        self.sh(r"""cat >/var/lines <<'END'
+# A comment that ends with a backslash \
+A="it's \"\\\$1 # b"
+B='c\d $E'
+C = f,\
+g
+END
+            sed -i '/^TAILWATER_NAME=/r /var/lines' /var/cluster/m1.bundle
+            tailwater bundle install /var/cluster/m1.bundle""")
+        variables = self.sh(f"grep -z '^[ABC]=' /proc/{self.show(MEMBER, 'MainPID')}/environ")
+        self.assertEqual(variables.split("\0"), [r"""A=it's "\$1 # b""", r"B=c\d $E", "C=f,g", ""])
+
+    def test_mistake_in_unused_settings_holds_up_no_renewal(self):
+        printed = self.sh("""tailwater bundle install /var/cluster/m1.bundle
+            sed -i '/^TAILWATER_NAME=/a AUDIT_LOG=stdout' /var/cluster/m1.bundle
+            tailwater bundle renew /var/cluster
+            tailwater bundle install /var/cluster/m1.bundle 2>&1""")
+        self.assertRegex(printed, "(?s)warning: .*line 7: AUDIT_LOG.*needs no restart")
+
 
 class BundleBesideOtherMembers(Machine):
     """The unit runs m1, and m2 and m3 run beside it."""
@@ -312,10 +354,14 @@ class BundleBesideOtherMembers(Machine):
             "systemctl stop tailwater; rm -r /etc/tailwater /var/lib/tailwater; tailwater bundle renew /var/cluster"
         )
 
+    def assert_data_is_recognised(self):
+        self.assertIn("Kept the data", self.sh(f"systemctl stop tailwater; rm -r /etc/tailwater; {self.INSTALL}"))
+
     def test_member_that_replaces_itself_serves_only_once_it_votes(self):
         self.lose_the_machine()
         printed = self.sh(f"{self.CLIENT}{self.INSTALL}; tailwater member list")
         self.assertRegex(printed, r"(?s)m1 serves\..*, m1, [^\n]*, false")
+        self.assert_data_is_recognised()
 
     def test_added_learner_is_called_one(self):
         self.wait_for(f"{self.CLIENT}tailwater member remove $(tailwater member list | grep m1, | cut -d, -f1)")
@@ -323,6 +369,7 @@ class BundleBesideOtherMembers(Machine):
         self.wait_for(f"{self.CLIENT}tailwater member add m1 --learner --peer-urls=https://127.0.0.1:2380")
         for _ in range(2):
             self.assertIn("m1 is a learner", self.sh(self.INSTALL))
+        self.assert_data_is_recognised()
 
 
 class PackageUpgrade(Machine):

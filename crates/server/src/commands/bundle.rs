@@ -7,11 +7,15 @@
 //! - An authority is never replaced, and its key is in no bundle.
 //! - Only the first bundles can found the cluster, unless the operator passes `--founding`, and only while they are new.
 //! - A member that has served never gets settings that found a cluster.
+//! - An edit takes effect as it reads, or its line is named. No message has a part of a key.
 
 mod authority;
 mod create;
+mod data;
+mod env_file;
 mod file;
 mod install;
+mod mistakes;
 mod node;
 mod service;
 mod settings;

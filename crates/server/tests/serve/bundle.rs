@@ -127,6 +127,40 @@ fn a_damaged_bundle_or_one_for_another_machine_is_refused() {
 }
 
 #[test]
+fn a_misplaced_or_wrong_line_is_named_by_its_number_in_the_file() {
+    let home = tempfile::tempdir().unwrap();
+    create(home.path(), "m1=192.0.2.1").unwrap();
+    let (whole, file) = (&files(home.path())["m1.bundle"], home.path().join("m1.bundle"));
+    let line = "TAILWATER_AUDIT_PREFIX=/secrets/ # for the auditors";
+    let lines: Vec<&str> = whole.lines().collect();
+    for at in [0, 6, lines.len() / 2, lines.len() - 1, lines.len()] {
+        fs::write(&file, [&lines[..at], &[line], &lines[at..]].concat().join("\r\n")).unwrap();
+        let error = command(&format!("bundle install {}", file.display())).unwrap_err();
+        assert!(error.contains(&format!(": line {}", at + 1)), "{at}: {error}");
+        // A renewal must neither drop the line nor make it look intended.
+        command(&format!("bundle renew {}", home.path().display())).ok();
+        assert!(fs::read_to_string(&file).unwrap().contains(line), "{at}");
+    }
+}
+
+#[test]
+fn no_message_shows_a_key() {
+    let home = tempfile::tempdir().unwrap();
+    create(home.path(), "m1=192.0.2.1").unwrap();
+    let before = files(home.path());
+    for (name, run) in [("m1.bundle", "install {}/m1.bundle"), ("m1.bundle", "renew {}"), ("ca.key", "renew {}")] {
+        let secret = before[name].split("PRIVATE KEY-----\n").nth(1).unwrap().lines().next().unwrap();
+        for damage in ["\n", "!", "\n-"] {
+            fs::write(home.path().join(name), before[name].replace(secret, &format!("{secret}{damage}"))).unwrap();
+            let run = run.replace("{}", &home.path().display().to_string());
+            let said = command(&format!("bundle {run}")).unwrap_or_else(|error| error);
+            assert!(!said.contains(&secret[48..]), "{said}");
+        }
+        fs::write(home.path().join(name), &before[name]).unwrap();
+    }
+}
+
+#[test]
 fn a_cluster_may_have_more_nodes_than_the_command_may_have_open_files() {
     let home = tempfile::tempdir().unwrap();
     let mut create = tailwater(&["bundle", "create", home.path().to_str().unwrap(), "m1=192.0.2.1"]);

@@ -48,7 +48,8 @@ impl Pair {
     /// Reads the certificate, and checks that the key belongs to it.
     pub(super) fn facts(&self) -> anyhow::Result<Facts> {
         let facts = Facts::first(&self.certificate)?;
-        let key = KeyPair::from_pem(&self.key).context("the key is damaged")?;
+        // The parser's error may quote the key.
+        let key = KeyPair::from_pem(&self.key).ok().context("the key is damaged")?;
         ensure!(key.subject_public_key_info() == facts.public_key, "the key doesn't belong to the certificate");
         Ok(facts)
     }

@@ -172,7 +172,7 @@ impl Directory {
         if !path.exists() {
             return Ok(Settings::new(node));
         }
-        let unusable = || format!("delete {}, or correct it", path.display());
+        let unusable = || format!("correct {}, or move it away to get the default settings", path.display());
         let mut last = Bundle::parse(&file::read(&path)?).with_context(unusable)?;
         ensure!(
             (last.node.role, &last.node.name) == (node.role, &node.name),

@@ -12,6 +12,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_node::config::text_file;
 
 use super::authority::{Facts, Pair};
+use super::env_file::is_comment;
 use super::node::{Node, Role};
 use super::settings::Settings;
 
@@ -27,6 +28,14 @@ pub(super) struct Bundle {
     pub(super) peer_authority: String,
     pub(super) server: Pair,
     pub(super) peer: Pair,
+}
+
+/// A file in a bundle.
+struct Section<'a> {
+    name: &'a str,
+    /// The number of the line with its name.
+    line: usize,
+    lines: Vec<&'a str>,
 }
 
 impl Bundle {
@@ -49,7 +58,8 @@ impl Bundle {
              # You may edit the settings. Then run this on its machine: sudo tailwater bundle install {}.bundle\n",
             node.name
         );
-        let files = [(node.role.settings_file(), self.settings.0.as_str())].into_iter().chain(self.tls_files());
+        let settings = self.settings.as_written();
+        let files = [(node.role.settings_file(), settings.as_str())].into_iter().chain(self.tls_files());
         head + &files.map(|(name, text)| format!("\n==> {name} <==\n{text}")).collect::<String>()
     }
 
@@ -57,30 +67,68 @@ impl Bundle {
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut sections = sections(text)?;
         let role = Role::ALL.into_iter().find(|role| sections.contains_key(role.settings_file()));
-        let role = role.context("this is not a bundle; `tailwater bundle create` writes one as NAME.bundle")?;
-        let mut take = |name: &str| sections.remove(name).with_context(|| format!("{name} is missing"));
-        let settings = Settings(take(role.settings_file())?);
+        let role = role.context("its settings are missing, which begin with a line such as ==> tailwater.env <==")?;
+        let mut take =
+            |name: &str| sections.remove(name).with_context(|| format!("the line ==> {name} <== is missing"));
+        let settings = take(role.settings_file())?.settings();
         let (authority, peer_authority) = (take(AUTHORITY)?, take(PEER_AUTHORITY)?);
-        let server = Pair { certificate: take("server.crt")?, key: take("server.key")? };
-        let peer = Pair { certificate: take(PEER_CERTIFICATE)?, key: take("peer.key")? };
-        if let Some(name) = sections.keys().next() {
-            bail!("the section {name:?} is unknown");
+        let (server, peer) = ([take("server.crt")?, take("server.key")?], [take(PEER_CERTIFICATE)?, take("peer.key")?]);
+        if let Some(section) = sections.values().next() {
+            bail!("line {} begins a section that a bundle can't have", section.line);
         }
-        signed(&server, &authority).context("server.crt")?;
-        let Facts { name, hosts, .. } = signed(&peer, &peer_authority).context(PEER_CERTIFICATE)?;
+        let (authority, peer_authority) = (authority.pem(role)?, peer_authority.pem(role)?);
+        let pair = |[certificate, key]: [Section<'_>; 2], authority: &str| {
+            let pair = Pair { certificate: certificate.pem(role)?, key: key.pem(role)? };
+            let facts = signed(&pair, authority).with_context(|| {
+                format!("{} in line {}, with its key in line {}", certificate.name, certificate.line, key.line)
+            })?;
+            anyhow::Ok((pair, facts))
+        };
+        let (server, _) = pair(server, &authority)?;
+        let (peer, Facts { name, hosts, .. }) = pair(peer, &peer_authority)?;
         let node = Node::parse(role, &format!("{name}={}", hosts.join(","))).context(PEER_CERTIFICATE)?;
         Ok(Self { node, settings, authority, peer_authority, server, peer })
     }
 }
 
-/// Reads a small text file, or the standard input for `-`.
+impl Section<'_> {
+    fn settings(&self) -> Settings {
+        Settings::parse(&format!("{}\n", self.lines.join("\n").trim_end()), self.line + 1)
+    }
+
+    /// Returns the certificates or the key, without comments and indentation. Fails if the section has anything else,
+    /// which would have no effect.
+    fn pem(&self, role: Role) -> anyhow::Result<String> {
+        let (mut text, mut is_inside) = (String::new(), false);
+        let is_base64 = |character: char| character.is_ascii_alphanumeric() || "+/=".contains(character);
+        let lines = self.lines.iter().map(|line| line.trim_start());
+        for (number, line) in (self.line + 1..).zip(lines).filter(|(_, line)| !is_comment(line)) {
+            let is_edge =
+                line.ends_with("-----") && line.starts_with(if is_inside { "-----END " } else { "-----BEGIN " });
+            let is_after_key = !is_inside && !text.is_empty() && self.name.ends_with(".key");
+            ensure!(
+                is_edge && !is_after_key || is_inside && line.chars().all(is_base64),
+                "line {number} is in the section {}, but isn't part of that file. If it is a setting, move it below \
+                 the line ==> {} <==",
+                self.name,
+                role.settings_file()
+            );
+            is_inside ^= is_edge;
+            text.extend([line, "\n"]);
+        }
+        Ok(text)
+    }
+}
+
+/// Reads a small text file, or the standard input for `-`. All its lines end with LF then.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     let text = if path == Path::new(STANDARD_INPUT) {
         text_file::read_from(std::io::stdin())
     } else {
         File::open(path).map_err(|error| error.to_string()).and_then(text_file::read_from)
     };
-    text.map_err(|reason| anyhow!("{}: {reason}", name_of(path)))
+    let text = text.map_err(|reason| anyhow!("{}: {reason}", name_of(path)))?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns how messages call a file.
@@ -88,20 +136,27 @@ pub(super) fn name_of(path: &Path) -> String {
     if path == Path::new(STANDARD_INPUT) { "the bundle".into() } else { path.display().to_string() }
 }
 
-fn sections(text: &str) -> anyhow::Result<BTreeMap<&str, String>> {
-    let mut sections = BTreeMap::<&str, String>::new();
+fn sections(text: &str) -> anyhow::Result<BTreeMap<&str, Section<'_>>> {
+    ensure!(text.contains("==> "), "this is not a bundle; `tailwater bundle create` writes one as NAME.bundle");
+    let mut sections = BTreeMap::new();
     let mut current = None;
-    for line in text.lines().map(str::trim_end) {
-        if let Some(name) = line.strip_prefix("==> ").and_then(|rest| rest.strip_suffix(" <==")) {
-            ensure!(sections.insert(name, String::new()).is_none(), "the section {name:?} is there twice");
+    for (number, line) in (1..).zip(text.lines().map(str::trim_end)) {
+        if let Some(name) = line.trim_start().strip_prefix("==> ").and_then(|rest| rest.strip_suffix(" <==")) {
+            if let Some(first) = sections.insert(name, Section { name, line: number, lines: Vec::new() }) {
+                bail!("line {number} begins the same section as line {}", first.line);
+            }
             current = Some(name);
         } else if let Some(section) = current.and_then(|name| sections.get_mut(name)) {
-            section.extend([line, "\n"]);
-        } else if line.starts_with("TAILWATER_") {
-            bail!("a setting stands before the first line that begins with ==>; move it below that line");
+            section.lines.push(line);
+        } else {
+            ensure!(
+                is_comment(line),
+                "line {number} stands before the first line that begins with ==>. If it is a setting, move it below \
+                 that line"
+            );
         }
     }
-    Ok(sections.into_iter().map(|(name, text)| (name, format!("{}\n", text.trim_end()))).collect())
+    Ok(sections)
 }
 
 fn signed(pair: &Pair, authority: &str) -> anyhow::Result<Facts> {

@@ -1,11 +1,10 @@
 //! `tailwater bundle install`: checks that a bundle is for this machine, writes its files, and starts the node.
 
-use std::fs;
+use std::fs::File;
 use std::net::{ToSocketAddrs as _, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use tailwater_node::data_dir::{IDENTITY_FILE, is_written_here};
 use time::{Duration, OffsetDateTime};
 
 use super::authority::Facts;
@@ -14,12 +13,11 @@ use super::node::{Node, Role};
 use super::service::Service;
 use super::settings::Settings;
 use super::writing::{self, PRIVATE, PUBLIC, Staged};
-use crate::commands::print::say;
+use super::{data, mistakes};
+use crate::commands::print::{remark, say};
 
 const ETC: &str = "/etc/tailwater";
 const PKI: &str = "/etc/tailwater/pki";
-/// Where the units of all releases keep a member's data.
-const DATA: [&str; 2] = ["/var/lib/tailwater", "/var/lib/private/tailwater"];
 const WAY_OUT: &str =
     "To use the machine for this bundle, see \"Start over on a machine\" in docs/operating/bundles.md";
 
@@ -30,20 +28,26 @@ const FOUNDING_AGE_MAX: Duration = Duration::days(7);
 struct Installed {
     /// The settings of the bundle's role.
     settings: Settings,
-    has_data: bool,
+    /// The directory with a member's data.
+    data: Option<PathBuf>,
     has_served: bool,
     peer_authorities: String,
     peer: Option<Facts>,
 }
 
 pub(super) fn run(path: &Path) -> anyhow::Result<()> {
-    let bundle = Bundle::parse(&file::read(path)?).and_then(|bundle| check(&bundle).map(|()| bundle));
-    let mut bundle = bundle.with_context(|| file::name_of(path))?;
+    let name = file::name_of(path);
+    let mut bundle = Bundle::parse(&file::read(path)?).with_context(|| name.clone())?;
     let facts = bundle.peer.facts()?;
-    ensure!(rustix::process::geteuid().is_root(), "only root can install a bundle; use sudo");
-    let service = Service::find(bundle.node.role)?;
-    let lock = writing::lock(Path::new("/etc"))?;
-    let installed = Installed::read(bundle.node.role, &service)?;
+    let machine = check(&bundle).with_context(|| name.clone()).and_then(|()| lock_machine(&bundle));
+    if let Err(mistake) = mistakes::check(&bundle.settings, &bundle.node).context(name) {
+        // Settings that the node doesn't take must not hold up its new certificates.
+        if !machine.as_ref().is_ok_and(|(_, _, installed)| !installed.takes_settings()) {
+            return Err(mistake);
+        }
+        remark(&format!("warning: {mistake:#}"));
+    }
+    let (service, lock, installed) = machine?;
     installed.check(&bundle, &facts).context("nothing was changed")?;
     let is_old = OffsetDateTime::now_utc() - facts.made() > FOUNDING_AGE_MAX;
     if bundle.settings.founds() && (installed.has_served || is_old) {
@@ -62,6 +66,13 @@ pub(super) fn run(path: &Path) -> anyhow::Result<()> {
     drop(lock);
     say(&format!("Installed {node}. Its certificates last until {}.", facts.end.date()))?;
     if takes_settings {
+        if let Some(path) = &installed.data {
+            say(&format!("Kept the data in {}.", path.display()))?;
+        }
+        let others = bundle.settings.other_variables();
+        if !others.is_empty() {
+            say(&format!("The node also gets these variables, which set no flag: {}.", others.join(", ")))?;
+        }
         return service.wait(&node.name, bundle.settings.founds());
     }
     let differing = Vec::from_iter(bundle.settings.differences(&installed.settings));
@@ -74,7 +85,6 @@ pub(super) fn run(path: &Path) -> anyhow::Result<()> {
 
 /// Checks the bundle against this machine's clock and addresses.
 fn check(bundle: &Bundle) -> anyhow::Result<()> {
-    bundle.settings.check().context("its settings")?;
     let (Facts { start, end, .. }, now) = (bundle.peer.facts()?, OffsetDateTime::now_utc());
     ensure!(
         (start..end).contains(&now),
@@ -98,13 +108,22 @@ fn check_address(node: &Node, founds: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Keeps other installs out until the file is dropped, and reads what the machine has.
+fn lock_machine(bundle: &Bundle) -> anyhow::Result<(Service, File, Installed)> {
+    ensure!(rustix::process::geteuid().is_root(), "only root can install a bundle; use sudo");
+    let service = Service::find(bundle.node.role)?;
+    let lock = writing::lock(Path::new("/etc"))?;
+    let installed = Installed::read(bundle, &service)?;
+    Ok((service, lock, installed))
+}
+
 impl Installed {
-    fn read(role: Role, service: &Service) -> anyhow::Result<Self> {
-        let has_data = role == Role::Member && DATA.iter().any(|path| has_data(Path::new(path)));
+    fn read(bundle: &Bundle, service: &Service) -> anyhow::Result<Self> {
+        let data = data::find(bundle);
         Ok(Self {
-            settings: settings_of(role)?,
-            has_data,
-            has_served: has_data || service.has_served()?,
+            settings: settings_of(bundle.node.role)?,
+            has_served: data.is_some() || service.has_served()?,
+            data,
             peer_authorities: read_if_there(&Path::new(PKI).join(PEER_AUTHORITY))?,
             peer: Facts::first(&read_if_there(&Path::new(PKI).join(PEER_CERTIFICATE))?).ok(),
         })
@@ -124,12 +143,7 @@ impl Installed {
         }
         if self.peer_authorities.is_empty() {
             ensure!(self.settings.is_empty(), "{file} has settings that are from no bundle. {WAY_OUT}");
-            ensure!(
-                !self.has_data,
-                "{} has the data of a member, which may belong to another cluster. {WAY_OUT}",
-                DATA[0]
-            );
-            return Ok(());
+            return self.data.as_ref().map_or(Ok(()), |path| data::check_owner(path, bundle));
         }
         ensure!(
             includes(&self.peer_authorities, &bundle.peer_authority),
@@ -152,12 +166,7 @@ impl Installed {
 }
 
 fn settings_of(role: Role) -> anyhow::Result<Settings> {
-    read_if_there(&Path::new(ETC).join(role.settings_file())).map(Settings)
-}
-
-fn has_data(path: &Path) -> bool {
-    let mut names = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    names.any(|name| name.to_str().is_some_and(|name| name == IDENTITY_FILE || is_written_here(name)))
+    read_if_there(&Path::new(ETC).join(role.settings_file())).map(|text| Settings::parse(&text, 1))
 }
 
 fn read_if_there(path: &Path) -> anyhow::Result<String> {
@@ -190,7 +199,8 @@ fn write(bundle: &Bundle, service: &Service, with_settings: bool) -> anyhow::Res
     if with_settings {
         service.add_drop_in(&mut staged, bundle.node.role)?;
         // Only systemd reads the settings, and they may have the credentials for an archive.
-        staged.add(Path::new(ETC).join(bundle.node.role.settings_file()), &bundle.settings.0, PRIVATE, None)?;
+        let path = Path::new(ETC).join(bundle.node.role.settings_file());
+        staged.add(path, &bundle.settings.as_understood(), PRIVATE, None)?;
     }
     staged.commit()
 }

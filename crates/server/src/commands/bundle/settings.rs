@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{anyhow, bail};
-use tailwater_node::flags;
-use tailwater_text::spelling;
-
+use super::env_file::{self, Entry, Variable};
 use super::node::{Node, Role, members};
-use crate::command_line;
 
 pub(super) const CLIENT_PORT: u16 = 2379;
 pub(super) const PEER_PORT: u16 = 2380;
 const METRICS_PORT: u16 = 2381;
+/// The prefixes of the variables that set flags. Ours overrides etcd's.
+pub(super) const OURS: &str = "TAILWATER_";
+pub(super) const ETCD: &str = "ETCD_";
+pub(super) const CLUSTER: &str = "TAILWATER_INITIAL_CLUSTER";
+pub(super) const TOKEN: &str = "TAILWATER_INITIAL_CLUSTER_TOKEN";
+pub(super) const DATA_DIR: &str = "TAILWATER_DATA_DIR";
 pub(super) const STATE: &str = "TAILWATER_INITIAL_CLUSTER_STATE";
 
 const HEAD: &str = "# Each variable is a flag of `tailwater serve`. After a change, restart the unit.\n";
@@ -31,33 +33,38 @@ TAILWATER_QUOTA_BACKEND_BYTES=8GiB
 TAILWATER_AUTO_COMPACTION_RETENTION=1h
 ";
 
-/// The text keeps the operator's comments and order.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Settings(pub(super) String);
+/// Keeps the operator's comments and order.
+#[derive(Clone, Debug)]
+pub(super) struct Settings(Vec<Entry>);
 
 impl Settings {
     /// Returns a new node's settings, without those of [`Settings::set_cluster`].
     pub(super) fn new(node: &Node) -> Self {
-        let mut settings = Self(format!("{HEAD}TAILWATER_NAME={}\n", node.name));
+        let mut settings = Self::parse(HEAD, 0);
+        settings.set("TAILWATER_NAME", &node.name);
         settings.set_address(node);
-        settings.0 += TLS;
+        settings.0.extend(env_file::parse(TLS, 0));
         if node.role == Role::Member {
-            settings.0 += STORE;
+            settings.0.extend(env_file::parse(STORE, 0));
         }
         settings
     }
 
+    /// `line` is the number of the text's first line in its file.
+    pub(super) fn parse(text: &str, line: usize) -> Self {
+        Self(env_file::parse(text, line))
+    }
+
     /// Gives the node a new address, and keeps the operator's edits.
     pub(super) fn change_address(&mut self, old: &Node, new: &Node) {
-        let (old_defaults, new_defaults, edited) = (Self::new(old), Self::new(new), self.clone());
-        let (old_defaults, new_defaults) = (old_defaults.variables(), new_defaults.variables());
+        let (old_defaults, new_defaults) = (Self::new(old), Self::new(new));
         let [old, new] = [old, new].map(|node| format!("//{}:", node.url_host()));
-        for (name, value) in edited.variables() {
-            if old_defaults.get(name) == Some(&value) {
-                self.set(name, new_defaults[name]);
-            } else if value.contains(&old) {
-                self.set(name, &value.replace(&old, &new));
-            }
+        for entry in &mut self.0 {
+            let Some(Variable { name, value, .. }) = &entry.variable else { continue };
+            *entry = match new_defaults.get(name).filter(|_| old_defaults.get(name) == Some(value)) {
+                Some(default) => Entry::new(name, default),
+                None => env_file::parse(&entry.text.replace(&old, &new), entry.line).swap_remove(0),
+            };
         }
     }
 
@@ -84,8 +91,8 @@ impl Settings {
             return;
         }
         let named: Vec<_> = members(nodes).map(|node| format!("{}={}", node.name, url(node, PEER_PORT))).collect();
-        self.set("TAILWATER_INITIAL_CLUSTER", &named.join(","));
-        self.set("TAILWATER_INITIAL_CLUSTER_TOKEN", token);
+        self.set(CLUSTER, &named.join(","));
+        self.set(TOKEN, token);
         self.set_founds(founds);
     }
 
@@ -95,21 +102,49 @@ impl Settings {
 
     /// Replaces the lines of a variable, or adds one.
     fn set(&mut self, name: &str, value: &str) {
-        let new = format!("{name}={value}");
-        let is_it = |line: &str| assignment(line).is_some_and(|(found, _)| found == name);
-        let mut lines: Vec<&str> = self.0.lines().map(|line| if is_it(line) { &new } else { line }).collect();
-        if !lines.contains(&new.as_str()) {
-            lines.push(&new);
+        let new = Entry::new(name, value);
+        if self.last(name).is_none() {
+            self.0.push(new.clone());
         }
-        self.0 = lines.join("\n") + "\n";
+        for entry in self.0.iter_mut().filter(|entry| entry.variable.as_ref().is_some_and(|it| it.name == name)) {
+            entry.clone_from(&new);
+        }
+    }
+
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.0
+    }
+
+    /// Returns each variable with its line, also if a later line overrides it.
+    pub(super) fn assignments(&self) -> impl Iterator<Item = (usize, &Variable)> {
+        self.0.iter().filter_map(|entry| Some((entry.line, entry.variable.as_ref()?)))
+    }
+
+    /// Returns the assignment that counts.
+    pub(super) fn last(&self, name: &str) -> Option<(usize, &Variable)> {
+        self.assignments().filter(|(_, variable)| variable.name == name).last()
+    }
+
+    /// An empty variable counts as unset.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.last(name).map(|(_, variable)| variable.value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn variables(&self) -> BTreeMap<&str, &str> {
+        self.assignments().map(|(_, variable)| (variable.name.as_str(), variable.value.as_str())).collect()
+    }
+
+    /// Returns the variables that set no flag.
+    pub(super) fn other_variables(&self) -> Vec<&str> {
+        self.variables().into_keys().filter(|name| !name.starts_with(OURS) && !name.starts_with(ETCD)).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.variables().is_empty()
+        self.assignments().next().is_none()
     }
 
     pub(super) fn founds(&self) -> bool {
-        self.variables().get(STATE) == Some(&"new")
+        self.get(STATE) == Some("new")
     }
 
     /// Returns the variables that differ, or that only one side has.
@@ -119,26 +154,22 @@ impl Settings {
         names.filter(|name| *name != STATE && ours.get(name) != theirs.get(name)).collect()
     }
 
-    /// Finds the mistakes of an edit, as far as that is possible without the node's files.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        let variable = |flag: &String| format!("TAILWATER_{}", flag.to_uppercase().replace('-', "_"));
-        let known: Vec<String> = flags::names().iter().map(variable).collect();
-        for (at, line) in self.0.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
-            // The line may hold a password.
-            let Some((name, _)) = assignment(line) else { bail!("line {} must be NAME=VALUE", at + 1) };
-            if name.starts_with("TAILWATER_") && !known.iter().any(|known| known == name) {
-                let meant = spelling::nearest(name, known.iter().map(String::as_str));
-                bail!("{name} is no setting{}", meant.map(|meant| format!("; is it {meant}?")).unwrap_or_default());
-            }
-        }
-        let variables = self.variables();
-        command_line::check_variables(|name| variables.get(name).map(|value| (*value).to_owned()))
-            .map_err(|reason| anyhow!(reason))
+    /// Returns the text for a bundle. It keeps any mistake, so that an install can still name it.
+    pub(super) fn as_written(&self) -> String {
+        self.0.iter().flat_map(|entry| [&entry.text, "\n"]).collect()
     }
 
-    /// The last line of a variable wins.
-    fn variables(&self) -> BTreeMap<&str, &str> {
-        self.0.lines().filter_map(assignment).collect()
+    /// Returns the text for systemd: the comments, and one line for each variable.
+    pub(super) fn as_understood(&self) -> String {
+        let line = |entry: &Entry| match &entry.variable {
+            // Up to systemd 253, a backslash continues a comment on the next line.
+            None => Some(entry.text.trim_end_matches('\\').to_owned()),
+            Some(variable) => {
+                let counts = self.last(&variable.name).is_some_and(|(_, last)| std::ptr::eq(last, variable));
+                counts.then(|| Entry::new(&variable.name, &variable.value).text)
+            }
+        };
+        self.0.iter().filter_map(line).map(|line| line + "\n").collect()
     }
 }
 
@@ -150,43 +181,25 @@ pub(super) fn member_urls(nodes: &[Node], port: u16) -> String {
     members(nodes).map(|node| url(node, port)).collect::<Vec<_>>().join(",")
 }
 
-fn is_comment(line: &str) -> bool {
-    line.trim().is_empty() || line.trim().starts_with(['#', ';'])
-}
-
-fn assignment(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once('=')?;
-    let (name, value) = (name.trim(), value.trim());
-    let is_name =
-        !name.is_empty() && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
-    let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-    is_name.then_some((name, unquoted.unwrap_or(value)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_of_an_edit_are_named() {
-        let check = |text: &str| Settings(text.to_owned()).check().map_err(|error| error.to_string());
-        assert_eq!(check("# a=b\n\nAWS_REGION=x\nTAILWATER_AUTO_TLS='1'\n"), Ok(()));
-        for (text, reason) in [
-            ("\nexport TAILWATER_NAME=m1", "line 2 must be NAME=VALUE"),
-            ("TAILWATER_QUOTA_BACKEND_BYTE=1", "is it TAILWATER_QUOTA_BACKEND_BYTES?"),
-            ("TAILWATER_QUOTA_BACKEND_BYTES=much", "quota-backend-bytes"),
-        ] {
-            assert!(check(text).is_err_and(|error| error.contains(reason)), "{text}: {:?}", check(text));
-        }
-    }
-
-    #[test]
     fn the_last_line_of_a_variable_wins() {
-        let mut settings = Settings(format!("{STATE}=new\n#{STATE}=existing"));
-        assert!(settings.founds());
-        settings.0 += &format!("\n{STATE}=\"existing\"");
+        let text = format!("{STATE}=new\n#{STATE}=existing");
+        assert!(Settings::parse(&text, 1).founds());
+        let mut settings = Settings::parse(&format!("{text}\n{STATE}=\"existing\""), 1);
         assert!(!settings.founds());
         settings.set(STATE, "new");
         assert!(settings.founds());
+    }
+
+    #[test]
+    fn systemd_gets_what_was_understood_and_a_bundle_what_was_written() {
+        let text = "A=1\n# note \\\n B = \"b,\\\nc\"\nA=a b\n";
+        let settings = Settings::parse(text, 1);
+        assert_eq!(settings.as_understood(), "# note \nB=b,c\nA='a b'\n");
+        assert_eq!(settings.as_written(), text);
     }
 }
