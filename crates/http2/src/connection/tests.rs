@@ -1,12 +1,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use http::Response;
+use http::{Request, Response};
 use http_body::Frame;
 use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex};
 
 use super::*;
 use crate::Call;
 use crate::body::Incoming;
+use crate::frame::{Head, flag};
 
 const CONFIG: Config = Config {
     stream_window_bytes: 1 << 16,
