@@ -11,6 +11,8 @@ pub(crate) const PAYLOAD_LIMIT: usize = (1 << 24) - 1;
 pub(crate) const WINDOW_MAX: i64 = (1 << 31) - 1;
 /// The initial window size in both directions.
 pub(crate) const WINDOW_DEFAULT: i64 = 65_535;
+/// The initial size of the header table in both directions.
+pub(crate) const HEADER_TABLE_DEFAULT: u32 = 4096;
 /// The connection preface, which every client sends first.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -36,6 +38,7 @@ pub(crate) mod flag {
 }
 
 pub(crate) mod setting {
+    pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
     pub(crate) const ENABLE_PUSH: u16 = 2;
     pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
     pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;

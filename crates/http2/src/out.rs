@@ -20,6 +20,8 @@ const SLICES_MAX: usize = 64;
 const HEADERS_BYTES_USUAL: usize = 64;
 /// An empty buffer is kept for reuse if its capacity is at most this.
 const KEPT_BYTES_MAX: usize = 4 << 10;
+/// The HPACK instruction that sets the size of the header table to zero.
+const NO_HEADER_TABLE: u8 = 0x20;
 
 /// Bytes waiting to be written to the socket.
 #[derive(Default)]
@@ -28,6 +30,8 @@ pub(crate) struct Out {
     /// Bytes to be written after those in `queue`.
     tail: BytesMut,
     len: usize,
+    /// Whether the next header block must begin with [`NO_HEADER_TABLE`].
+    owes_table_size: bool,
 }
 
 impl Out {
@@ -55,6 +59,12 @@ impl Out {
         }
     }
 
+    /// Confirms a smaller header table in the next header block. Even an encoder that uses no table must do that
+    /// (RFC 7541, §4.2).
+    pub(crate) fn shrink_header_table(&mut self) {
+        self.owes_table_size = true;
+    }
+
     /// Appends the header block written by `encode`, splitting it into multiple frames if necessary.
     pub(crate) fn headers(&mut self, stream: u32, flags: u8, encode: impl FnOnce(&mut BytesMut)) {
         if self.tail.capacity() - self.tail.len() < HEADERS_BYTES_USUAL {
@@ -62,6 +72,9 @@ impl Out {
         }
         let begin = self.tail.len();
         self.tail.put_bytes(0, HEAD_BYTES);
+        if std::mem::take(&mut self.owes_table_size) {
+            self.tail.put_u8(NO_HEADER_TABLE);
+        }
         encode(&mut self.tail);
         let len = self.tail.len() - begin - HEAD_BYTES;
         if len <= PAYLOAD_MAX {

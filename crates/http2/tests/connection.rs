@@ -545,6 +545,19 @@ async fn flow_control_windows_are_respected() {
     assert_eq!(raw.next_of(DATA).await, (1, vec![7; 10]));
 }
 
+/// nghttp2 ends the connection if the confirmation is missing.
+#[tokio::test]
+async fn the_next_header_block_confirms_a_smaller_header_table() {
+    for (bytes, is_smaller) in [(0_u32, true), (4095, true), (4096, false), (65_536, false)] {
+        let (io, _task) = serve(CONFIG, Open::default());
+        let mut raw = Raw::new(io).await;
+        raw.send(&frame(SETTINGS, 0, 0, &[&[0, 1][..], &bytes.to_be_bytes()].concat())).await;
+        raw.send(&[raw.request(1, "/empty", true), raw.request(3, "/empty", true)].concat()).await;
+        let (first, second) = (raw.next_of(HEADERS).await.1, raw.next_of(HEADERS).await.1);
+        assert_eq!(first.strip_prefix(&[0x20]), is_smaller.then_some(&second[..]), "{bytes}");
+    }
+}
+
 #[tokio::test]
 async fn responses_without_a_body_end_with_their_headers() {
     let (io, _task) = serve(CONFIG, Open::default());

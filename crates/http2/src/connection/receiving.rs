@@ -7,7 +7,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::{ALL_STREAMS, Connection, ConnectionError, LEAVING, Slot, State};
-use crate::frame::{HEAD_BYTES, Head, PAYLOAD_LIMIT, PAYLOAD_MAX, Reason, WINDOW_MAX, flag, kind, number, setting};
+use crate::frame::{
+    HEAD_BYTES, HEADER_TABLE_DEFAULT, Head, PAYLOAD_LIMIT, PAYLOAD_MAX, Reason, WINDOW_MAX, flag, kind, number, setting,
+};
 use crate::head::{HeadBuilder, Refused};
 use crate::hpack::{self, Field};
 use crate::pings::{BDP_PING, ROUND_TRIP_PING};
@@ -266,6 +268,7 @@ where
         for entry in payload.chunks_exact(6) {
             let value = number(&entry[2..]).unwrap_or_default();
             match u16::from_be_bytes([entry[0], entry[1]]) {
+                setting::HEADER_TABLE_SIZE if value < HEADER_TABLE_DEFAULT => self.sending.out.shrink_header_table(),
                 setting::ENABLE_PUSH if value > 1 => {
                     return broken(Reason::ProtocolError, "ENABLE_PUSH must be 0 or 1");
                 }
