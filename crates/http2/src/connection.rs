@@ -1,5 +1,6 @@
 //! An HTTP/2 connection. A single task reads frames, polls the streams and writes their output.
 
+mod closing;
 mod receiving;
 
 use std::cell::RefCell;
@@ -14,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
 
+use self::closing::Closing;
 use self::receiving::Block;
 use crate::frame::{HEAD_BYTES, PAYLOAD_MAX, Reason, WINDOW_DEFAULT, kind, setting};
 use crate::hpack::Decoder;
@@ -30,8 +31,6 @@ const READ_BYTES: usize = 64 << 10;
 const OUT_BYTES_MAX: usize = 4 * GATHER_BYTES;
 /// Maximum rounds of reading, polling and writing before yielding to other connections.
 const ROUNDS_MAX: usize = 16;
-/// How long a failed connection tries to send its GOAWAY.
-const FAREWELL: Duration = Duration::from_secs(1);
 /// Maximum number of early resets to remember. A reset is early if we send it before the client has closed the stream.
 /// Frames still in flight for these streams are ignored.
 const EARLY_MAX: usize = 256;
@@ -92,8 +91,8 @@ enum State {
     Leaving,
     /// The client has seen the GOAWAY. Open streams continue, but new ones are ignored.
     Left,
-    /// The connection has failed. It only flushes its output, which ends with a GOAWAY that gives the reason.
-    Failed(Option<ConnectionError>, Pin<Box<Sleep>>),
+    /// The last stream has ended, or the connection has failed.
+    Closing(Closing),
 }
 
 struct Slot<B> {
@@ -196,8 +195,8 @@ where
         }
     }
 
-    /// Sends GOAWAY, so that the client opens no more streams. Open streams continue, and the connection closes after
-    /// the last one ends. The GOAWAY precedes any response written after this call.
+    /// Sends GOAWAY, so that the client opens no more streams. Open streams continue. After the last one ends, the
+    /// connection waits up to 30 s for the client to close it. The GOAWAY precedes any response written after this call.
     pub fn graceful_shutdown(&mut self) {
         if matches!(self.state, State::Open) {
             self.goaway(ALL_STREAMS, Reason::NoError, "");
@@ -222,20 +221,15 @@ where
         }
         self.slots.clear();
         self.by_id.clear();
-        self.state = State::Failed(Some(error), Box::pin(sleep(FAREWELL)));
+        self.state = State::Closing(Closing::failed(error));
     }
 
     fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
         for _ in 0..ROUNDS_MAX {
-            if let State::Failed(error, time) = &mut self.state {
-                let is_told = self.sending.out.poll_write(&mut self.io, cx).is_ready();
-                if !is_told && time.as_mut().poll(cx).is_pending() {
-                    return Poll::Pending;
-                }
-                let error = error.take();
-                // Poll the socket's shutdown only once, so that an unresponsive client can't delay the close.
-                let _ = Pin::new(&mut self.io).poll_shutdown(cx);
-                return Poll::Ready(error.map_or(Ok(()), Err));
+            if let State::Closing(closing) = &mut self.state {
+                // A slot that stayed among the woken ones would have the task polled again and again.
+                self.woken.take(&mut self.queue);
+                return closing.poll(&mut self.io, &mut self.sending.out, cx);
             }
             let mut has_moved = false;
             if self.sending.out.len() < OUT_BYTES_MAX {
@@ -268,8 +262,8 @@ where
                 self.waiting_for_room = waiting;
             }
             if written.is_ready() && matches!(self.state, State::Left) && self.by_id.is_empty() {
-                ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
-                return Poll::Ready(Ok(()));
+                self.state = State::Closing(Closing::graceful());
+                continue;
             }
             self.woken.take(&mut self.queue);
             if !has_moved && self.queue.is_empty() {

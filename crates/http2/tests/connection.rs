@@ -261,8 +261,33 @@ async fn graceful_shutdown_finishes_open_streams() {
     raw.send(&frame(DATA, END_STREAM, 1, b"last")).await;
     assert_eq!(raw.next_of(DATA).await, (1, b"last".to_vec()));
     assert_eq!(raw.next_of(HEADERS).await.0, 1);
-    task.await.unwrap().unwrap();
     assert_eq!(raw.io.read_to_end(&mut Vec::new()).await.unwrap(), 0);
+    drop(raw);
+    task.await.unwrap().unwrap();
+}
+
+/// A frame that arrived at a closed socket would make the kernel discard the end of the output.
+#[tokio::test(start_paused = true)]
+async fn a_closing_connection_reads_until_the_client_closes_or_the_time_is_up() {
+    let (graceful, broken) = (frame(PING, ACK, 0, b"leaving."), frame(PING, 0, 0, &[]));
+    for (last, closes, millis) in
+        [(&graceful, true, 500), (&graceful, false, 30_000), (&broken, true, 500), (&broken, false, 1000)]
+    {
+        let begin = tokio::time::Instant::now();
+        let (mut client, server) = duplex(20_000);
+        let mut connection = Connection::new(server, CONFIG, service(Open::default()));
+        connection.graceful_shutdown();
+        let task = tokio::spawn(connection);
+        client.write_all(&[&frame(SETTINGS, 0, 0, &[])[..], last].concat()).await.unwrap();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        client.write_all(&frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]).repeat(10_000)).await.unwrap();
+        if closes {
+            client.shutdown().await.unwrap();
+        }
+        assert_eq!(task.await.unwrap().is_ok(), *last == graceful);
+        assert_eq!(begin.elapsed().as_millis(), millis);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,7 +361,8 @@ async fn a_ping_that_measures_the_link_is_answered_once_there_is_something_to_me
     assert_eq!(raw.next_of(PING).await.1, measuring);
 }
 
-#[tokio::test]
+/// The paused clock also shows that a failed connection doesn't spin: it only advances while all tasks wait.
+#[tokio::test(start_paused = true)]
 async fn connection_errors_send_goaway_with_the_reason() {
     let big_block = |raw: &Raw| {
         let mut frames = frame(HEADERS, 0, 1, &raw.block("/empty"));
