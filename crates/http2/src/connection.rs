@@ -195,6 +195,12 @@ where
         }
     }
 
+    /// Allows pings that come sooner than [`Config::pings_apart`], up to 50 in a second.
+    #[doc(hidden)]
+    pub fn stop_only_ping_floods(&mut self) {
+        self.sending.strikes.stop_only_floods();
+    }
+
     /// Sends GOAWAY, so that the client opens no more streams. Open streams continue. After the last one ends, the
     /// connection waits up to 30 s for the client to close it. The GOAWAY precedes any response written after this call.
     pub fn graceful_shutdown(&mut self) {

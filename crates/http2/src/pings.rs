@@ -1,9 +1,9 @@
 //! Rate limits for client pings, keepalive pings to silent clients, and the pings that grpc-go uses to estimate
 //! bandwidth.
 //!
-//! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one. If no call is
-//! open, pings must be at least two hours apart. Sending any part of a response clears all strikes. The third strike
-//! closes the connection.
+//! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one. Sending any
+//! part of a response clears all strikes. The third strike closes the connection. Unlike in grpc-go, the limit is the
+//! same whether or not a call is open.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,8 +13,9 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// Number of consecutive strikes that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// Minimum interval between pings on a connection with no open calls.
-const IDLE_PINGS_APART: Duration = Duration::from_secs(2 * 3600);
+/// More pings than this within [`FLOOD_PERIOD`] are a flood. Keepalives that a stalled link delivers together are fewer.
+const FLOOD_PINGS: u32 = 50;
+const FLOOD_PERIOD: Duration = Duration::from_secs(1);
 
 /// The ping payload that grpc-go uses to measure the bandwidth-delay product (BDP).
 pub(crate) const BDP_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
@@ -88,6 +89,9 @@ impl BdpPings {
 pub(crate) struct Strikes {
     /// Minimum interval between pings. Zero means no limit.
     pings_apart: Duration,
+    /// Whether pings may come sooner than `pings_apart`, unless they are a flood.
+    stops_only_floods: bool,
+    /// The time of the last ping. If only floods are stopped, the time of the first ping of the current period.
     last: Option<Instant>,
     count: u32,
     /// Whether any part of a response has been sent since the last ping.
@@ -96,7 +100,11 @@ pub(crate) struct Strikes {
 
 impl Strikes {
     pub(crate) fn new(pings_apart: Duration) -> Self {
-        Self { pings_apart, last: None, count: 0, is_forgiven: false }
+        Self { pings_apart, stops_only_floods: false, last: None, count: 0, is_forgiven: false }
+    }
+
+    pub(crate) fn stop_only_floods(&mut self) {
+        self.stops_only_floods = true;
     }
 
     /// Records that part of a response was sent.
@@ -105,19 +113,23 @@ impl Strikes {
     }
 
     /// Records a ping. Returns true if the client has sent too many.
-    pub(crate) fn add(&mut self, has_calls: bool, now: Instant) -> bool {
-        let last = self.last.replace(now);
+    pub(crate) fn add(&mut self, now: Instant) -> bool {
         if self.pings_apart.is_zero() {
             return false;
         }
-        if std::mem::take(&mut self.is_forgiven) {
+        let is_within = |time| self.last.is_some_and(|last| now.saturating_duration_since(last) < time);
+        if self.is_forgiven || self.stops_only_floods && !is_within(FLOOD_PERIOD) {
+            self.is_forgiven = false;
+            self.last = Some(now);
             self.count = 0;
             return false;
         }
-        let apart = if has_calls { self.pings_apart } else { IDLE_PINGS_APART };
-        if last.is_some_and(|last| now.saturating_duration_since(last) < apart) {
+        if self.stops_only_floods {
             self.count += 1;
+            return self.count >= FLOOD_PINGS;
         }
+        self.count += u32::from(is_within(self.pings_apart));
+        self.last = Some(now);
         self.count > STRIKES_MAX
     }
 }
@@ -185,10 +197,10 @@ mod tests {
     fn the_third_early_ping_exceeds_the_limit() {
         let (mut strikes, begin) = (Strikes::new(APART), Instant::now());
         for nth in 0..20 {
-            assert!(!strikes.add(true, begin + nth * APART));
+            assert!(!strikes.add(begin + nth * APART));
         }
         let last = begin + 19 * APART;
-        let too_soon: Vec<_> = (1..=3).map(|nth| strikes.add(true, last + Duration::from_secs(nth))).collect();
+        let too_soon: Vec<_> = (1..=3).map(|nth| strikes.add(last + Duration::from_secs(nth))).collect();
         assert_eq!(too_soon, [false, false, true]);
     }
 
@@ -197,17 +209,26 @@ mod tests {
         let (mut strikes, now) = (Strikes::new(APART), Instant::now());
         for _ in 0..50 {
             strikes.forgive();
-            assert!(!strikes.add(true, now));
+            assert!(!strikes.add(now));
         }
     }
 
     #[test]
-    fn idle_connections_have_a_stricter_ping_limit() {
+    fn keepalives_are_no_flood_even_if_they_arrive_together() {
         let (mut strikes, begin) = (Strikes::new(APART), Instant::now());
-        let minutes: Vec<_> = (0..4).map(|nth| strikes.add(false, begin + Duration::from_secs(60 * nth))).collect();
-        assert_eq!(minutes, [false, false, false, true]);
-        let mut unlimited = Strikes::new(Duration::ZERO);
-        assert!((0..50).all(|_| !unlimited.add(false, begin)));
+        strikes.stop_only_floods();
+        assert!((0..1000).all(|nth| !strikes.add(begin + nth * Duration::from_millis(100))));
+        for minute in 2..10 {
+            assert!((0..FLOOD_PINGS).all(|_| !strikes.add(begin + Duration::from_secs(60 * minute))));
+        }
+        assert!(strikes.add(begin + Duration::from_secs(60 * 9)));
+    }
+
+    #[test]
+    fn an_interval_of_zero_allows_even_a_flood() {
+        let (mut strikes, now) = (Strikes::new(Duration::ZERO), Instant::now());
+        strikes.stop_only_floods();
+        assert!((0..1000).all(|_| !strikes.add(now)));
     }
 
     #[tokio::test(start_paused = true)]

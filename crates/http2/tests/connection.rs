@@ -313,6 +313,18 @@ async fn too_many_pings_close_the_connection_with_goaway() {
     assert!(matches!(task.await.unwrap(), Err(ConnectionError::TooManyPings)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connection_without_calls_may_be_pinged_as_often_as_any_other() {
+    let pings_apart = Duration::from_secs(5);
+    let (io, _task) = serve(Config { pings_apart, ..CONFIG }, Open::default());
+    let mut raw = Raw::new(io).await;
+    for _ in 0..10 {
+        raw.send(&frame(PING, 0, 0, &[0; 8])).await;
+        raw.next_of(PING).await;
+        tokio::time::sleep(pings_apart).await;
+    }
+}
+
 const BDP_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 
 /// Sends grpc-go's ping, which must be answered at once. Then answers the server's own ping after `round_trip`.

@@ -292,6 +292,7 @@ impl Config {
             max_concurrent_streams: flags.max_concurrent_streams,
             keepalive: Keepalive {
                 pings_apart: time("grpc-keepalive-min-time", &flags.grpc_keepalive_min_time)?,
+                limits_tls: flags.given.has("grpc-keepalive-min-time"),
                 interval: time("grpc-keepalive-interval", &flags.grpc_keepalive_interval)?,
                 timeout: time("grpc-keepalive-timeout", &flags.grpc_keepalive_timeout)?,
             },

@@ -318,7 +318,7 @@ where
             }
             return Ok(());
         }
-        if self.sending.strikes.add(!self.by_id.is_empty(), Instant::now()) {
+        if self.sending.strikes.add(Instant::now()) {
             return Err(ConnectionError::TooManyPings);
         }
         if payload != BDP_PING || self.sending.bdp_pings.on_ping() {

@@ -13,7 +13,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use futures_util::future::OptionFuture;
@@ -21,6 +21,7 @@ use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
@@ -117,6 +118,7 @@ pub(super) async fn serve(
     let of_gateway = Arc::new(GatewayWatches::new(draining.clone(), tracker));
     let end = End {
         of_gateway: of_gateway.clone(),
+        peer,
         limits,
         draining,
         drain_turn: drain_turn.clone(),
@@ -144,7 +146,13 @@ pub(super) async fn serve(
         Protocol::Http2 if !front.admission.is_open() => {
             Box::pin(unadmitted::serve(stream, limits.http2(), answering)).await;
         }
-        Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
+        Protocol::Http2 => {
+            let mut connection = pin!(Connection::new(stream, limits.http2(), answering));
+            if is_secure && !limits.keepalive.limits_tls {
+                connection.stop_only_ping_floods();
+            }
+            end.serve(connection).await;
+        }
         Protocol::Http1(read) => {
             let answering = Arc::new(answering);
             let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
@@ -284,6 +292,11 @@ trait Serving: Future<Output = Result<(), Self::Error>> {
 
     /// Finishes the calls in progress and accepts no new ones.
     fn graceful_shutdown(self: Pin<&mut Self>);
+
+    /// Logs why the connection has ended.
+    fn report(ended: Self::Output, _peer: SocketAddr) {
+        report(ended);
+    }
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Serving for Connection<IO, Answering, Body> {
@@ -291,6 +304,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Serving for Connection<IO, Answering, B
 
     fn graceful_shutdown(self: Pin<&mut Self>) {
         Connection::graceful_shutdown(self.get_mut());
+    }
+
+    fn report(ended: Self::Output, peer: SocketAddr) {
+        match ended {
+            Err(ConnectionError::TooManyPings) => warn_of_pings(peer),
+            ended => report(ended),
+        }
     }
 }
 
@@ -310,6 +330,7 @@ where
 
 /// Decides when a connection shuts down.
 struct End<F> {
+    peer: SocketAddr,
     limits: ConnectionLimits,
     draining: watch::Receiver<Draining>,
     /// Cancelled when it is this connection's turn to drain, or to leave a node that is cut off.
@@ -333,7 +354,7 @@ impl<F: FnOnce()> End<F> {
         let grace = tokio::select! {
             // No deadline, because some calls, such as snapshots and lock requests, can take arbitrarily long.
             Some(()) = rebalanced => Duration::MAX,
-            ended = connection.as_mut() => return report(ended),
+            ended = connection.as_mut() => return C::report(ended, self.peer),
             within = drained(&mut self.draining) => {
                 let turn = if self.of_gateway.has_any() {
                     // Its streams end one by one, and must resume on another node.
@@ -345,7 +366,7 @@ impl<F: FnOnce()> End<F> {
                     part_of(within, self.chance)
                 };
                 tokio::select! {
-                    ended = connection.as_mut() => return report(ended),
+                    ended = connection.as_mut() => return C::report(ended, self.peer),
                     () = tokio::time::sleep(turn) => {}
                 }
                 self.drain_turn.cancel();
@@ -363,7 +384,7 @@ impl<F: FnOnce()> End<F> {
         connection.as_mut().graceful_shutdown();
         if let Some(watches) = &self.watches {
             tokio::select! {
-                ended = connection.as_mut() => return report(ended),
+                ended = connection.as_mut() => return C::report(ended, self.peer),
                 () = watches.end() => {}
             }
         }
@@ -372,7 +393,7 @@ impl<F: FnOnce()> End<F> {
             (self.end_streams)();
         }
         tokio::select! {
-            ended = connection.as_mut() => report(ended),
+            ended = connection.as_mut() => C::report(ended, self.peer),
             () = tokio::time::sleep(grace) => tracing::debug!("closed a connection whose calls outlasted the grace period"),
         }
     }
@@ -381,6 +402,19 @@ impl<F: FnOnce()> End<F> {
 fn report<E: std::fmt::Debug>(ended: Result<(), E>) {
     if let Err(error) = ended {
         tracing::debug!(?error, "connection failed");
+    }
+}
+
+/// Logs at most one line a second, because all clients of an application have the same settings.
+fn warn_of_pings(remote: SocketAddr) {
+    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut logged = LOGGED.lock();
+    if logged.is_none_or(|logged| logged.elapsed() >= Duration::from_secs(1)) {
+        *logged = Some(Instant::now());
+        tracing::warn!(
+            %remote,
+            "disconnected a client for too many pings; raise its keepalive time, or lower --grpc-keepalive-min-time"
+        );
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct ConnectionLimits {
 pub(crate) struct Keepalive {
     /// Minimum interval between a client's pings. Zero means no limit.
     pub(crate) pings_apart: Duration,
+    /// Whether `pings_apart` holds over TLS too. By default it doesn't, because etcd's TLS port counts no pings.
+    pub(crate) limits_tls: bool,
     /// The server pings a client that has been idle for this long. Zero means never.
     pub(crate) interval: Duration,
     /// How long the client has to answer a ping.

@@ -164,7 +164,7 @@ pub struct Flags {
     /// Accept a watch from a compacted revision if its keys haven't changed since; false: cancel it, as etcd does [default: true, except on a new cluster's first day]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) resume_quiet_watches: Option<bool>,
-    /// Minimum interval between a client's pings; clients that ping more often are disconnected; 0: no limit
+    /// Minimum interval between a client's pings; clients that ping more often are disconnected; over TLS only if given; 0: no limit
     #[arg(long, default_value = "5s")]
     pub(crate) grpc_keepalive_min_time: String,
     /// Idle time after which the server pings a client; 0: never

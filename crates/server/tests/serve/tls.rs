@@ -15,6 +15,7 @@ use rcgen::ExtendedKeyUsagePurpose;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::{PATIENCE, command, free_port};
 use tailwater_tls::{ClientTls, Protocol};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::transport::{Channel, Endpoint};
 
 use self::pki::{Authority, CLIENT, Files, NODE, Wanted, replace};
@@ -478,4 +479,35 @@ async fn an_unusable_file_does_not_hold_back_the_others() {
     replace(&bundle.file(), b"");
     replace(&list, &kept.revoke(2));
     assert_eq!(admitted().await, [true, false, false], "the CA file is empty, too");
+}
+
+/// Sends pings all at once. Returns whether all of them are answered.
+async fn answers_pings(port: u16, tls: &ClientTls, count: usize) -> bool {
+    let mut stream = tailwater_tls::dial("127.0.0.1", port, Some(tls), Protocol::Http2).await.unwrap();
+    let opening = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let ping = b"\0\0\x08\x06\0\0\0\0\0keep it!";
+    stream.write_all(&[&opening[..], &ping.repeat(count)].concat()).await.unwrap();
+    stream.flush().await.unwrap();
+    let mut read = Vec::new();
+    while read.windows(8).filter(|bytes| bytes == b"keep it!").count() < count {
+        if stream.read_buf(&mut read).await.unwrap() == 0 {
+            assert!(read.ends_with(b"too_many_pings"));
+            return false;
+        }
+    }
+    true
+}
+
+/// etcd's TLS port counts no pings, so its clients may have any keepalive time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_flood_of_pings_ends_a_connection_unless_a_limit_is_given() {
+    for (flags, allowed, too_many) in [(vec![], 50, 500), (vec!["--grpc-keepalive-min-time=5s".to_owned()], 3, 4)] {
+        let home = tempfile::tempdir().unwrap();
+        let ours = Authority::new(home.path(), "ca");
+        let mut server = start(home.path(), &ours, &ours.sign("node", &NODE), &flags);
+        let tls = ours.client(Some(&ours.sign("alice", &CLIENT)));
+        assert!(answers_pings(server.port, &tls, allowed).await, "{flags:?}");
+        assert!(!answers_pings(server.port, &tls, too_many).await, "{flags:?}");
+        server.wait_for("disconnected a client for too many pings");
+    }
 }
