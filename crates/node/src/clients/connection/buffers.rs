@@ -8,7 +8,7 @@
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::{SockRef, Socket};
@@ -40,6 +40,9 @@ const NEARBY: Duration = Duration::from_millis(1);
 const PERIOD: Duration = Duration::from_secs(2);
 /// How many periods a closed connection is given to deliver the data left in a grown buffer.
 const CLOSING_PERIODS_MAX: usize = 15;
+/// How often a connection that is shutting down checks whether its output has arrived, and for how long.
+const DELIVERY_CHECK: Duration = Duration::from_millis(50);
+const DELIVERY_MAX: Duration = Duration::from_secs(30);
 
 /// A connection whose buffers grow and shrink with its traffic.
 pub(super) struct Tuned {
@@ -47,6 +50,13 @@ pub(super) struct Tuned {
     buffers: Buffers,
     /// The timer for the current period. It runs only while extra memory is reserved.
     period: Option<Pin<Box<Sleep>>>,
+    delivery: Option<Box<Delivery>>,
+}
+
+/// The wait for the client to acknowledge the output of a connection that has shut down.
+struct Delivery {
+    deadline: Instant,
+    check: Pin<Box<Sleep>>,
 }
 
 /// A connection's send and receive buffers.
@@ -71,7 +81,7 @@ struct Buffer {
 
 impl Tuned {
     pub(super) fn new(stream: Stream, buffers: Buffers) -> Self {
-        Self { stream, buffers, period: None }
+        Self { stream, buffers, period: None, delivery: None }
     }
 
     fn tune(&mut self, change: fn(&mut Buffers, &Socket) -> io::Result<()>) {
@@ -146,8 +156,18 @@ impl AsyncWrite for Tuned {
         polled
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    /// Waits until the client has acknowledged the output or closed its side. The kernel would discard the rest if a
+    /// closed socket received anything. An idle connection doesn't wait, because HTTP/1.1 clients leave those open.
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, delivery, .. } = self.get_mut();
+        if delivery.is_none() {
+            let is_delivered = is_delivered(stream);
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+            if is_delivered {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        delivery.get_or_insert_with(|| Box::new(Delivery::new())).poll(stream, cx).map(Ok)
     }
 }
 
@@ -161,6 +181,28 @@ impl Drop for Tuned {
             let empty = self.buffers.sending.share.sibling();
             runtime.spawn(close(socket, std::mem::replace(&mut self.buffers.sending.share, empty)));
         }
+    }
+}
+
+impl Delivery {
+    fn new() -> Self {
+        Self { deadline: Instant::now() + DELIVERY_MAX, check: Box::pin(sleep(DELIVERY_CHECK)) }
+    }
+
+    fn poll(&mut self, stream: &mut Stream, cx: &mut Context<'_>) -> Poll<()> {
+        while self.check.as_mut().poll(cx).is_ready() {
+            if is_delivered(stream) || Instant::now() >= self.deadline {
+                return Poll::Ready(());
+            }
+            self.check.as_mut().reset(Instant::now() + DELIVERY_CHECK);
+        }
+        let mut bytes = [0; 4096];
+        let mut discarded = ReadBuf::new(&mut bytes);
+        if ready!(Pin::new(stream).poll_read(cx, &mut discarded)).is_err() || discarded.filled().is_empty() {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 
@@ -250,6 +292,11 @@ async fn close(socket: Socket, _share: SocketShare) -> io::Result<()> {
         }
     }
     socket.set_linger(Some(Duration::ZERO))
+}
+
+/// Whether the client has acknowledged all output.
+fn is_delivered(stream: &Stream) -> bool {
+    tcp_socket(stream).and_then(|socket| queued(&socket).ok()).is_none_or(|queued| queued.sending == 0)
 }
 
 fn holds_much(socket: &Socket) -> bool {

@@ -113,3 +113,27 @@ async fn a_receive_buffer_grows_while_a_distant_client_sends_if_there_is_room() 
         assert_eq!((socket(&server).recv_buffer_size().unwrap(), server.buffers.extra()), (SMALL_BYTES, 0));
     }
 }
+
+/// An HTTP/1.1 client may still be sending the requests of a stream, or its next request.
+#[tokio::test]
+async fn output_arrives_whole_although_the_client_sends_after_the_shutdown() {
+    let (mut server, mut client) = connect(&SocketShare::standalone(BOUND)).await;
+    let sent = fill(&mut server).await;
+    let closing = tokio::spawn(async move { server.shutdown().await });
+    tokio::task::yield_now().await;
+    client.write_all(b"more").await.unwrap();
+    assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap(), sent);
+    closing.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_only_for_undelivered_output_and_not_for_ever() {
+    let memory = SocketShare::standalone(BOUND);
+    let ((mut unused, _client), (mut stalled, _other)) = (connect(&memory).await, connect(&memory).await);
+    fill(&mut stalled).await;
+    let begin = Instant::now();
+    unused.shutdown().await.unwrap();
+    assert_eq!(begin.elapsed(), Duration::ZERO);
+    stalled.shutdown().await.unwrap();
+    assert_eq!(begin.elapsed().as_secs(), DELIVERY_MAX.as_secs());
+}
