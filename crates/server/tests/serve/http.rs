@@ -411,3 +411,24 @@ fn oversized_body_is_drained_after_100_continue() {
     }
     assert_eq!(next_answer(&mut stream)[0], "http/1.1 429 too many requests");
 }
+
+/// A ping that arrived at a closed socket would make the kernel discard the end of the response.
+#[test]
+fn a_websocket_stays_open_until_the_client_confirms_its_close() {
+    let server = Server::start(&[]);
+    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
+    let upgrade = "GET /v3/maintenance/status HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+                   Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    stream.get_mut().write_all(upgrade.as_bytes()).unwrap();
+    assert!(next_answer(&mut stream)[0].contains("101"));
+    stream.get_mut().write_all(b"\x81\x82\0\0\0\0{}").unwrap();
+    let mut read = Vec::new();
+    while !read.ends_with(b"\x88\0") {
+        assert_ne!(stream.read_until(0, &mut read).unwrap(), 0, "{read:?}");
+    }
+    stream.get_ref().set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    stream.read(&mut [0]).expect_err("the socket is still open");
+    stream.get_ref().set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.get_mut().write_all(b"\x88\x80\0\0\0\0").unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+}

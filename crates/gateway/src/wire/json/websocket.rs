@@ -2,6 +2,7 @@
 //! because they have no other way to send and receive at the same time.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
@@ -18,6 +19,9 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Web pages can't set websocket headers. Instead they request this subprotocol and pass their token as a second
 /// subprotocol.
 const BEARER: &str = "Bearer";
+/// How long a client has to confirm the close. If it sent a ping to a closed socket, the kernel would discard the rest
+/// of the response.
+const CLOSING_MAX: Duration = Duration::from_secs(5);
 
 /// Whether the client requests a websocket upgrade.
 pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
@@ -113,6 +117,7 @@ async fn answer(answer: impl Future<Output = Response<Body>>, mut sink: SplitSin
     if send(&mut sink, &text).await.is_ok() {
         // The client may already have disconnected.
         let _ = sink.close().await;
+        tokio::time::sleep(CLOSING_MAX).await;
     }
 }
 
