@@ -194,6 +194,7 @@ async fn connection(
         Err(rejected) => return rejected.log_peer(),
     };
     stream.count_for(tasks.clone());
+    stream.close_last();
     let builder = builder(tasks.clone());
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
         if let Some(workers) = workers.as_ref().filter(|_| !request.uri().path().starts_with(RAFT_PATHS)) {

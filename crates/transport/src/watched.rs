@@ -51,6 +51,18 @@ pub(crate) struct Watched<S> {
     /// Bytes that were read while a write was blocked.
     ahead: Vec<u8>,
     tasks: LinkTasks,
+    shutdown: Shutdown,
+}
+
+/// What a shutdown of an HTTP/2 connection does.
+#[derive(PartialEq, Eq)]
+enum Shutdown {
+    /// It only ends the output.
+    AtOnce,
+    /// It ends the output, and then waits for the other side to close.
+    WillWait,
+    /// It has ended the output, and is waiting.
+    Waits,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
@@ -69,12 +81,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
             receipt: &[],
             ahead: Vec::new(),
             tasks: LinkTasks::default(),
+            shutdown: Shutdown::AtOnce,
         }
     }
 
     /// Reports the traffic to the tasks that run this connection.
     pub(crate) fn count_for(&mut self, tasks: LinkTasks) {
         self.tasks = tasks;
+    }
+
+    /// Makes a shutdown wait until the other side closes or falls silent. A ping or receipt that arrived at a closed
+    /// socket would make the kernel discard the end of the output.
+    pub(crate) fn close_last(&mut self) {
+        self.shutdown = Shutdown::WillWait;
     }
 
     /// Waits at least this long for the other side's first byte.
@@ -188,7 +207,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write(context, S::poll_shutdown)
+        if self.shutdown != Shutdown::Waits {
+            ready!(self.write(context, S::poll_shutdown))?;
+            if self.shutdown == Shutdown::AtOnce || self.is_http2 != Some(true) {
+                return Poll::Ready(Ok(()));
+            }
+            self.shutdown = Shutdown::Waits;
+        }
+        let mut bytes = [0; 1024];
+        loop {
+            let mut discarded = ReadBuf::new(&mut bytes);
+            if ready!(self.as_mut().poll_read(context, &mut discarded)).is_err() || discarded.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+        }
     }
 }
 
@@ -203,6 +235,23 @@ mod tests {
     use super::*;
 
     const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_reads_until_the_other_side_closes_or_falls_silent() {
+        for closes in [true, false] {
+            let (mut client, server) = duplex(1024);
+            let mut server = Watched::new(server, SILENCE_MAX);
+            server.close_last();
+            server.write_all(RECEIPT).await.expect("there is room");
+            let closing = tokio::spawn(async move { server.shutdown().await });
+            client.read_to_end(&mut Vec::new()).await.expect("the output ends");
+            client.write_all(&RECEIPT.repeat(1000)).await.expect("the server still reads");
+            let begin = Instant::now();
+            let _open = (!closes).then_some(client);
+            closing.await.expect("no panic").expect("it has shut down");
+            assert_eq!(begin.elapsed() >= SILENCE_MAX, !closes);
+        }
+    }
 
     /// Carries 5 kB/s.
     async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
