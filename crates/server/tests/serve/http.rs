@@ -432,3 +432,20 @@ fn a_websocket_stays_open_until_the_client_confirms_its_close() {
     stream.get_mut().write_all(b"\x88\x80\0\0\0\0").unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap(), 0);
 }
+
+/// nginx would otherwise hold a watch's events back until its buffer is full.
+#[test]
+fn json_streams_tell_proxies_not_to_buffer() {
+    let server = Server::start(&[]);
+    for (path, body, is_stream) in [
+        ("watch", r#"{"create_request":{"key":"YQ=="}}"#, true),
+        ("lease/keepalive", r#"{"ID":1}"#, true),
+        ("maintenance/status", "{}", false),
+    ] {
+        let mut stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+        write!(stream, "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+            .unwrap();
+        let mut head = BufReader::new(stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+        assert_eq!(head.any(|line| line == "x-accel-buffering: no"), is_stream, "{path}");
+    }
+}

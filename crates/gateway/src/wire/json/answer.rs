@@ -10,7 +10,7 @@
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::Stream;
-use http::Response;
+use http::{HeaderValue, Response};
 use tailwater_api::grpc::{PREFIX_BYTES, message_len};
 use tailwater_fanout::TextMemory;
 
@@ -50,7 +50,12 @@ pub(super) async fn stream(answers: Result<Answers, Fault>, codec: Codec, memory
         Ok::<_, Fault>((text, first))
     };
     match begin.await {
-        Ok((text, Some(first))) => success(Body::from_stream(text.rest(first))),
+        Ok((text, Some(first))) => {
+            let mut response = success(Body::from_stream(text.rest(first)));
+            // By default, nginx holds a response back until its buffer is full.
+            response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+            response
+        }
         // The stream ended without a message, so there is no content for headers to describe.
         Ok((_, None)) => Response::new(Body::empty()),
         Err(fault) => stream_refusal(&fault),
