@@ -194,6 +194,12 @@ where
         Self { body, decoder: FrameDecoder::new(message_bytes_max), ended: false }
     }
 
+    /// The body that the messages are read from.
+    #[doc(hidden)]
+    pub fn body_mut(&mut self) -> &mut B {
+        &mut self.body
+    }
+
     /// Polls for the next message. Always returns `None` once the client has closed its side.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ pub(crate) mod open_watches;
 pub(crate) mod origin;
 pub(crate) mod polling;
 pub(crate) mod position;
+pub(crate) mod read_ahead;
 pub(crate) mod request_id;
 pub(crate) mod routing_header;
 pub(crate) mod sender;

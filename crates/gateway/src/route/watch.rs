@@ -43,6 +43,7 @@ use super::response::{Parsed, ResponseHead, with_id};
 use crate::wire::marks::WatchMarks;
 use crate::wire::open_watches::OpenWatches;
 use crate::wire::origin::Origin;
+use crate::wire::read_ahead::ReadAhead;
 use crate::wire::status::{Code, Fault};
 
 mod arrivals;
@@ -90,7 +91,8 @@ pub(super) fn open(
     let ready = Ready::default();
     let waker = ready.source(0);
     let connection = forwarder.watching_connections().enter(Origin::named(&headers).peer);
-    let client = Arrivals::new(RequestStream::new(body, forwarder.message_bytes_max()), connection, waker.clone());
+    let requests = RequestStream::new(ReadAhead::new(body), forwarder.message_bytes_max());
+    let client = Arrivals::new(requests, connection, waker.clone());
     let control = (ready, waker);
     let watch = WatchBody {
         forwarder: forwarder.clone(),
@@ -221,6 +223,7 @@ struct WatchBody {
 
 impl WatchBody {
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
+        self.client.set_watchers(self.watches.len() + self.pending.len());
         self.client.read();
         for _ in 0..REQUESTS_PER_TURN {
             if let Some(step) = &mut self.step {

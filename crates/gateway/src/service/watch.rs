@@ -1,7 +1,7 @@
 //! The Watch RPC. A single response body both reads the requests and produces the responses.
 //!
-//! The body only reads a request when the transport has room for a response. So a client that sends without receiving
-//! only stalls itself, and streams don't need their own tasks or queues.
+//! The body only handles a request when the transport has room for a response. So a client that sends without
+//! receiving only stalls itself. Only a stream with many watchers has a task and a queue; see [`ReadAhead`].
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -34,6 +34,7 @@ use crate::wire::methods::Method;
 use crate::wire::open_watches::{Entered, OpenWatches};
 use crate::wire::origin::Via;
 use crate::wire::polling::Polling;
+use crate::wire::read_ahead::ReadAhead;
 use crate::wire::sender::Sender;
 use crate::wire::status::Fault;
 
@@ -51,7 +52,7 @@ pub(crate) struct WatchCall {
     /// The user that the stream's watchers were authorized for. The token only has to be valid when a watcher is
     /// created.
     caller: Option<Caller>,
-    requests: RequestStream<axum::body::Body>,
+    requests: RequestStream<ReadAhead>,
     /// Whether the client has closed its side of the stream. Its watches continue, as in etcd.
     half_closed: bool,
     control: WatchControl,
@@ -120,7 +121,7 @@ impl WatchCall {
             control.require_leader();
         }
         Self {
-            requests: RequestStream::new(body, server.config().message_bytes_max()),
+            requests: RequestStream::new(ReadAhead::new(body), server.config().message_bytes_max()),
             view: server.auth(),
             count: WatchCount::new(server.clone(), &credentials),
             server,
@@ -350,7 +351,9 @@ impl Chunks for WatchCall {
         }
         self.poll_floors(cx);
         self.recheck();
-        self.count.set(self.control.watchers());
+        let watchers = self.control.watchers();
+        self.count.set(watchers);
+        self.requests.body_mut().set_watchers(watchers);
         self.stream.as_mut().poll_next(cx)
     }
 

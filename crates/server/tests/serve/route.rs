@@ -228,6 +228,41 @@ async fn gateway_reports_its_role_and_cluster() {
     assert_eq!(status["node"]["cluster_id"], member["node"]["cluster_id"]);
 }
 
+/// etcd's Go client doesn't read while it sends. The cancel requests here exceed the server's window, and their
+/// responses exceed the client's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_may_cancel_all_its_watchers_before_it_reads() {
+    use pb::watch_request::RequestUnion::{CancelRequest, CreateRequest};
+    let tier = Tier::start(&["/a/"]);
+    let ids: Vec<i64> = (0..30_000).map(|nth| (1 << 40) + nth).collect();
+    for server in [&tier.member, &tier.gateway] {
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://127.0.0.1:{}", server.port)).unwrap();
+        let channel = endpoint.initial_stream_window_size(1 << 16).connect().await.unwrap();
+        let (requests, sent) = mpsc::channel(500);
+        let send = async |request| {
+            let request = pb::WatchRequest { request_union: Some(request) };
+            requests.send_timeout(request, tailwater_testkit::PATIENCE).await.expect("the server reads");
+        };
+        let mut client = pb::watch_client::WatchClient::new(channel);
+        let mut responses = client.watch(ReceiverStream::new(sent)).await.unwrap().into_inner();
+        for batch in ids.chunks(500) {
+            for &watch_id in batch {
+                let key = format!("/a/{watch_id}").into();
+                send(CreateRequest(pb::WatchCreateRequest { key, watch_id, ..Default::default() })).await;
+            }
+            for _ in batch {
+                assert!(responses.message().await.unwrap().unwrap().created);
+            }
+        }
+        for &watch_id in &ids {
+            send(CancelRequest(pb::WatchCancelRequest { watch_id })).await;
+        }
+        for _ in &ids {
+            assert!(responses.message().await.unwrap().unwrap().canceled);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_watch_stream_is_served_by_several_replicas() {
     let mut tier = Tier::start(&["/a/", "/b/"]);

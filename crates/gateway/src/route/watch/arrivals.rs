@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
-use axum::body::Body;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
@@ -14,6 +13,7 @@ use tailwater_api::grpc::{FrameError, RequestStream};
 
 use super::overtaking::{Connection, NewWatch};
 use crate::wire::marks::WatchMarks;
+use crate::wire::read_ahead::ReadAhead;
 use crate::wire::status::Fault;
 
 /// Reading pauses while the queued requests take this much memory.
@@ -26,7 +26,7 @@ pub(super) struct Arrivals(Arc<Mutex<Inbox>>);
 
 /// The requests of one stream. The writes on its connection have access too.
 pub(super) struct Inbox {
-    client: RequestStream<Body>,
+    client: RequestStream<ReadAhead>,
     on_data: Arc<OnData>,
     queue: VecDeque<Arrival>,
     queued_bytes: usize,
@@ -52,7 +52,7 @@ struct OnData {
 
 impl Arrivals {
     /// `stream` is woken whenever there may be a new request.
-    pub(super) fn new(client: RequestStream<Body>, connection: Arc<Connection>, stream: Waker) -> Self {
+    pub(super) fn new(client: RequestStream<ReadAhead>, connection: Arc<Connection>, stream: Waker) -> Self {
         let inbox = Arc::new_cyclic(|inbox| {
             let on_data = Arc::new(OnData { connection, inbox: inbox.clone(), stream });
             Mutex::new(Inbox { client, on_data, queue: VecDeque::new(), queued_bytes: 0, end: None })
@@ -64,6 +64,11 @@ impl Arrivals {
     /// See [`Inbox::read`].
     pub(super) fn read(&self) {
         self.0.lock().read();
+    }
+
+    /// See [`ReadAhead::set_watchers`].
+    pub(super) fn set_watchers(&self, watchers: usize) {
+        self.0.lock().client.body_mut().set_watchers(watchers);
     }
 
     /// Returns the next request, if one is available. Watches continue after a half-close, as in etcd.
