@@ -200,13 +200,10 @@ run_metrics() {
 # run_etcdctl PROGRAM
 run_etcdctl() { cd "$here/etcdctl" && ETCDCTL=$1 go test -vet=off -count=1 -timeout 10m ./...; }
 run_python() {
-    # Once installed, nothing is downloaded again; another Python gets a place of its own.
-    local venv
-    venv=$build/venv-$(python3 -c 'import platform; print(platform.python_version())')
-    python3 -m venv "$venv" &&
-        "$venv/bin/pip" -q --disable-pip-version-check install -r "$here/python/requirements.txt" &&
-        PYTHONDONTWRITEBYTECODE=1 "$venv/bin/python" "$here/python/smoke.py" &&
-        PYTHONDONTWRITEBYTECODE=1 "$venv/bin/python" "$here/python/json_smoke.py"
+    local python
+    python=$("$here/python/install.sh" "$build") &&
+        PYTHONDONTWRITEBYTECODE=1 "$python" "$here/python/smoke.py" &&
+        PYTHONDONTWRITEBYTECODE=1 "$python" "$here/python/json_smoke.py"
 }
 run_node() {
     mkdir -p "$build/node" && cp "$here"/node/{package.json,smoke.js} "$build/node/" && cd "$build/node" || return 1
