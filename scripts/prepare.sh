@@ -141,6 +141,7 @@ if [ "$1" = all ]; then
   has chromium || has google-chrome || tools+=(chromium fonts-dejavu-core)
   # The manual makes its certificates with it.
   has openssl || tools+=(openssl)
+  has nghttp || tools+=(nghttp2-client)
   has valgrind || tools+=(valgrind)
   # A release's files are tried in a network of their own.
   has ip || tools+=(iproute2)

@@ -157,6 +157,8 @@ run_rest() {
   beside 'test: deploy' 180 tests/deploy/run.sh
   beside 'test: Kubernetes' 180 tests/kubernetes/run.sh
   join_steps
+  # It shares the Python packages of the clients, so it runs after them.
+  check 'test: HTTP/2 beside etcd' 90 tests/http2/run.sh
   # These limit wall-clock time, so each runs alone.
   check 'test: cut links' 240 in_memory tests/cuts/run.sh
   check 'test: browser' 60 tests/ui/run.sh
