@@ -8,6 +8,7 @@ pub(crate) mod api_server;
 pub(crate) mod auth;
 pub(crate) mod body;
 pub(crate) mod caller;
+mod catch_up;
 pub(crate) mod cell;
 pub(crate) mod compactor;
 pub(crate) mod current_config;

@@ -18,6 +18,7 @@ mod exact;
 mod experiments;
 mod kills;
 pub(crate) mod load;
+mod named_revisions;
 mod region;
 mod run;
 mod scope;

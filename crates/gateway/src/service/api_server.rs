@@ -309,7 +309,7 @@ impl ApiServer {
     /// node had before asking should never be higher. If it is, either the members' disks were rolled back or this
     /// node's log has diverged from theirs. The node then has writes that the leader lacks, and may lack some of the
     /// leader's.
-    async fn confirmed(&self) -> Result<Position, Fault> {
+    pub(super) async fn confirmed(&self) -> Result<Position, Fault> {
         let shown = self.fanout().peek().cursor.position;
         let confirmed = self.shared.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);
         if let Err(ProposeError::Timeout | ProposeError::NoLeader) = confirmed {

@@ -105,6 +105,9 @@ impl ApiServer {
         } else {
             Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
         }
+        if serializable {
+            self.catch_up(Revision(named)).await?;
+        }
         self.check_cell(keys, None)
     }
 

@@ -47,6 +47,7 @@ impl ApiServer {
     async fn store_hash(&self, at: Option<Revision>, method: &'static str) -> Result<StoreHash, Fault> {
         self.settle(true).await?;
         self.raise(at.unwrap_or_default().min(self.seen().get())).await?;
+        self.catch_up(at.unwrap_or_default()).await?;
         match self.storage().cloned() {
             Some(storage) => hash_of(storage, at).await,
             None => self.members().hash(at).ok_or_else(|| Fault::unserved("etcdserverpb.Maintenance", method))?.await,
