@@ -15,8 +15,8 @@ use tailwater_plane::{Plane, WritePlane, adapt};
 use tailwater_state::{Authenticated, Shown};
 
 use crate::{
-    ApiServer, ApiServerConfig, Asking, AuthConfig, AuthDelegate, AuthTeller, AutoCompaction, Fault, LoginForwarder,
-    Members, SnapshotPieces, auto_compact,
+    ApiServer, ApiServerConfig, Asking, AuthConfig, AuthDelegate, AuthTeller, AutoCompaction, Fault, Forwarder,
+    ListedUrls, LoginForwarder, Members, SnapshotPieces, auto_compact,
 };
 
 /// Asks a member for the hash of its store up to a revision. `None` means the newest revision.
@@ -39,7 +39,7 @@ struct Slots {
     snapshots: OnceLock<SnapshotForwarder>,
     stale_snapshots: OnceLock<SnapshotForwarder>,
     logins: OnceLock<LoginForwarder>,
-    client_urls: OnceLock<Vec<String>>,
+    listed_urls: OnceLock<ListedUrls>,
     quota_bytes: OnceLock<Box<dyn Fn() -> Option<u64> + Send + Sync>>,
 }
 
@@ -64,8 +64,8 @@ impl Members for Slots {
         self.logins.get().map(|ask| ask(shown))
     }
 
-    fn client_urls(&self) -> Option<&[String]> {
-        self.client_urls.get().map(Vec::as_slice)
+    fn listed_urls(&self) -> Option<&ListedUrls> {
+        self.listed_urls.get()
     }
 
     fn quota_bytes(&self) -> Option<u64> {
@@ -136,7 +136,7 @@ impl ApiServer {
         client_urls: Vec<String>,
         quota_bytes: impl Fn() -> Option<u64> + Send + Sync + 'static,
     ) {
-        self.slots().client_urls.get_or_init(|| client_urls);
+        self.slots().listed_urls.get_or_init(|| ListedUrls::new(client_urls, None));
         self.slots().quota_bytes.get_or_init(|| Box::new(quota_bytes));
     }
 
@@ -156,6 +156,14 @@ impl ApiServer {
         render_metrics: Box<dyn Fn() -> String + Send + Sync>,
     ) -> Self {
         Self::with_plane(adapt(write_plane), fanout, storage, config, render_metrics)
+    }
+}
+
+impl Forwarder {
+    #[doc(hidden)]
+    #[deprecated(note = "use `list_urls`")]
+    pub fn advertise(&self, client_urls: Vec<String>) {
+        self.list_urls(ListedUrls::new(client_urls, None));
     }
 }
 

@@ -58,7 +58,7 @@ impl ApiServer {
         let sender = self.read_sender(&mut head, peer);
         let way = self.way_of(method, &sender);
 
-        let own_urls = self.members().client_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let listed_urls = self.members().listed_urls().filter(|_| member_list::claim(method, &mut head.headers));
         let write = match self.watch_router(&way).filter(|_| !sender.is_forwarded()) {
             Some(router) => router.watching_connections().on_call(peer, method, &mut body).await,
             None => None,
@@ -81,8 +81,8 @@ impl ApiServer {
             Way::Stall => Box::pin(self.call_in_stall(peer, method, head, body)).await,
             Way::Refused(fault) => refusal(&fault),
         };
-        match own_urls {
-            Some(urls) => Box::pin(member_list::complete(response, urls)).await,
+        match listed_urls {
+            Some(urls) => Box::pin(member_list::complete(response, urls, &sender)).await,
             None => LaterWrite::observe(write, response),
         }
     }
@@ -217,7 +217,7 @@ impl Forwarder {
         let sender = Sender::unproven(&head.headers, peer);
         let way = way::at_gateway(method, &sender, self.unready_fault(method, &sender, &head.headers));
 
-        let own_urls = self.client_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let listed_urls = self.listed_urls().filter(|_| member_list::claim(method, &mut head.headers));
         let write = match way {
             GatewayWay::PassOn => self.watching_connections().on_call(peer, method, &mut body).await,
             _ => None,
@@ -232,8 +232,8 @@ impl Forwarder {
             GatewayWay::Refused(fault) => refusal(&fault),
         };
         let response = self.highest_term().apply(method, response);
-        match own_urls {
-            Some(urls) => Box::pin(member_list::complete(response, urls)).await,
+        match listed_urls {
+            Some(urls) => Box::pin(member_list::complete(response, urls, &sender)).await,
             None => LaterWrite::observe(write, response),
         }
     }

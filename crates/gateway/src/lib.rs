@@ -76,7 +76,7 @@ pub use metrics::tell_whether_ready;
 pub use route::ExpectedCell;
 pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Cells, Forwarder, ReplicaInfo};
-pub use service::api_server::{ApiServer, Asking, Members};
+pub use service::api_server::{ApiServer, Asking, ChooseUrls, ListedUrls, Members};
 #[doc(hidden)]
 pub use service::auth::DelegatedJwts;
 pub use service::auth::{

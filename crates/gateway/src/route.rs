@@ -36,7 +36,6 @@ use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
-use crate::ApiServer;
 use crate::config::{ElectionTimeout, MessageLimit};
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::service::unready::Unready;
@@ -48,6 +47,7 @@ use crate::wire::sender::{Sender, name_sender};
 use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use crate::wire::token_use::TokenUses;
+use crate::{ApiServer, ListedUrls};
 
 mod attempts;
 mod batcher;
@@ -123,7 +123,7 @@ struct Shared {
     token_uses: Arc<TokenUses>,
     replicas: RwLock<Vec<Arc<Replica>>>,
     expected: probe::Expected,
-    client_urls: OnceLock<Vec<String>>,
+    listed_urls: OnceLock<ListedUrls>,
     /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
     /// Handles all calls once the cluster has several cells.
@@ -194,7 +194,7 @@ impl Forwarder {
             token_uses,
             replicas: RwLock::default(),
             expected: Arc::default(),
-            client_urls: OnceLock::new(),
+            listed_urls: OnceLock::new(),
             here: OnceLock::new(),
             answered: Answered::default(),
             vacancy: vacancy::Vacancy::default(),
@@ -219,14 +219,14 @@ impl Forwarder {
         self.shared.memory.get_or_init(|| share.sibling());
     }
 
-    /// Sets the URLs that this node lists for members that serve no clients. Only the first call has an effect.
+    /// Sets what this node shows in the member list. Only the first call has an effect.
     #[doc(hidden)]
-    pub fn advertise(&self, client_urls: Vec<String>) {
-        self.shared.client_urls.get_or_init(|| client_urls);
+    pub fn list_urls(&self, urls: ListedUrls) {
+        self.shared.listed_urls.get_or_init(|| urls);
     }
 
-    pub(crate) fn client_urls(&self) -> Option<&[String]> {
-        self.shared.client_urls.get().map(Vec::as_slice)
+    pub(crate) fn listed_urls(&self) -> Option<&ListedUrls> {
+        self.shared.listed_urls.get()
     }
 
     /// Prefers `server`'s in-process fanout for the keys that it holds.

@@ -2,10 +2,12 @@
 
 mod addresses;
 pub(crate) mod admission;
+mod advertised_tier;
 mod arrivals;
 pub(crate) mod connection;
 pub(crate) mod front;
 pub(crate) mod listener;
+pub(crate) mod neighbors;
 pub(crate) mod rebalance;
 pub(crate) mod send_away;
 pub(crate) mod watching;

@@ -77,12 +77,16 @@ pub struct Config {
     pub(crate) metrics_listens: Vec<Listen>,
     pub(crate) has_public_quota_metrics: bool,
     pub(crate) client_urls: Vec<String>,
+    /// The one of them that neighbors use: the first in the flag, unless that is a Unix socket. The others are sorted.
+    pub(crate) first_client_url: Option<String>,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) peer_listens: Vec<Listen>,
     pub(crate) tls: TlsSides,
     pub(crate) follow: Follow,
     pub(crate) healing: Healing,
     pub(crate) archiving: Option<Archiving>,
+    /// Whether the member list shows nodes like this one.
+    pub(crate) advertises_tier: bool,
     /// The tier within which connections are rebalanced. Empty if this node doesn't rebalance.
     pub(crate) rebalance_tier: String,
     pub(crate) progress_on_close: Option<ProgressOnClose>,
@@ -189,7 +193,8 @@ impl Config {
             );
         }
         let ranges = roles::ranges(&flags.prefixes)?;
-        let Urls { listen_clients, client_urls, listen_peers, peer_urls } = Urls::from_flags(roles, flags)?;
+        let Urls { listen_clients, client_urls, first_client_url, listen_peers, peer_urls } =
+            Urls::from_flags(roles, flags)?;
         let (heartbeat_interval, election_ticks) = ticks(flags)?;
         let data_dir = data_dir_of(flags);
         // The membership stored in an existing directory overrides flags that were meant for the first start.
@@ -226,7 +231,9 @@ impl Config {
             http_listens,
             metrics_listens,
             has_public_quota_metrics: flags.public_quota_metrics,
+            advertises_tier: advertises_tier(roles, flags, &client_urls)?,
             client_urls,
+            first_client_url,
             peer_listens,
             tls,
             follow: Follow::from_flags(roles, &flags.follow)?,
@@ -528,6 +535,20 @@ fn upstream_policy(roles: Roles, flags: &Flags) -> Result<UpstreamPolicy, String
         Some("strict") => Ok(UpstreamPolicy::Strict),
         Some("equal") => Ok(UpstreamPolicy::Equal),
         _ => Ok(UpstreamPolicy::Ordered),
+    }
+}
+
+fn advertises_tier(roles: Roles, flags: &Flags, client_urls: &[String]) -> Result<bool, String> {
+    let is_unspecified = |url: &&String| url.contains("://0.0.0.0:") || url.contains("://[::]:");
+    match client_urls.iter().find(is_unspecified) {
+        _ if !flags.advertise_tier => Ok(false),
+        _ if roles.is_member() => {
+            Err("--advertise-tier is for fanouts and gateways only; a member always lists the members".into())
+        }
+        Some(url) => Err(format!(
+            "--advertise-tier would give {url} to clients; put an address that they can reach in --advertise-client-urls"
+        )),
+        None => Ok(true),
     }
 }
 

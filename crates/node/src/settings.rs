@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use self::asking::Asker;
 use self::heard::Heard;
-use crate::clients::send_away;
+use crate::clients::neighbors;
 use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::peers::upstream::Found;
@@ -56,7 +56,7 @@ impl Inheritance {
             own: config.settings(),
             health,
             heard: Mutex::default(),
-            neighbors: send_away::neighbors_of(config),
+            neighbors: neighbors::neighbors_of(config),
             in_use: watch::Sender::default(),
         })
     }

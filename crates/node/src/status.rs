@@ -128,6 +128,9 @@ pub struct Node {
     pub(crate) problems: Vec<Problem>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tier: Option<Tier>,
+    /// With `--advertise-tier`: an ID that all nodes have in common which may list each other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) advertised_tier: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_audit_log: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,6 +199,10 @@ pub fn json(told: &impl Serialize) -> String {
 }
 
 impl Node {
+    pub(crate) fn parsed_cluster_id(&self) -> Option<u64> {
+        u64::from_str_radix(&self.cluster_id, 16).ok()
+    }
+
     /// Whether the node only forwards calls. Such a node has no revision, so it can't lag.
     pub fn is_only_gateway(&self) -> bool {
         self.roles == ["gateway"]
@@ -423,6 +430,7 @@ impl From<NodeReport> for Node {
                 .map(|(from, to)| ClosedLink { from: hex(from.0), to: hex(to.0) })
                 .collect(),
             tier: None,
+            advertised_tier: None,
             has_audit_log: false,
             store: None,
             window_seconds: None,

@@ -1,7 +1,8 @@
 //! Makes sure that a member list has a client URL that serves.
 //!
 //! Patroni, and Go clients that call `Sync`, replace their endpoints with the URLs in that list. Members with
-//! `--roles=consensus` have none, so the node that the client has called lists its own.
+//! `--roles=consensus` have none, so the node that the client has called lists its own. With `--advertise-tier`, it
+//! lists a few nodes like itself in any case, so that such clients stay off the members.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response};
@@ -9,9 +10,11 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::{self, OWN_URLS};
 
 use super::cells::reply;
+use crate::ListedUrls;
 use crate::wire::answers::Answers;
 use crate::wire::call::refusal;
 use crate::wire::methods::Method;
+use crate::wire::sender::Sender;
 
 /// Whether this node must pass the response to [`complete`]. If so, marks the call, so that no later node does.
 #[inline]
@@ -19,8 +22,8 @@ pub(crate) fn claim(method: Method, headers: &mut HeaderMap) -> bool {
     method == Method::MemberList && headers.insert(OWN_URLS, HeaderValue::from_static("true")).is_none()
 }
 
-/// Lists `urls` for the members, unless a voter has a client URL of its own.
-pub(crate) async fn complete(response: Response<Body>, urls: &[String]) -> Response<Body> {
+/// Puts this node's `urls` into a member list.
+pub(crate) async fn complete(response: Response<Body>, urls: &ListedUrls, sender: &Sender) -> Response<Body> {
     if response.headers().contains_key(grpc::STATUS) {
         return response;
     }
@@ -29,12 +32,17 @@ pub(crate) async fn complete(response: Response<Body>, urls: &[String]) -> Respo
         Ok(list) => list,
         Err(fault) => return refusal(&fault),
     };
-    fill(&mut list.members, urls);
+    // A client of another node must not be moved to this node's tier.
+    match urls.tier.as_ref().filter(|_| !sender.is_forwarded()) {
+        Some(choose) => replace(&mut list.members, &choose(sender.origin.peer).await),
+        None => fill(&mut list.members, &urls.own),
+    }
     let mut response = reply(&list);
     *response.headers_mut() = headers;
     response
 }
 
+/// Lists `urls` for the members, unless a voter has a client URL of its own.
 fn fill(members: &mut [pb::Member], urls: &[String]) {
     if members.iter().all(|member| member.is_learner || member.client_ur_ls.is_empty()) {
         // A member without a name has never started, which tools also tell by its missing URLs.
@@ -44,9 +52,46 @@ fn fill(members: &mut [pb::Member], urls: &[String]) {
     }
 }
 
+/// Deals out `urls` to the started members. Go's client skips learners, so the voters alone have all of them.
+fn replace(members: &mut [pb::Member], urls: &[String]) {
+    let voters = members.iter().filter(|member| !member.name.is_empty() && !member.is_learner).count();
+    let shares = voters.min(urls.len()).max(1);
+    let mut turn = 0;
+    for member in members.iter_mut().filter(|member| !member.name.is_empty()) {
+        member.client_ur_ls = urls.iter().skip(turn % shares).step_by(shares).cloned().collect();
+        turn += usize::from(!member.is_learner);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_voters_have_all_urls_of_a_tier_and_no_started_member_keeps_its_own() {
+        // A letter is a voter, `L` a learner, and `-` a member that has never started.
+        for (names, urls, expected) in [
+            ("a", "123", "123"),
+            ("abc", "1", "1,1,1"),
+            ("abc", "12", "1,2,1"),
+            ("abc", "1234", "14,2,3"),
+            ("aL-b", "123", "13,2,,2"),
+        ] {
+            let member = |name: char| match name {
+                '-' => pb::Member::default(),
+                _ => pb::Member {
+                    name: name.into(),
+                    is_learner: name == 'L',
+                    client_ur_ls: vec!["own".into()],
+                    ..Default::default()
+                },
+            };
+            let mut members: Vec<_> = names.chars().map(member).collect();
+            replace(&mut members, &urls.chars().map(String::from).collect::<Vec<_>>());
+            let listed: Vec<_> = members.iter().map(|member| member.client_ur_ls.concat()).collect();
+            assert_eq!(listed.join(","), expected, "{names}");
+        }
+    }
 
     #[test]
     fn started_members_get_the_urls_unless_a_voter_has_its_own() {

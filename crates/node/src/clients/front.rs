@@ -12,8 +12,8 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
-    AccessControl, ApiServer, BATCH_PATH, Cells, Code, Forwarder, answer_probe, serve_batch, tell_whether_ready,
-    version_without_store,
+    AccessControl, ApiServer, BATCH_PATH, Cells, ChooseUrls, Code, Forwarder, ListedUrls, answer_probe, serve_batch,
+    tell_whether_ready, version_without_store,
 };
 use tailwater_http2::Call;
 use tailwater_model::activity::REPORT_INTERVAL;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
+use crate::clients::advertised_tier::AdvertisedTier;
 use crate::clients::rebalance;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::Watching;
@@ -77,6 +78,7 @@ pub(crate) struct Front {
     tracer: Option<Tracer>,
     pub(super) watching: Option<Watching>,
     tier: Arc<str>,
+    advertised_tier: Option<Arc<AdvertisedTier>>,
     pub(super) addresses: Addresses,
     audit: Option<Arc<AuditLog>>,
     /// Settings for connections to peer URLs.
@@ -150,6 +152,7 @@ impl Front {
             sample: Arc::default(),
             watching: shared.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),
+            advertised_tier: AdvertisedTier::of(config, &shared.inheritance.neighbors, &shared.health).map(Arc::new),
             tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, &shared.health, control)),
         };
         control.spawn(front.report_activity());
@@ -201,6 +204,20 @@ impl Front {
             Some((watching, describe)) => rebalance::run(&self.tier, &watching, &asking(config, false), describe).await,
             None => std::future::pending().await,
         }
+    }
+
+    /// Returns what this node shows in the member list, unless it is a member.
+    pub(crate) fn listed_urls(&self, config: &Config) -> ListedUrls {
+        let choose = |tier: Arc<AdvertisedTier>| -> ChooseUrls {
+            // The description holds the parts that will hold this function.
+            let description = Arc::downgrade(&self.description);
+            Box::new(move |peer| {
+                let (tier, description) = (tier.clone(), description.clone());
+                let cluster_id = move || description.upgrade()?.get()?().node.parsed_cluster_id();
+                Box::pin(async move { tier.urls_for(peer, cluster_id).await })
+            })
+        };
+        ListedUrls::new(config.client_urls.clone(), self.advertised_tier.clone().map(choose))
     }
 
     /// Adds the state of the cells to `/status`.
@@ -413,6 +430,7 @@ impl Front {
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
         status.node.has_audit_log = self.audit.is_some();
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
+        status.node.advertised_tier = self.advertised_tier.as_ref().map(|tier| tier.id.clone());
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
     }

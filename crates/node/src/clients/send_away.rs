@@ -7,25 +7,14 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tailwater_transport::{LinkConfig, Neighbors, TextClient};
+use tailwater_transport::{LinkConfig, TextClient};
 use tokio::sync::watch;
 
 use crate::clients::front::Front;
+use crate::clients::neighbors::{CUT_OFF, ask_if_ready};
 use crate::config::Config;
-use crate::health::Condition;
 use crate::rounds::next_round;
-use crate::status::Status;
 
-/// The conditions under which a node serves none of its clients, although another one might.
-const CUT_OFF: [Condition; 7] = [
-    Condition::Quarantined,
-    Condition::NoTail,
-    Condition::Stuck,
-    Condition::Transfer,
-    Condition::OtherCluster,
-    Condition::NoReplica,
-    Condition::NoCell,
-];
 /// The times below are in election timeouts, and count from when the node has turned unready. Neighbors are asked from
 /// this time on.
 const ASK_AFTER: u32 = 2;
@@ -36,8 +25,6 @@ const READY_FOR: u32 = 3;
 /// Connections end at random times within this period. That is well before watches are told "no leader".
 const SPREAD: u32 = 3;
 const PERIOD: Duration = Duration::from_secs(1);
-/// Timeout for each step of a question to a neighbor.
-const PATIENCE: Duration = Duration::from_millis(700);
 
 /// Tells connections when to end. Clones share their state.
 #[derive(Clone, Default)]
@@ -66,20 +53,6 @@ impl Outage {
         self.has_sent = has_neighbor && length >= timeout * SEND_AFTER;
         self.has_sent
     }
-}
-
-/// Returns an empty list of neighbors for this node.
-pub(crate) fn neighbors_of(config: &Config) -> Neighbors {
-    let Some(url) = config.client_urls.first().filter(|_| config.roles.serves_clients()) else {
-        return Neighbors::default();
-    };
-    let range = |range: &tailwater_model::KeyRange| {
-        let (start, end) = range.to_etcd();
-        format!("{}..{}", start.escape_ascii(), end.escape_ascii())
-    };
-    let ranges: Vec<_> = config.ranges.iter().map(range).collect();
-    let roles = config.roles.names().join(",");
-    Neighbors::of(&format!("{roles} {} {} {}", config.is_relay(), config.rebalance_tier, ranges.join(",")), url.clone())
 }
 
 impl Front {
@@ -140,13 +113,7 @@ impl SendAway {
 
 /// Returns the first of `urls` at which a ready node of this cluster answers.
 async fn find_ready(client: &TextClient, urls: Vec<String>, cluster_id: u64) -> Option<String> {
-    let ask = async |url: String| {
-        let text = client.fetch(&url, "/status", PATIENCE).await;
-        let text = text.inspect_err(|error| tracing::debug!(url, %error, "a neighbor doesn't answer")).ok()?;
-        let node = serde_json::from_str::<Status>(&text).ok()?.node;
-        let is_cut_off = node.problems.iter().any(|problem| CUT_OFF.iter().any(|it| it.row().kind == problem.kind));
-        (node.ready && !is_cut_off && u64::from_str_radix(&node.cluster_id, 16) == Ok(cluster_id)).then_some(url)
-    };
+    let ask = async |url: String| ask_if_ready(client, &url, cluster_id).await.ok().map(|_| url);
     join_all(urls.into_iter().map(ask)).await.into_iter().flatten().next()
 }
 

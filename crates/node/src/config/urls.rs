@@ -59,6 +59,7 @@ pub(crate) struct Urls {
     /// The client URLs to listen on, comma-separated as in the flag. Empty means no listener.
     pub(crate) listen_clients: String,
     pub(crate) client_urls: Vec<String>,
+    pub(crate) first_client_url: Option<String>,
     pub(crate) listen_peers: String,
     pub(crate) peer_urls: Vec<String>,
 }
@@ -80,6 +81,9 @@ impl Urls {
                 return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
             }
         };
+        let mut given = list::items(flags.advertise_client_urls.as_deref().unwrap_or_default())
+            .map(|url| with_small_scheme(&with_brackets(url)));
+        let first_client_url = given.find(|url| socket_path(url).is_none()).or_else(|| client_urls.first().cloned());
         let peer_default = if roles.is_member() { PEER_URL_DEFAULT } else { "" };
         let listen_peers = or(&flags.listen_peer_urls, peer_default);
         if !roles.is_member() && listen_peers.is_empty() && flags.initial_advertise_peer_urls.is_some() {
@@ -92,7 +96,7 @@ impl Urls {
         };
         let peer_urls =
             if advertised.is_empty() { Vec::new() } else { parse("initial-advertise-peer-urls", &advertised)? };
-        Ok(Self { listen_clients, client_urls, listen_peers, peer_urls })
+        Ok(Self { listen_clients, client_urls, first_client_url, listen_peers, peer_urls })
     }
 }
 

@@ -35,6 +35,9 @@ pub struct Flags {
     /// URLs at which clients reach this node; required with --listen-client-urls [default: http://localhost:2379]
     #[arg(long)]
     pub(crate) advertise_client_urls: Option<String>,
+    /// In the member list, show a few ready fanouts or gateways that have this flag, in place of the members; for clients that take their endpoints from that list
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) advertise_tier: bool,
     /// URLs to listen on for peer traffic [default: http://localhost:2380; none for a fanout]
     #[arg(long)]
     pub(crate) listen_peer_urls: Option<String>,

@@ -250,7 +250,7 @@ impl FanoutNode {
             tasks: tasks.clone(),
             snapshots: snapshots.clone(),
             logins: logins.for_clients(),
-            client_urls: self.config.client_urls.clone(),
+            listed_urls: self.front.listed_urls(&self.config),
             remote: remote.clone(),
         });
         let api_server = ApiServer::with_members(

@@ -50,7 +50,6 @@ impl GatewayNode {
         // The recorder must exist before the forwarder registers its metrics.
         let metrics = telemetry::start_metrics(host.control.handle())?;
         let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
-        forwarder.advertise(config.client_urls.clone());
         let replicas = forwarder.clone();
         shared.health.observe(move |health| health.report(Condition::NoReplica, no_replica(&replicas, health)));
         checks::observe_missing_keys(&shared.health, forwarder.clone());
@@ -63,6 +62,7 @@ impl GatewayNode {
         });
         shared.health.set(Condition::NoUpstream, true);
         let front = Front::new(Arc::new(Forwarding), metrics, config, shared, host.control.handle());
+        forwarder.list_urls(front.listed_urls(config));
         front.forward(forwarder.clone(), config.json_access());
         tracing::info!(
             name = config.name,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tailwater_api::tail::{MaintainResponse, maintain_request::Task};
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
-use tailwater_gateway::{Asking, LoginForwarder, Members, SnapshotPieces};
+use tailwater_gateway::{Asking, ListedUrls, LoginForwarder, Members, SnapshotPieces};
 use tailwater_model::{MemberId, Revision};
 use tailwater_transport::{Maintainer, RemoteSource};
 
@@ -16,7 +16,7 @@ pub(crate) struct FromFanout {
     pub(crate) tasks: maintenance::Sender,
     pub(crate) snapshots: snapshots::Elsewhere,
     pub(crate) logins: LoginForwarder,
-    pub(crate) client_urls: Vec<String>,
+    pub(crate) listed_urls: ListedUrls,
     pub(crate) remote: Arc<RemoteSource>,
 }
 
@@ -46,8 +46,8 @@ impl Members for FromFanout {
         Some((self.logins)(shown))
     }
 
-    fn client_urls(&self) -> Option<&[String]> {
-        Some(&self.client_urls)
+    fn listed_urls(&self) -> Option<&ListedUrls> {
+        Some(&self.listed_urls)
     }
 
     fn quota_bytes(&self) -> Option<u64> {
@@ -76,7 +76,7 @@ impl Members for FromMember {
         None
     }
 
-    fn client_urls(&self) -> Option<&[String]> {
+    fn listed_urls(&self) -> Option<&ListedUrls> {
         None
     }
 

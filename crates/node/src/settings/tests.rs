@@ -8,7 +8,7 @@ const OWN: &[&str] = &[
     // Who the node is, and where.
     "name roles upstream upstream-policy prefixes data-dir wal-dir listen-client-urls advertise-client-urls
      listen-peer-urls initial-advertise-peer-urls listen-client-http-urls listen-metrics-urls socket-reuse-port
-     set-member-localaddr",
+     set-member-localaddr advertise-tier",
     // Only members act on these. Other nodes report the quota of their source beside its size.
     "initial-cluster initial-cluster-state initial-cluster-token early-election replace-lost-members members-file
      max-learners strict-reconfig-check initial-corrupt-check corrupt-check-time compact-hash-check

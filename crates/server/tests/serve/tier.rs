@@ -13,6 +13,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::support::{Server, get, outcome, tailwater};
 
+mod advertised;
 mod copying;
 mod like_a_member;
 mod logins;

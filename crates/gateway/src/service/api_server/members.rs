@@ -1,6 +1,7 @@
 //! What a node asks of the members.
 
 use std::any::Any;
+use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
 use tailwater_api::tail::{MaintainResponse, maintain_request::Task};
@@ -33,9 +34,29 @@ pub trait Members: Any + Send + Sync {
     /// the credentials are invalid.
     fn check_login(&self, shown: Shown) -> Option<Asking<Option<Authenticated>>>;
 
-    /// Returns the URLs to list for members that serve no clients.
-    fn client_urls(&self) -> Option<&[String]>;
+    /// Returns what to show in place of the members' client URLs.
+    fn listed_urls(&self) -> Option<&ListedUrls>;
 
     /// Returns the quota of the member whose size the write plane reports, if it is known.
     fn quota_bytes(&self) -> Option<u64>;
+}
+
+/// What a node without a store shows in place of the members' client URLs.
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct ListedUrls {
+    pub(crate) own: Vec<String>,
+    pub(crate) tier: Option<ChooseUrls>,
+}
+
+/// Returns the URLs of a few ready nodes for the client at an address. There is at least one.
+#[doc(hidden)]
+pub type ChooseUrls = Box<dyn Fn(SocketAddr) -> BoxFuture<'static, Vec<String>> + Send + Sync>;
+
+impl ListedUrls {
+    /// Without a `tier`, the node lists its `own` URLs if the members serve no clients.
+    #[must_use]
+    pub fn new(own: Vec<String>, tier: Option<ChooseUrls>) -> Self {
+        Self { own, tier }
+    }
 }
