@@ -39,13 +39,14 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 	}
 }
 
-func TestTheMemberListOutlivesAPodIfMembersServeNoClients(t *testing.T) {
-	for roles, wanted := range map[string]bool{"all": false, "consensus": true} {
+// A pod lists its own URLs if the members serve no clients, and with --advertise-tier.
+func TestTheMemberListOutlivesAPod(t *testing.T) {
+	for _, roles := range []string{"all", "consensus"} {
 		values := valuesOf(t, "default", "gateway: {enabled: true}", "members: {roles: "+roles+"}")
 		for _, tier := range of[*apps.Deployment](installed(t, values)) {
 			args := strings.Join(tier.Spec.Template.Spec.Containers[0].Args, " ")
 			service := fmt.Sprintf("://%s.%s.svc.cluster.local:2379", tier.Name, namespace)
-			if !strings.Contains(args, "://$(POD_IP):2379") || strings.Contains(args, service) != wanted {
+			if !strings.Contains(args, "://$(POD_IP):2379") || !strings.Contains(args, service) {
 				t.Errorf("%s: %s has %s", roles, tier.Name, args)
 			}
 		}

@@ -164,12 +164,10 @@ spec:
         {{- include "tailwater.commonArgs" $of | nindent 8 }}
         {{- if $named }}
         - --advertise-client-urls={{ $url }}:2379
-        {{- else if eq $root.Values.members.roles "consensus" }}
-        # Clients find these in the member list, so one must outlive the pod. Other nodes use the pod's, which sorts first.
-        - --advertise-client-urls={{ $scheme }}://$(POD_IP):2379,{{ $scheme }}://{{ $name }}.{{ include "tailwater.domain" $root }}:2379
         {{- else }}
+        # Clients may find these in the member list, so one must outlive the pod. Other nodes use the pod's, which sorts first.
         # The program puts brackets around an IPv6 address.
-        - --advertise-client-urls={{ $scheme }}://$(POD_IP):2379
+        - --advertise-client-urls={{ $scheme }}://$(POD_IP):2379,{{ $scheme }}://{{ $name }}.{{ include "tailwater.domain" $root }}:2379
         {{- end }}
         {{- if $relays }}
         - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
