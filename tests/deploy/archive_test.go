@@ -12,16 +12,16 @@ func TestTheStoresSettingsReachTheWritersOfTheArchive(t *testing.T) {
 		check(t, err)
 		_, err = decode(text)
 		check(t, err)
-		return text
+		return oneLine(text)
 	}
 	without := manifests("restore: false")
 	for settings, wanted := range map[string]string{
 		`url: "gs://a", credentials: instance`:             "--archive-credentials=instance",
-		`url: "az://a", storageAccount: b`:                 `AZURE_STORAGE_ACCOUNT, value: "b"`,
+		`url: "az://a", storageAccount: b`:                 `AZURE_STORAGE_ACCOUNT value: b`,
 		`podLabels: {azure.workload.identity/use: "true"}`: `azure.workload.identity/use: "true"`,
 		`caSecret: a`:         "--archive-ca-file=",
-		`proxy: "http://a:1"`: `HTTPS_PROXY, value: "http://a:1"`,
-		`noProxy: "a,b"`:      `NO_PROXY, value: "a,b"`,
+		`proxy: "http://a:1"`: `HTTPS_PROXY value: http://a:1`,
+		`noProxy: "a,b"`:      `NO_PROXY value: a,b`,
 		`interval: 2s`:        "--archive-interval=2s",
 		`retention: 7d`:       "--archive-retention=7d",
 	} {

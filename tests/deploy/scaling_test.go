@@ -53,6 +53,19 @@ func TestTheMemberListOutlivesAPod(t *testing.T) {
 	}
 }
 
+func TestAnExtraVariableReplacesTheChartsOwn(t *testing.T) {
+	values := valuesOf(t, "default", "fanout: {extraEnv: [{name: TAILWATER_UPSTREAM_POLICY, value: strict}]}")
+	var got []string
+	for _, variable := range of[*apps.Deployment](installed(t, values))[0].Spec.Template.Spec.Containers[0].Env {
+		if variable.Name == "TAILWATER_UPSTREAM_POLICY" {
+			got = append(got, variable.Value)
+		}
+	}
+	if fmt.Sprint(got) != "[strict]" {
+		t.Errorf("the policies are %v", got)
+	}
+}
+
 func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
 	for change, wanted := range map[string]string{
 		"{}":                              "false",
@@ -73,10 +86,12 @@ func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
 	}
 }
 
+func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
+
 func TestOnlyFanoutsAndRelaysAreToldThatTheirUpstreamsAreEqual(t *testing.T) {
 	manifests, _, err := render(valuesOf(t, "default", "gateway: {enabled: true}", "relay: {enabled: true}"))
 	check(t, err)
-	if count := strings.Count(manifests, "{name: TAILWATER_UPSTREAM_POLICY, value: equal}"); count != 2 {
+	if count := strings.Count(oneLine(manifests), "TAILWATER_UPSTREAM_POLICY value: equal"); count != 2 {
 		t.Errorf("%d workloads have the policy", count)
 	}
 }

@@ -57,11 +57,8 @@ spec:
     - configMapRef: {name: {{ $name }}-members}
     {{- include "tailwater.archiveEnvFrom" $of | nindent 4 }}
     env:
-    {{- include "tailwater.env" . | nindent 4 }}
-    {{- include "tailwater.archiveEnv" $of | nindent 4 }}
-    {{- with $members.extraEnv }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- $own := print (include "tailwater.env" .) "\n" (include "tailwater.archiveEnv" $of) }}
+    {{- include "tailwater.mergedEnv" (dict "own" $own "extra" $members.extraEnv) | nindent 4 }}
     ports:
     {{- if $serves }}
     - {name: client, containerPort: 2379}

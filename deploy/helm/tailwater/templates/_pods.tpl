@@ -44,6 +44,35 @@
 {{- end }}
 {{- end }}
 
+{{/* The variables of a fanout, relay or gateway. Takes root, release, tier, its name, and whether it holds keys. */}}
+{{- define "tailwater.tierEnv" -}}
+{{ include "tailwater.env" .root }}
+# Not written out, so that another number of members restarts nothing.
+- name: MEMBER_URLS
+  valueFrom: {configMapKeyRef: {name: {{ .release }}-members, key: MEMBER_URLS}}
+{{- if .holds }}
+- {name: TAILWATER_UPSTREAM_POLICY, value: equal}
+{{- end }}
+{{- $rebalances := dig "rebalance" true .tier }}
+{{- $tellsAll := dig "progressOnClose" false .tier }}
+{{- if or $rebalances $tellsAll }}
+- {name: TAILWATER_PROGRESS_ON_CLOSE, value: {{ $tellsAll | quote }}}
+{{- end }}
+{{- if and $rebalances .holds }}
+- {name: TAILWATER_REBALANCE_TIER, value: {{ .name }}}
+{{- end }}
+{{- end }}
+
+{{/* Takes the chart's own variables as text, and the extra ones, which replace those with the same name. Helm 4 refuses a name that appears twice. */}}
+{{- define "tailwater.mergedEnv" -}}
+{{- $extra := default list .extra }}
+{{- $replaced := dict }}
+{{- range $extra }}{{ $_ := set $replaced .name true }}{{ end }}
+{{- $kept := list }}
+{{- range fromYamlArray .own }}{{ if not (hasKey $replaced .name) }}{{ $kept = append $kept . }}{{ end }}{{ end }}
+{{- toYaml (concat $kept $extra) }}
+{{- end }}
+
 {{- define "tailwater.containerSecurity" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true

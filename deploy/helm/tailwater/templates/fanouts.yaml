@@ -187,25 +187,8 @@ spec:
         envFrom: {{- . | nindent 8 }}
         {{- end }}
         env:
-        {{- include "tailwater.env" $root | nindent 8 }}
-        # Not written out, so that another number of members restarts nothing.
-        - name: MEMBER_URLS
-          valueFrom: {configMapKeyRef: {name: {{ $release }}-members, key: MEMBER_URLS}}
-        {{- if $holds }}
-        - {name: TAILWATER_UPSTREAM_POLICY, value: equal}
-        {{- end }}
-        {{- $rebalances := dig "rebalance" true $tier }}
-        {{- $tellsAll := dig "progressOnClose" false $tier }}
-        {{- if or $rebalances $tellsAll }}
-        - {name: TAILWATER_PROGRESS_ON_CLOSE, value: {{ $tellsAll | quote }}}
-        {{- end }}
-        {{- if and $rebalances $holds }}
-        - {name: TAILWATER_REBALANCE_TIER, value: {{ $name }}}
-        {{- end }}
-        {{- include "tailwater.archiveEnv" $of | nindent 8 }}
-        {{- with $tier.extraEnv }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- $own := include "tailwater.tierEnv" (dict "root" $root "tier" $tier "holds" $holds "name" $name "release" $release) }}
+        {{- include "tailwater.mergedEnv" (dict "own" (print $own "\n" (include "tailwater.archiveEnv" $of)) "extra" $tier.extraEnv) | nindent 8 }}
         ports:
         - {name: client, containerPort: 2379}
         {{- if $relays }}
