@@ -30,6 +30,7 @@ mod lifecycle;
 mod limits;
 mod lists;
 mod open_files;
+mod random_instruction;
 mod restore;
 mod restore_prefix;
 mod route;
