@@ -281,6 +281,17 @@ fn make_run_and_the_tests_share_their_build() {
     assert!(twice.is_empty(), "tests turn on more features of {twice:?}: add them to crates/features/Cargo.toml");
 }
 
+/// `cargo install --git` doesn't read `.cargo/config.toml`.
+#[test]
+fn every_documented_build_is_free_of_jitter_entropy() {
+    let read = |path| fs::read_to_string(root().join(path)).expect("a file of the project");
+    assert!(read(".cargo/config.toml").contains("\nAWS_LC_SYS_NO_JITTER_ENTROPY = \"1\"\n"));
+    let pages = read("README.md") + &read("docs/operating/installing.md");
+    let installs: Vec<_> = pages.lines().filter(|line| line.contains("cargo install")).collect();
+    let has_variable = |line: &&str| line.contains("AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install");
+    assert!(!installs.is_empty() && installs.iter().all(has_variable), "{installs:?}");
+}
+
 #[test]
 fn no_file_is_too_long() {
     let mut files = Vec::new();
