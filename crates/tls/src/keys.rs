@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::agreement;
-use aws_lc_rs::signature::{self, EcdsaKeyPair};
+use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair};
 use rustls::pki_types::{PrivateKeyDer, alg_id};
 use rustls::sign::SigningKey;
 use x509_parser::asn1_rs::{Any, Tag};
@@ -35,9 +35,7 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let der = block.der.as_ref().ok_or("holds a private key that is truncated or damaged")?;
     let key = match elements(der).as_deref() {
         // PKCS #8 wraps a key in one of the older formats, unless the key is Ed25519.
-        Some([_, algorithm, _, ..]) if algorithm.data == &*alg_id::ED25519 => {
-            Some(PrivateKeyDer::Pkcs8(der.clone().into()))
-        }
+        Some([_, algorithm, inner, ..]) if algorithm.data == &*alg_id::ED25519 => ed25519_key(inner.data),
         Some([_, algorithm, inner, ..]) if algorithm.tag() == Tag::Sequence => unwrapped_key(inner.data),
         _ => unwrapped_key(der),
     };
@@ -51,18 +49,35 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 /// The error gives the reason, worded so that it can follow the file's name.
 pub fn public_key(file: &[u8]) -> Result<Vec<u8>, String> {
     let key_in = |der: Vec<u8>| {
-        if matches!(elements(&der)?.as_slice(), [modulus, exponent] if [modulus.tag(), exponent.tag()] == [Tag::Integer; 2])
-        {
+        if rsa_bits(&der).is_some() {
             return Some(der);
         }
         let info = PeerCertificate::public_key_info(&der).unwrap_or(der);
         Some(SubjectPublicKeyInfo::from_der(&info).ok()?.1.subject_public_key.data.to_vec())
     };
-    Ok(pem_blocks(file)?.into_iter().find_map(|block| key_in(block.der?)).ok_or("is not a public key")?)
+    let key = pem_blocks(file)?.into_iter().find_map(|block| key_in(block.der?)).ok_or("is not a public key")?;
+    match rsa_bits(&key) {
+        None | Some(2048..=8192) => Ok(key),
+        Some(bits) => Err(format!("holds an unsupported RSA key of {bits} bits; it needs 2048 to 8192 bits")),
+    }
+}
+
+/// Returns the size of a public key in PKCS #1 format, or `None` for anything else.
+fn rsa_bits(der: &[u8]) -> Option<usize> {
+    match elements(der)?.as_slice() {
+        [modulus, exponent] if [modulus.tag(), exponent.tag()] == [Tag::Integer; 2] => Some(bit_length(modulus.data)),
+        _ => None,
+    }
 }
 
 fn pem_blocks(file: &[u8]) -> Result<Vec<pem::Block>, &'static str> {
     Some(pem::blocks(file)).filter(|blocks| !blocks.is_empty()).ok_or("is not a PEM file")
+}
+
+/// As in Go, only the seed counts. Some programs have written the public key after it in a form of their own.
+fn ed25519_key(wrapped_seed: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    let pair = Ed25519KeyPair::from_seed_unchecked(Any::from_der(wrapped_seed).ok()?.1.data).ok()?;
+    Some(PrivateKeyDer::Pkcs8(pair.to_pkcs8v1().ok()?.as_ref().to_vec().into()))
 }
 
 /// Parses a key in PKCS #1 or SEC 1 format.

@@ -96,6 +96,9 @@ impl JwtTokens {
             "EdDSA" => ed25519(config)?,
             _ => return Err(format!("sign-method {method:?} is not one of {SIGN_METHODS}")),
         };
+        if let Verifier::Public(algorithm, key) = &verifier {
+            ParsedPublicKey::new(*algorithm, key).map_err(|_| format!("the pub-key is not a key for {method}"))?;
+        }
         Ok(Self { method, signer, verifier, ttl_seconds: config.ttl_seconds })
     }
 
@@ -237,7 +240,6 @@ fn ecdsa_p521(config: &JwtConfig) -> Keys {
         .map(|der| EcdsaKeyPair::from_pkcs8(signing, &der).map_err(|_| "the priv-key is not a P-521 key"));
     let pair: Option<EcdsaKeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
-    ParsedPublicKey::new(verifying, &public).map_err(|_| "the pub-key is not a P-521 key")?;
     Ok((pair.map(Signer::Ecdsa), Verifier::Public(verifying, public)))
 }
 

@@ -39,6 +39,8 @@ fn tokens_of_each_method_verify_with_the_public_key() {
         ("ES384", key!("p384.pem"), key!("p384.pub")),
         ("ES512", key!("p521.pem"), key!("p521.pub")),
         ("EdDSA", key!("ed25519.pem"), key!("ed25519.pub")),
+        // ring 0.16 put the public key inside an explicit tag.
+        ("EdDSA", key!("ed25519-explicit-tag.pem"), key!("ed25519.pub")),
     ];
     for (method, private, public) in rsa.into_iter().chain(others) {
         let signing = tokens(method, private.clone(), public.clone());
@@ -122,7 +124,12 @@ fn the_public_key_may_come_from_a_certificate() {
 fn unusable_keys_are_reported() {
     let refused = |method, private, public| JwtTokens::new(&config(method, private, public)).err().expect("refused");
     assert_eq!(refused("ES512", key!("p384.pem"), None), "the priv-key is not a P-521 key");
-    assert_eq!(refused("ES512", None, key!("p384.pub")), "the pub-key is not a P-521 key");
+    for method in ["ES256", "ES512", "RS256", "EdDSA"] {
+        assert_eq!(refused(method, None, key!("p384.pub")), format!("the pub-key is not a key for {method}"));
+    }
+    assert!(
+        refused("RS256", None, key!("rsa-1024.pub")).starts_with("the pub-key holds an unsupported RSA key of 1024")
+    );
     assert_eq!(refused("RS256", None, None), "missing key data");
     assert_eq!(refused("HS256", None, key!("rsa.pub")), "a priv-key is needed");
     assert!(refused("ES999", key!("p256.pem"), None).starts_with("sign-method \"ES999\" is not one of RS256"));
