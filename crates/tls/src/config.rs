@@ -84,6 +84,8 @@ impl TlsConfig {
             CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
         ];
         provider.cipher_suites.sort_by_key(|suite| !cheapest.contains(&suite.suite()));
+        // As in etcd, a client may offer only this one. It comes last, so that no other handshake changes.
+        provider.kx_groups.push(aws_lc_rs::kx_group::SECP256R1MLKEM768);
         Arc::new(provider)
     }
 }

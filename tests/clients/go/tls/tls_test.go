@@ -153,9 +153,10 @@ func TestKeyExchangeIsPostQuantumIfTheClientOffersIt(t *testing.T) {
 	ours := newAuthority(t, dir, "ours")
 	served := start(t, dir, ours.signFor(t, "node", node(), newKey(t, false)))
 	offers := map[tls.CurveID][]tls.CurveID{
-		tls.X25519MLKEM768: nil, // Go's defaults.
-		tls.X25519:         {tls.X25519},
-		tls.CurveP256:      {tls.CurveP256},
+		tls.X25519MLKEM768:    nil, // Go's defaults.
+		tls.X25519:            {tls.X25519},
+		tls.CurveP256:         {tls.CurveP256},
+		tls.SecP256r1MLKEM768: {tls.SecP256r1MLKEM768},
 	}
 	for expected, offered := range offers {
 		settings := config(t, ours.file, nil)
