@@ -79,6 +79,7 @@ fn a_restore_that_is_killed_or_cannot_write_is_whole_or_never_served() {
     let restore = || tailwater(&line.split(' ').collect::<Vec<_>>());
     let (code, said) = outcome(limited("trap '' XFSZ; ulimit -f 1000", &restore()));
     assert!(code == Some(1) && said.contains("File too large"), "{said}");
+    assert!(said.contains(&format!("can't write to {}", cluster.data(0).display())), "{said}");
     let mut check = |is_whole: Option<bool>| {
         let data = cluster.data(0);
         let has_identity = data.join("IDENTITY").exists();

@@ -6,9 +6,9 @@ use std::fs::File;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::first_start::Founding;
-use tailwater_gateway::{Restoration, Restored, Restoring};
+use tailwater_gateway::{Restoration, RestoreError, Restored, Restoring};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot};
 use tailwater_node::data_dir::{self, DataDir};
 use tailwater_snapshot::{Shape, SnapshotReader};
@@ -111,11 +111,15 @@ fn restore_file(
             }
             return Err(damage);
         }
-        let mut restoration = begun.with_context(|| file.name())?;
+        let explain = |error: RestoreError| match error {
+            RestoreError::Storage(_) => anyhow!(error).context(format!("can't write to {}", data_dir.display())),
+            _ => anyhow!(error).context(file.name()),
+        };
+        let mut restoration = begun.map_err(explain)?;
         if raise.is_from_clock {
             restoration.note_unused_revisions();
         }
-        let restored = restoration.finish().with_context(|| file.name())?;
+        let restored = restoration.finish().map_err(explain)?;
         prepare_for_others(flags.bump_revision, data_dir, founding)?;
         Ok(restored)
     })
