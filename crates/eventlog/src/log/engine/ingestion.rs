@@ -1,5 +1,6 @@
 //! Writes table files outside the database, and adds them to it.
 
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ use crate::log::files;
 /// the member that opens the store.
 const NEW_FILES_MAX: u64 = STALL_FILES.unsigned_abs() as u64 - 8;
 const MERGE_WAIT: Duration = Duration::from_millis(10);
+/// A file is synced after this many bytes, so that a raft log on the same disk never waits behind a whole file. The
+/// binding's writer ignores `bytes_per_sync`.
+const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
 /// Writes and syncs a file in the same format as the other files of `family`. The keys must increase, and there must be
 /// at least one. A key without a value is deleted.
@@ -25,10 +29,15 @@ pub(in crate::log) fn write_table(
     let options = family_options(family, 0, &Cache::new_lru_cache(0));
     let mut table = SstFileWriter::create(&options);
     table.open(path)?;
+    let mut synced_bytes = 0;
     for (key, value) in rows {
         match value {
             Some(value) => table.put(key, value)?,
             None => table.delete(key)?,
+        }
+        if table.file_size() - synced_bytes >= UNSYNCED_BYTES_MAX {
+            File::open(path).and_then(|file| file.sync_data()).map_err(|error| files::failed(path, &error))?;
+            synced_bytes = table.file_size();
         }
     }
     Ok(table.finish()?)
