@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: rustup toolchain install
       - run: scripts/tool.sh cargo-deny
       - run: PATH="$HOME/.cache/tailwater/bin:$PATH" cargo deny --locked check advisories

@@ -28,11 +28,11 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends ca-certificates git make zstd
           git config --global --add safe.directory "$PWD"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The upgrade tests build the released programs from the history.
           fetch-depth: 0
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         id: cache
         with:
           # RocksDB and the tools, Go's modules and builds, and Rust's, with etcd and the released programs.
@@ -50,7 +50,7 @@ jobs:
       - name: Keep the cache small
         if: ${{ !cancelled() }}
         run: rm -rf target/debug/incremental
-      - uses: actions/cache/save@v4
+      - uses: actions/cache/save@v5
         if: ${{ !cancelled() && steps.cache.outputs.cache-hit != 'true' }}
         with:
           path: *cached

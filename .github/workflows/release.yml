@@ -23,7 +23,7 @@ jobs:
       # scripts/dist-try.sh tries each file in a network of its own.
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: The tag names the version
         run: |
           git config --global --add safe.directory "$PWD"
@@ -36,7 +36,7 @@ jobs:
           apt-get install --yes --no-install-recommends g++-aarch64-linux-gnu libc6-dev:arm64 python3 qemu-user iproute2
       - run: make dist
       - run: scripts/dist-try.sh target/dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: dist
           path: target/dist
@@ -46,7 +46,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: dist
           path: dist

@@ -14,8 +14,8 @@ jobs:
       image: rust:1.95.0-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v5
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/tailwater
