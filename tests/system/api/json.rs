@@ -107,8 +107,8 @@ fn comparable(answer: &str) -> (String, Vec<String>, String) {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
     let mut lines = head.lines();
     let status = lines.next().unwrap_or_default().to_owned();
-    let is_said =
-        |line: &String| !["date:", "content-length:", "transfer-encoding:"].iter().any(|name| line.starts_with(name));
+    let ignored = ["date:", "content-length:", "transfer-encoding:", "x-accel-buffering:"];
+    let is_said = |line: &String| !ignored.iter().any(|name| line.starts_with(name));
     let mut headers: Vec<_> = lines.map(str::to_lowercase).filter(is_said).collect();
     headers.sort();
     let mut body = body.to_owned();

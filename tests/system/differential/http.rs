@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Transport and date headers, which aren't compared.
-const TRANSPORT: [&str; 4] = ["date", "content-length", "transfer-encoding", "connection"];
+/// Transport and date headers, and our hint to proxies, which aren't compared.
+const TRANSPORT: [&str; 5] = ["date", "content-length", "transfer-encoding", "connection", "x-accel-buffering"];
 
 /// A server's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
