@@ -35,9 +35,6 @@ pub struct Flags {
     /// URLs at which clients reach this node; required with --listen-client-urls [default: http://localhost:2379]
     #[arg(long)]
     pub(crate) advertise_client_urls: Option<String>,
-    /// In the member list, show a few ready fanouts or gateways that have this flag, in place of the members; for clients that take their endpoints from that list
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
-    pub(crate) advertise_tier: bool,
     /// URLs to listen on for peer traffic [default: http://localhost:2380; none for a fanout]
     #[arg(long)]
     pub(crate) listen_peer_urls: Option<String>,
@@ -188,6 +185,9 @@ pub struct Flags {
     /// A name for the fanouts behind one load balancer; one with far more watching connections than the others closes some, slowly
     #[arg(long, default_value = "")]
     pub(crate) rebalance_tier: String,
+    /// In the member list, show a few ready fanouts or gateways that have this flag, in place of the members; for clients that take their endpoints from that list
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) advertise_tier: bool,
     /// Send watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction; --rebalance-tier implies it. With that flag or on a gateway, false limits it to watchers that asked for progress, and keeps connections whose watchers couldn't resume
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) progress_on_close: Option<bool>,
