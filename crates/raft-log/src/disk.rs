@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -90,6 +91,19 @@ pub trait DiskFile: Send + Sync {
     fn truncate(&self, len: u64) -> io::Result<()>;
     /// Closes the file without waiting for its space to be freed. Its removal must already be durable.
     fn close_removed(self: Arc<Self>) {}
+    /// Returns the size of a block, if syncing a block that was written before is faster than syncing a preallocated
+    /// one.
+    fn overwrite_block_bytes(&self) -> Option<u64> {
+        None
+    }
+    /// Starts writing a range to the device, without waiting for it. Only [`DiskFile::sync`] makes the range durable,
+    /// and reports the errors that occur later.
+    ///
+    /// # Errors
+    /// Fails if the device reports an error. As after a failed sync, the file must not be used again.
+    fn start_writeback(&self, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A directory on the real file system.
@@ -187,6 +201,30 @@ impl DiskFile for File {
         // If a reader still has the file open, or a thread can't be started, an ordinary close frees it.
         let Some(file) = Arc::into_inner(self) else { return };
         drop(std::thread::Builder::new().name("log-free".to_owned()).spawn(move || free_in_steps(&file)));
+    }
+
+    /// ext4 and XFS overwrite blocks in place. Btrfs and ZFS write each block to a new place, and tmpfs has no device.
+    #[cfg(target_os = "linux")]
+    fn overwrite_block_bytes(&self) -> Option<u64> {
+        let system = rustix::fs::fstatfs(self).ok()?;
+        let is_in_place = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&system.f_type);
+        u64::try_from(system.f_bsize).ok().filter(|bytes| is_in_place && *bytes > 0)
+    }
+
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "with a sync instead, the next batch could wait for two syncs")]
+    fn start_writeback(&self, range: Range<u64>) -> io::Result<()> {
+        let start = i64::try_from(range.start).map_err(io::Error::other)?;
+        let len = i64::try_from(range.end - range.start).map_err(io::Error::other)?;
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(self);
+        // The flags that wait would take an error for themselves, and the next sync wouldn't report it.
+        // SAFETY: the call takes only numbers, and `self` keeps the descriptor open.
+        if unsafe { libc::sync_file_range(descriptor, start, len, libc::SYNC_FILE_RANGE_WRITE) } == 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        // A sandbox may refuse the call. The next sync then writes the range.
+        if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
     }
 }
 

@@ -81,9 +81,10 @@
 //! # Preallocation and seals
 //!
 //! Zeros may follow the last record of the newest segment. This space is preallocated so that a sync doesn't have to
-//! persist a new file length. A seal is written once the next segment is durable, and lets recovery detect that the
-//! newest segment was deleted. The trim point reveals missing segments at the start of the log, and the sequence
-//! numbers reveal gaps in between.
+//! persist a new file length. Between small batches, the log thread also [writes zeros](RaftLog::write_zeros) into it.
+//!
+//! A seal is written once the next segment is durable, and lets recovery detect that the newest segment was deleted.
+//! The trim point reveals missing segments at the start of the log, and the sequence numbers reveal gaps in between.
 
 mod deprecated;
 mod disk;
@@ -99,6 +100,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 mod view;
+mod zeros;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -117,6 +119,7 @@ use format::{Kind, MARK_BYTES, PAYLOAD_BYTES_SOFT_MAX, SegmentHeader, entry_byte
 use open::create_segment;
 use side_files::{Promised, REMOVED, Synced, note, note_recovering, remove_recovering};
 use view::{Place, Segment};
+use zeros::Zeros;
 
 /// Raft log settings.
 #[derive(Clone, Debug)]
@@ -169,6 +172,7 @@ pub struct RaftLog {
     dirty: bool,
     /// The offset up to which `current` is preallocated.
     reserved: u64,
+    zeros: Zeros,
     unsynced_entries: u64,
     /// The last entry in the files. May lag behind the staged entries.
     last: LogPoint,
@@ -424,6 +428,7 @@ impl RaftLog {
         if end > self.reserved && self.config.reserved_bytes > 0 {
             let made = self.current.file.reserve(end + self.config.reserved_bytes);
             let made = made.map_err(RaftLogError::io(&self.current.name, "reserve"))?;
+            self.zeros.on_reserved(made);
             // If preallocation failed, retry only after more data is written, since each attempt costs a system call.
             self.reserved = made.max(end.saturating_add(self.config.reserved_bytes / 4));
         }
@@ -454,6 +459,7 @@ impl RaftLog {
         #[expect(clippy::cast_precision_loss, reason = "a histogram's sample")]
         self.metrics.entries_per_sync.record(self.unsynced_entries as f64);
         self.unsynced_entries = 0;
+        self.zeros.on_synced(self.current.bytes - self.synced);
         self.synced = self.current.bytes;
         self.write_numbers(Kind::Mark, &[self.synced])?;
         debug_assert_eq!(self.current.bytes, self.synced + MARK_BYTES as u64, "a sync mark must have a fixed size");
@@ -492,6 +498,7 @@ impl RaftLog {
         self.synced = self.current.bytes;
         self.dirty = false;
         self.reserved = 0;
+        self.zeros = Zeros::new(self.current.file.overwrite_block_bytes(), self.config.reserved_bytes);
         Ok(())
     }
 

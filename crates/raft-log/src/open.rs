@@ -10,6 +10,7 @@ use super::format::{Kind, SegmentHeader, segment_sequence};
 use super::recover::{Lost, Newest, Recovered, Replayed, replay};
 use super::side_files::{Promised, Synced, note_recovering};
 use super::view::{RaftLogView, Segment};
+use super::zeros::Zeros;
 use super::{RaftLog, RaftLogConfig, RaftLogError};
 
 /// File name suffix of a segment that isn't part of the log yet.
@@ -81,6 +82,7 @@ impl FoundLog {
             (recovered, shared.last, shared.trim)
         };
         let mut log = RaftLog {
+            zeros: Zeros::new(segment.file.overwrite_block_bytes(), config.reserved_bytes),
             current: segment,
             sequence,
             synced: 0,

@@ -17,6 +17,9 @@ const SECTOR_BYTES: usize = 512;
 /// Maximum number of bytes added by one preallocation.
 const RESERVED_BYTES_MAX: usize = 997;
 
+/// Bytes in a block. Like the preallocations, blocks are small so that short tests fill many.
+const BLOCK_BYTES: u64 = 64;
+
 /// The effect of a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncMode {
@@ -43,6 +46,9 @@ struct State {
     writes_max: Option<u64>,
     /// Whether the next file sync will fail.
     sync_fails: bool,
+    /// Whether the next write will fail.
+    write_fails: bool,
+    reserved_bytes_max: usize,
     on_read: Option<OnRead>,
 }
 
@@ -137,6 +143,8 @@ impl SimDisk {
             writes: 0,
             writes_max: None,
             sync_fails: false,
+            write_fails: false,
+            reserved_bytes_max: RESERVED_BYTES_MAX,
             on_read: None,
         };
         Self { state: Arc::new(Mutex::new(state)) }
@@ -153,10 +161,22 @@ impl SimDisk {
         self.state.lock().writes_max = writes;
     }
 
-    /// Makes the next file sync fail, like a device that rejects one write and then recovers. The unwritten data stays
-    /// visible until power is lost, but no later sync writes it.
+    /// Makes the next file sync or writeback fail, like a device that rejects one write and then recovers. The
+    /// unwritten data stays visible until power is lost, but no later sync writes it.
     pub fn fail_sync(&self) {
         self.state.lock().sync_fails = true;
+    }
+
+    /// Makes the next write fail, like a device that rejects one write and then recovers.
+    #[cfg(test)]
+    pub(crate) fn fail_write(&self) {
+        self.state.lock().write_fails = true;
+    }
+
+    /// Makes preallocations as long as they are asked to be.
+    #[cfg(test)]
+    pub(crate) fn reserve_in_full(&self) {
+        self.state.lock().reserved_bytes_max = usize::MAX;
     }
 
     /// Sets a callback that runs on the reader's thread before each file read, to simulate concurrent activity. Reads
@@ -342,6 +362,19 @@ struct SimFile {
     content: Content,
 }
 
+impl SimFile {
+    /// Begins a sync or a writeback. If that fails, the file's unsynced data never reaches the device.
+    fn reach_device(&self) -> io::Result<()> {
+        let mut state = self.disk.state.lock();
+        state.step()?;
+        if std::mem::take(&mut state.sync_fails) {
+            self.content.lock().fail_to_sync();
+            return Err(io::Error::other("the simulated disk failed to sync"));
+        }
+        Ok(())
+    }
+}
+
 impl DiskFile for SimFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.content.lock().visible.len() as u64)
@@ -349,6 +382,9 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.disk.state.lock().step()?;
+        if std::mem::take(&mut self.disk.state.lock().write_fails) {
+            return Err(io::Error::other("the simulated disk failed to write"));
+        }
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut content = self.content.lock();
         let end = offset + bytes.len();
@@ -374,13 +410,8 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.disk.state.lock();
-        state.step()?;
-        if std::mem::take(&mut state.sync_fails) {
-            self.content.lock().fail_to_sync();
-            return Err(io::Error::other("the simulated disk failed to sync"));
-        }
-        if state.mode == SyncMode::Honest {
+        self.reach_device()?;
+        if self.disk.state.lock().mode == SyncMode::Honest {
             self.content.lock().sync();
         }
         Ok(())
@@ -389,11 +420,12 @@ impl DiskFile for SimFile {
     fn reserve(&self, len: u64) -> io::Result<u64> {
         self.disk.state.lock().step()?;
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        let added_max = self.disk.state.lock().reserved_bytes_max;
         let mut content = self.content.lock();
         let now = content.visible.len();
         // Preallocate only a little, or tests would copy lots of zeros. This is still realistic, because on a real disk
         // the preallocated space can also end in the middle of a record.
-        let len = len.min(now + RESERVED_BYTES_MAX).max(now);
+        let len = len.min(now.saturating_add(added_max)).max(now);
         content.same = content.same.min(now);
         content.visible.resize(len, 0);
         Ok(len as u64)
@@ -406,5 +438,13 @@ impl DiskFile for SimFile {
         content.same = content.same.min(len).min(content.visible.len());
         content.visible.resize(len, 0);
         Ok(())
+    }
+
+    fn overwrite_block_bytes(&self) -> Option<u64> {
+        Some(BLOCK_BYTES)
+    }
+
+    fn start_writeback(&self, _: Range<u64>) -> io::Result<()> {
+        self.reach_device()
     }
 }

@@ -3,6 +3,7 @@
 
 mod damage;
 mod power;
+mod zeros;
 
 use std::sync::Arc;
 

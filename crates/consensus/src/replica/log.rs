@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tailwater_raft_log::{LogPoint, RaftLog};
 
@@ -14,6 +14,10 @@ use crate::peers::send_all;
 
 /// Maximum number of jobs that share one sync, not counting the first job.
 const APPENDS_MAX: usize = 64;
+
+/// Zeros are written ahead after this long without a job. By then, the last write has its answer, and a busy log has its
+/// next batch.
+const QUIET: Duration = Duration::from_millis(2);
 
 /// A job for the log thread.
 pub(crate) enum LogJob {
@@ -44,6 +48,9 @@ impl LogWriter {
     pub(crate) fn run(mut self) -> Result<(), String> {
         while let Ok(first) = self.jobs.recv() {
             self.round(first)?;
+            if self.log.wants_zeros() && self.jobs.stays_empty(QUIET) {
+                self.write_zeros()?;
+            }
         }
         self.log.close().map_err(|error| error.to_string())
     }
@@ -52,11 +59,31 @@ impl LogWriter {
     pub(crate) fn step(&mut self) -> Result<bool, String> {
         let Ok(first) = self.jobs.try_recv() else { return Ok(false) };
         self.round(first)?;
+        if self.jobs.len() == 0 {
+            self.write_zeros()?;
+        }
         Ok(true)
     }
 
-    fn round(&mut self, first: LogJob) -> Result<(), String> {
+    /// Only this thread writes to the log, so zeros never race an append.
+    fn write_zeros(&mut self) -> Result<(), String> {
+        self.begin_writing();
+        self.log.write_zeros().map_err(|error| error.to_string())?;
+        self.end_writing();
+        Ok(())
+    }
+
+    /// Notes the time, so that the member notices if the disk stalls.
+    fn begin_writing(&self) {
         self.shared.writing_since.store(self.shared.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    fn end_writing(&self) {
+        self.shared.writing_since.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    fn round(&mut self, first: LogJob) -> Result<(), String> {
+        self.begin_writing();
         let mut number = 0;
         let mut messages = Vec::new();
         let mut sync = false;
@@ -88,7 +115,7 @@ impl LogWriter {
             self.shared.all_syncs_micros.fetch_add(micros, Ordering::Relaxed);
             self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         }
-        self.shared.writing_since.store(u64::MAX, Ordering::Relaxed);
+        self.end_writing();
         let is_awaited = number > 0 && self.shared.persisted.raise(number);
         // Votes and acknowledgements can be sent now that the data they depend on is synced.
         send_all(&*self.peers, messages);

@@ -4,6 +4,8 @@
 //! CPUs, each yield is a context switch that takes the CPU from the sender. With one client on one CPU, a put cost 26
 //! context switches. Without the yields, and with fewer wake-ups, it cost 13.
 
+use std::time::{Duration, Instant};
+
 use crossbeam::channel::{self, TryRecvError, TrySendError};
 use crossbeam::sync::{Parker, Unparker};
 
@@ -84,6 +86,16 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Waits until there is an item, but at most for `time`. Returns whether the queue is still empty.
+    pub(crate) fn stays_empty(&self, time: Duration) -> bool {
+        let end = Instant::now() + time;
+        // The wake token may be that of an item that was taken already.
+        while self.receiver.is_empty() && Instant::now() < end {
+            self.parker.park_deadline(end);
+        }
+        self.receiver.is_empty()
+    }
+
     /// Takes the oldest item, if there is one.
     pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
         self.receiver.try_recv()
@@ -102,8 +114,6 @@ impl<T> Receiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -127,6 +137,17 @@ mod tests {
         std::thread::sleep(Duration::from_millis(5));
         drop(other);
         assert_eq!(taker.join().expect("ends"), (0..100).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn only_a_new_item_ends_the_wait_for_an_empty_queue_early() {
+        let (sender, receiver) = queue(1);
+        assert!(sender.send(1).is_ok());
+        assert!(!receiver.stays_empty(Duration::from_secs(3600)));
+        assert_eq!(receiver.try_recv(), Ok(1));
+        let (began, time) = (Instant::now(), Duration::from_millis(5));
+        assert!(receiver.stays_empty(time));
+        assert!(began.elapsed() >= time);
     }
 
     #[test]
