@@ -83,3 +83,19 @@ fn delivery_allocates_little_and_by_response_rather_than_by_event() {
     assert!(allocations <= 3 * pieces + STREAMS, "{allocations} allocations for {pieces} pieces");
     fanout.stop();
 }
+
+/// If each batch were a piece of its own, a busy fanout would need more CPU for an event the further it is behind.
+#[test]
+fn a_watcher_that_is_many_small_batches_behind_gets_one_piece() {
+    let world = World::new();
+    let fanout = start(&world, FanoutConfig { stream_chunk_bytes: 64 << 10, ..config() });
+    let (control, mut stream) = fanout.open_stream();
+    control.create(watch(KeyRange::all(), 0), None);
+    pull(&mut stream);
+    for _ in 0..BATCH {
+        world.commit_together(&[vec![("k".into(), Some(vec![b'v'; 1000]))]]);
+        world.settle(&fanout);
+    }
+    assert_eq!(pull(&mut stream), 1);
+    fanout.stop();
+}

@@ -68,7 +68,7 @@ const IDLE_ANSWERS_MAX: usize = 4;
 const IDLE_MAX: usize = 16;
 /// Maximum number of scan steps per pull, so that a stream that is far behind doesn't monopolize its thread.
 const STEPS_MAX: usize = 32;
-/// Shared data up to this size is copied into the output buffer. Larger data is passed by reference.
+/// Shared slices of up to this average size are copied into the output buffer. Larger ones are passed by reference.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
 /// The state of one watch ID.
@@ -618,10 +618,13 @@ impl Delivery {
     /// Builds a response from the shared slices.
     fn put_shared(&mut self, watch_id: i64, published: &Published, taken: Taken, out: &mut BytesMut) {
         let bytes = taken.bytes;
+        // A slice that is passed by reference becomes a piece and a frame of its own. If small ones did, a watcher that
+        // is several batches behind would cost more for each event, and so fall further behind.
+        let is_copied = bytes <= COPY_BYTES_MAX * self.slices.len();
         // Reserve the full size up front, to avoid several allocations per response.
-        out.reserve(HEAD_BYTES_MAX + if bytes <= COPY_BYTES_MAX { bytes } else { 0 });
+        out.reserve(HEAD_BYTES_MAX + if is_copied { bytes } else { 0 });
         answer_at(published, watch_id, taken.covered).put(out, self.ids, bytes);
-        if bytes <= COPY_BYTES_MAX {
+        if is_copied {
             for slice in self.slices.drain(..) {
                 out.extend_from_slice(&slice);
             }
