@@ -101,3 +101,5 @@ pub use wire::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CL
 pub use wire::open_watches::OpenWatches;
 pub use wire::sender::{is_forwarded, is_forwarded_for_client};
 pub use wire::status::{Code, Fault};
+#[doc(hidden)]
+pub use wire::when_woken::when_woken;

@@ -29,3 +29,4 @@ pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod token_use;
 pub(crate) mod verdict;
+pub(crate) mod when_woken;

@@ -15,6 +15,8 @@ use http_body::{Body as _, Frame};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use crate::wire::when_woken::WhenWoken;
+
 /// The cancel requests of fewer watchers fit into the transport's own buffers.
 const WATCHERS_MIN: usize = 1024;
 /// The size of a cancel request with the longest watch ID, including its gRPC prefix.
@@ -27,7 +29,7 @@ pub(crate) struct ReadAhead {
 }
 
 enum Source {
-    Direct(Body),
+    Direct(Body, WhenWoken),
     Buffered(Arc<Mutex<Buffer>>, Arc<Readers>, JoinHandle<()>),
 }
 
@@ -48,7 +50,7 @@ struct Readers {
 
 impl ReadAhead {
     pub(crate) fn new(body: Body) -> Self {
-        Self { source: Source::Direct(body), watchers: 0 }
+        Self { source: Source::Direct(body, WhenWoken::default()), watchers: 0 }
     }
 
     /// Makes room for the cancel requests of this many watchers.
@@ -73,8 +75,12 @@ impl http_body::Body for ReadAhead {
         let Self { source, watchers } = self.get_mut();
         loop {
             match source {
-                Source::Direct(body) if *watchers < WATCHERS_MIN => return Pin::new(body).poll_frame(cx),
-                Source::Direct(body) => *source = Source::buffered(std::mem::take(body), *watchers * CANCEL_BYTES_MAX),
+                Source::Direct(body, woken) if *watchers < WATCHERS_MIN => {
+                    return woken.poll(cx, |cx| Pin::new(body).poll_frame(cx));
+                }
+                Source::Direct(body, _) => {
+                    *source = Source::buffered(std::mem::take(body), *watchers * CANCEL_BYTES_MAX)
+                }
                 Source::Buffered(buffer, readers, _) => {
                     readers.stream.register(cx.waker());
                     return buffer.lock().poll_take(readers);

@@ -23,7 +23,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use socket2::SockRef;
-use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client};
+use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, when_woken};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -345,17 +345,42 @@ struct End<F> {
     open_watches: Option<OpenWatches>,
 }
 
+/// Why the server shuts a connection down.
+enum Reason {
+    Rebalanced,
+    /// The connections shut down within this period.
+    Draining(Duration),
+    SentAway,
+    GrownOld,
+}
+
 impl<F: FnOnce()> End<F> {
+    async fn wait_for_reason(&mut self) -> Reason {
+        let rebalanced = OptionFuture::from(self.watches.as_ref().map(|watches| watches.rebalanced.cancelled()));
+        let chance = self.chance;
+        tokio::select! {
+            Some(()) = rebalanced => Reason::Rebalanced,
+            within = drained(&mut self.draining) => Reason::Draining(within),
+            () = self.send_away.turn(move |spread| part_of(spread, chance)) => Reason::SentAway,
+            () = grown_old(self.limits.age_max, chance, self.open_watches.as_ref()) => Reason::GrownOld,
+        }
+    }
+
     /// Serves until the client disconnects, the server drains, rebalances or sends its clients away, or the connection
     /// reaches its maximum age.
     async fn serve<C: Serving>(mut self, mut connection: Pin<&mut C>) {
-        let rebalanced = OptionFuture::from(self.watches.as_ref().map(|watches| watches.rebalanced.cancelled()));
-        let chance = self.chance;
-        let grace = tokio::select! {
+        let reason = {
+            let reason = pin!(self.wait_for_reason());
+            tokio::select! {
+                ended = connection.as_mut() => Err(ended),
+                reason = when_woken(reason) => Ok(reason),
+            }
+        };
+        let grace = match reason {
+            Err(ended) => return C::report(ended, self.peer),
             // No deadline, because some calls, such as snapshots and lock requests, can take arbitrarily long.
-            Some(()) = rebalanced => Duration::MAX,
-            ended = connection.as_mut() => return C::report(ended, self.peer),
-            within = drained(&mut self.draining) => {
+            Ok(Reason::Rebalanced) => Duration::MAX,
+            Ok(Reason::Draining(within)) => {
                 let turn = if self.of_gateway.has_any() {
                     // Its streams end one by one, and must resume on another node.
                     connection.as_mut().graceful_shutdown();
@@ -373,11 +398,11 @@ impl<F: FnOnce()> End<F> {
                 // Remaining clients are disconnected when the server's own grace period ends.
                 Duration::MAX
             }
-            () = self.send_away.turn(move |spread| part_of(spread, chance)) => {
+            Ok(Reason::SentAway) => {
                 self.drain_turn.cancel();
                 Duration::MAX
             }
-            () = grown_old(self.limits.age_max, self.chance, self.open_watches.as_ref()) => self.limits.age_grace,
+            Ok(Reason::GrownOld) => self.limits.age_grace,
         };
         // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
         // that, or the client would resume them on this connection.
