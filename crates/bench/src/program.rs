@@ -41,6 +41,8 @@ enum Command {
     Topology(tier::topology::Arguments),
     /// Compare one process, a fanout and a gateway with etcd, with and without TLS.
     Shapes(tier::shapes::Arguments),
+    /// Measure what a delivery costs a fanout and etcd, compared with a server that only writes to sockets.
+    Deliveries(tier::deliveries::Arguments),
     /// Measure how soon new fanouts are ready, and how much capacity each of them adds.
     ScaleOut(tier::scale_out::Arguments),
     /// Measure how many connections and watches one fanout holds, and what their arrival costs.
@@ -54,6 +56,9 @@ enum Command {
     /// Run watch clients in a separate process; used by the experiments above.
     #[command(hide = true)]
     Clients(tier::clients::Arguments),
+    /// Run the server that only writes to sockets; used by `deliveries`.
+    #[command(hide = true)]
+    Bare(tier::deliveries::bare::Arguments),
     /// Open a watch, then read it up to the revision given on standard input; used by `stalled`.
     #[command(hide = true)]
     Follow {
@@ -87,12 +92,14 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Lists(arguments) => tier::lists::run(arguments).await,
         Command::Topology(arguments) => tier::topology::run(arguments).await,
         Command::Shapes(arguments) => tier::shapes::run(arguments).await,
+        Command::Deliveries(arguments) => tier::deliveries::run(arguments).await,
         Command::ScaleOut(arguments) => tier::scale_out::run(arguments).await,
         Command::Crowd(arguments) => tier::crowd::run(arguments).await,
         Command::Neighbours(arguments) => tier::neighbours::run(arguments).await,
         Command::Growth(arguments) => tier::growth::run(arguments).await,
         Command::Echo(arguments) => echo::run(arguments).await,
         Command::Clients(arguments) => tier::clients::run(arguments).await,
+        Command::Bare(arguments) => tier::deliveries::bare::serve(&arguments),
         Command::Follow { endpoint, start } => stalled::follow_process(&endpoint, start).await,
     }
 }

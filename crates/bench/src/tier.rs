@@ -11,6 +11,7 @@ pub(crate) mod cells;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod crowd;
+pub(crate) mod deliveries;
 pub(crate) mod figures;
 pub(crate) mod growth;
 pub(crate) mod isolation;
@@ -26,6 +27,7 @@ pub(crate) mod topology;
 use std::path::PathBuf;
 
 use clap::Args;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::server::Program;
 
@@ -73,4 +75,11 @@ impl Common {
         }
         Ok(())
     }
+}
+
+/// Raises the limit of open files as far as possible, for this process and those that it starts.
+fn allow_open_files(needed: u64) -> anyhow::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    anyhow::ensure!(maximum.is_none_or(|it| it >= needed), "this load needs {needed} open files; raise `ulimit -Hn`");
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
 }

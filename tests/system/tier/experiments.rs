@@ -48,6 +48,18 @@ async fn a_relay_costs_the_leader_as_much_as_one_fanout() -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Every reader of the bare server and of the fanout must get every write, or the experiment fails.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delivery_is_measured_beside_the_bare_server() -> anyhow::Result<()> {
+    let Some(said) = run("deliveries", &["--rounds=1", "--seconds=1"]).await? else { return Ok(()) };
+    for load in ["rare", "large"] {
+        let ratio = said.lines().find_map(|line| line.strip_prefix(&format!("{load}, tailwater: ")));
+        let ratio: f64 = ratio.and_then(|text| text.split(' ').next()).context(said.clone())?.parse()?;
+        anyhow::ensure!(ratio.is_finite() && ratio > 0.0, "{said}");
+    }
+    Ok(())
+}
+
 /// Each agent checks that it gets exactly the events that it has missed, and then a new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crowd_resumes_on_a_new_fanout() -> anyhow::Result<()> {

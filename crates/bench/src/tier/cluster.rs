@@ -143,6 +143,11 @@ pub(crate) fn nice(program: &Path, pin: bool, by: u32) -> Command {
     if pin { taskset(&format!("1 nice -n {by}"), program) } else { Command::new(program) }
 }
 
+/// Builds a command for `program`. With `pin`, it runs on CPU 0.
+pub(crate) fn on_servers_cpu(program: &Path, pin: bool) -> Command {
+    if pin { taskset("0", program) } else { Command::new(program) }
+}
+
 fn taskset(words: &str, program: &Path) -> Command {
     let mut command = Command::new("taskset");
     command.arg("-c").args(words.split(' ')).arg(program);

@@ -10,7 +10,6 @@ mod store;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::agents::{Agents, Behaviour};
 use self::bystander::Bystander;
@@ -71,10 +70,7 @@ impl Row {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let needed = arguments.agents + arguments.agents.min(OTHER_FILES);
-    anyhow::ensure!(maximum.is_none_or(|it| it >= needed), "--agents needs {needed} open files; raise `ulimit -Hn`");
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    super::allow_open_files(arguments.agents + arguments.agents.min(OTHER_FILES))?;
     arguments.common.begin()?;
     let mut figures = Figures::default();
     for &row in &arguments.rows {

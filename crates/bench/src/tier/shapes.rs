@@ -67,6 +67,8 @@ const CPU: &str = "CPU, us per operation";
 const MEMBERS_CPU: &str = "CPU of the members alone, us";
 const RATE: &str = "per second";
 const MEDIAN: &str = "median latency, ms";
+const P99_LATENCY: &str = "p99 latency, ms";
+const WRITTEN: &str = "a member's bytes to disk per operation";
 const P99: &str = "p99 of puts, ms";
 
 /// The experiment's arguments.
@@ -140,7 +142,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         println!("\n{} TLS:", if has_tls { "With" } else { "Without" });
         if !rows.is_empty() {
-            figures.print(&[CPU, RATE, MEDIAN, MEMBERS_CPU]);
+            figures.print(&[CPU, RATE, MEDIAN, P99_LATENCY, MEMBERS_CPU, WRITTEN]);
         }
         if arguments.has_row(FAILOVER) || arguments.has_row(MOST_WATCHERS) {
             figures.print(&[failover::FAILED, failover::PAUSE, watchers::MOST]);
@@ -214,10 +216,13 @@ async fn measure(
         print_threads(&meter, report.operations)?;
         if let Some(latency) = report.answer_ms.as_ref().or(report.latency_ms.as_ref()) {
             figures.add(shape, row, MEDIAN, latency.p50);
+            figures.add(shape, row, P99_LATENCY, latency.p99);
         }
         figures.add(shape, row, CPU, each.iter().sum());
         if let [cell] = &cells[..] {
             figures.add(shape, row, MEMBERS_CPU, each[cell.fanouts.len()..].iter().sum());
+            let written = meter.read()?.0.written_bytes as f64 / cell.members.endpoints.len() as f64;
+            figures.add(shape, row, WRITTEN, written / report.operations as f64);
         }
         figures.add(shape, row, RATE, report.per_second);
     }

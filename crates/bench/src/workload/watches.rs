@@ -186,6 +186,7 @@ impl Watch {
             };
             readers.spawn(reader.run());
         }
+        common.start_measuring().await?;
         let before = Instant::now();
         let puts = drive(writer.all(&channels, common.clients()), common.pace(), &Arc::default()).await?;
         is_over.store(true, Ordering::Release);
