@@ -1,4 +1,5 @@
 //! Finds the commit that the program is built from: `TAILWATER_COMMIT` if set, otherwise git's HEAD.
+//! Also notes whether the compiler is given a profile.
 //!
 //! A build from a source archive has no commit, even if the archive was unpacked inside another repository.
 
@@ -11,6 +12,8 @@ const DIGITS: usize = 12;
 fn main() {
     println!("cargo::rerun-if-env-changed=TAILWATER_COMMIT");
     println!("cargo::rerun-if-changed=build.rs");
+    let has_profile = std::env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("profile-use="));
+    println!("cargo::rustc-env=TAILWATER_HAS_PROFILE={has_profile}");
     if std::env::var("TAILWATER_COMMIT").is_ok_and(|commit| !commit.is_empty()) {
         // The compiler reads the variable itself.
         return;

@@ -1,16 +1,17 @@
-//! The program's version and the commit that it was built from. `build.rs` finds the commit.
+//! The program's version, its commit, and how it was optimised. `build.rs` finds the last two.
 
-/// Returns the text that `tailwater --version` prints after the program name: the version, and the commit on a second
-/// line if it is known.
+/// Returns the text that `tailwater --version` prints after the program name: the version, the commit on a second line
+/// if it is known, and whether the build used a profile.
 pub(crate) fn long() -> String {
-    with_commit(option_env!("TAILWATER_COMMIT"))
+    text(option_env!("TAILWATER_COMMIT"), env!("TAILWATER_HAS_PROFILE") == "true")
 }
 
-fn with_commit(commit: Option<&str>) -> String {
+fn text(commit: Option<&str>, has_profile: bool) -> String {
     let version = env!("CARGO_PKG_VERSION");
+    let build = format!("built {} profile-guided optimisation", if has_profile { "with" } else { "without" });
     match commit {
-        Some(commit) if !commit.is_empty() => format!("{version}\ncommit {commit}"),
-        _ => version.to_owned(),
+        Some(commit) if !commit.is_empty() => format!("{version}\ncommit {commit}\n{build}"),
+        _ => format!("{version}\n{build}"),
     }
 }
 
@@ -21,7 +22,9 @@ mod tests {
     #[test]
     fn an_unknown_commit_is_left_out() {
         let version = env!("CARGO_PKG_VERSION");
-        assert_eq!((with_commit(None), with_commit(Some(""))), (version.to_owned(), version.to_owned()));
-        assert_eq!(with_commit(Some("abc")), format!("{version}\ncommit abc"));
+        for commit in [None, Some("")] {
+            assert_eq!(text(commit, false), format!("{version}\nbuilt without profile-guided optimisation"));
+        }
+        assert_eq!(text(Some("abc"), true), format!("{version}\ncommit abc\nbuilt with profile-guided optimisation"));
     }
 }

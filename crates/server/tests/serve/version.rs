@@ -26,6 +26,7 @@ fn the_first_line_is_the_version_and_a_second_one_the_commit() {
     let text = String::from_utf8(output.stdout).unwrap();
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some(concat!("tailwater ", env!("CARGO_PKG_VERSION"))));
+    assert!(lines.next_back().is_some_and(|line| line.ends_with(" profile-guided optimisation")), "{text}");
     assert!(lines.next().is_none_or(|line| line.starts_with("commit ")), "{text}");
 }
 
