@@ -42,7 +42,7 @@ prepare-rust-tests:
 prepare-tests:
 	@scripts/prepare.sh all
 
-build: prepare-release ## Build the server as a release has it, in target/release. PGO=1: faster, but compiled twice; also for dist.
+build: prepare-release ## Build an optimised server in target/release. PGO=1: as fast as a release, but compiled twice.
 	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; after RocksDB, the first time takes 10 to 20 minutes on two cores ...'
 ifeq ($(PGO),1)
 	$(RELEASE_ROCKSDB) scripts/pgo.py "$$(rustc --print host-tuple)"
@@ -66,7 +66,7 @@ install: ## Copy the program that was built to $(PREFIX)/bin.
 cluster: quick ## Build, then serve three members and two fanouts on localhost with data in cluster.tailwater.
 	@"$(TARGET)/quick/tailwater" dev --data-dir cluster.tailwater
 
-dist: prepare-release ## The files of a release, for amd64 and arm64, in target/dist; ARCHITECTURES=amd64 for one of them (needs Debian).
+dist: prepare-release ## The files of a release, for amd64 and arm64, in target/dist; ARCHITECTURES=amd64 for one of them (needs Debian). PGO=0: built sooner, but needs more CPU.
 	@scripts/dist.sh $(ARCHITECTURES)
 
 # Only the system tests and those of crates/snapshot compare with etcd, which needs Go.
@@ -140,7 +140,7 @@ bench-quick bench-full bench-long: bench-%: build bench-reference
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' crowd isolation bound memory 'lists $(if $(HISTORY),--history=$(HISTORY))' topology mirror cells; do echo "## $$experiment"; \
+	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' deliveries crowd isolation bound memory 'lists $(if $(HISTORY),--history=$(HISTORY))' topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
 
 bench-scale-out: build bench-reference ## What up to eight fanouts serve, beside etcd's proxies; plots in target/bench. Needs a writable cgroup, and about 15 minutes.

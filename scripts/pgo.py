@@ -1,36 +1,27 @@
 #!/usr/bin/env python3
-"""Builds a release with profile-guided optimisation: pgo.py TARGET_TRIPLE.
+"""Builds a release with profile-guided optimisation (PGO).
 
-The server is compiled twice. The first build counts its branches during a training load, and the second uses those
-counts. The result is $CARGO_TARGET_DIR/TARGET_TRIPLE/release/tailwater, so this machine must be able to run that.
+    pgo.py TARGET_TRIPLE           trains on this machine, which must be able to run that program
+    pgo.py TARGET_TRIPLE PROFILE   takes the profile of an earlier training of the same commit
+
+To train, the server is compiled twice. The first build counts its branches during some loads, and the second uses those
+counts. The results are `tailwater` and its profile `tailwater.profdata`, in $CARGO_TARGET_DIR/TARGET_TRIPLE/release.
 """
 
-import contextlib
 import hashlib
 import os
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Iterator
 from pathlib import Path
 
+from pgo_training import BUSY_LOADS, LIGHT_LOADS, train
+
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
-# Each of these `tailwater bench` commands runs at the members, at a fanout and at a gateway.
-LOADS = [
-    "put --clients=50 --conns=5",
-    "txn-put --clients=50 --conns=5 --val-size=4000",
-    "range --clients=50 --conns=5",
-    "list --how=paged --clients=2",
-    "watch --streams=100 --watch-conns=10 --clients=8",
-    "keepalive --clients=20",
-    "kube --nodes=2000",
-]
-LOAD_SECONDS = 2
-START_SECONDS_MAX = 60
+# The light loads make about this many times fewer calls than the busy ones, but they matter as much.
+LIGHT_WEIGHT = 30
 
 
 def output_of(*command: str | Path) -> str:
@@ -45,8 +36,8 @@ def find_profdata() -> str:
         if found := shutil.which(name):
             return found
     sys.exit(
-        f"PGO=1 needs llvm-profdata-{version}: run `rustup component add llvm-tools`, "
-        f"or install llvm-tools={version} from conda-forge"
+        f"profile-guided optimisation needs llvm-profdata-{version}: run `rustup component add llvm-tools`, "
+        f"or install llvm-tools={version} from conda-forge. PGO=0 builds without it."
     )
 
 
@@ -59,86 +50,35 @@ def build(triple: str, *added: str) -> Path:
     return TARGET_DIR / triple / "release/tailwater"
 
 
-def free_urls(count: int) -> list[str]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"https://127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-
-
-class Training:
-    """Runs nodes and clients with mutual TLS. Only the nodes' counts are kept."""
-
-    def __init__(self, program: Path, work: Path) -> None:
-        self.program = program
-        self.work = work
-        cert, key = work / "cert.pem", work / "key.pem"
-        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=training"
-        names = ["-addext", "subjectAltName=IP:127.0.0.1"]
-        subprocess.run([*request.split(), *names, "-out", cert, "-keyout", key], check=True, capture_output=True)
-        files = [f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={cert}", "client-cert-auth"]
-        self.node_flags = [port + flag for port in ["--", "--peer-"] for flag in files]
-        self.client_flags = [f"--cacert={cert}", f"--cert={cert}", f"--key={key}"]
-
-    @contextlib.contextmanager
-    def node(self, name: str, url: str, *flags: str) -> Iterator[None]:
-        urls = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        command = [str(self.program), "serve", f"--name={name}", "--log-level=error", *urls, *self.node_flags, *flags]
-        variables = {"LLVM_PROFILE_FILE": str(self.work / f"{name}.profraw")}
-        with subprocess.Popen(command, cwd=self.work, env=variables) as process:
-            try:
-                yield
-            finally:
-                # A node writes its counts when it stops in order.
-                process.terminate()
-
-    def client(self, line: str, urls: list[str]) -> subprocess.CompletedProcess[str]:
-        command = [str(self.program), *line.split(), f"--endpoints={','.join(urls)}", *self.client_flags]
-        variables = {"LLVM_PROFILE_FILE": os.devnull}
-        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
-
-    def load(self, urls: list[str]) -> None:
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while (health := self.client("endpoint health", urls)).returncode != 0:
-            if time.monotonic() > deadline:
-                sys.exit(f"the training cluster did not start: {health.stderr}")
-            time.sleep(0.2)
-        for load in LOADS:
-            done = self.client(f"bench {load} --seconds={LOAD_SECONDS}", urls)
-            if done.returncode != 0:
-                sys.exit(f"the training load `{load}` failed: {done.stdout}{done.stderr}")
-
-    def run(self) -> None:
-        fanout, gateway, *urls = free_urls(8)
-        members, peers = urls[:3], urls[3:]
-        cluster = "--initial-cluster=" + ",".join(f"m{at}={peer}" for at, peer in enumerate(peers))
-        upstream = "--upstream=" + ",".join(peers)
-        with contextlib.ExitStack() as nodes:
-            for at, (url, peer) in enumerate(zip(members, peers, strict=True)):
-                peer_flags = [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
-                nodes.enter_context(self.node(f"m{at}", url, cluster, *peer_flags))
-            self.load(members)
-            for role, url in [("fanout", fanout), ("gateway", gateway)]:
-                nodes.enter_context(self.node(role, url, f"--roles={role}", upstream))
-                self.load([url])
-
-
-def main(triple: str) -> None:
+def make_profile(triple: str) -> bytes:
     profdata = find_profdata()
+    if not shutil.which("openssl"):
+        sys.exit("the training for profile-guided optimisation needs openssl. PGO=0 builds without it.")
     on_exit = Path(__file__).resolve().with_name("pgo-exit.c")
     counting = build(triple, "-Cprofile-generate", "-Clink-arg=-Wl,--wrap=_exit", f"-Clink-arg={on_exit}")
-    print("training for about a minute ...", file=sys.stderr)
+    print("training for about three minutes ...", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="tailwater-pgo-") as directory:
         work = Path(directory)
-        Training(counting, work).run()
-        output_of(profdata, "merge", "-o", work / "merged", *work.glob("*.profraw"))
+        light = [f"--weighted-input={LIGHT_WEIGHT},{file}" for file in train(counting, work / "light", LIGHT_LOADS)]
+        busy = train(counting, work / "busy", BUSY_LOADS)
+        # A sparse profile leaves out the functions that never ran. They are then optimised as usual, and not for size.
+        output_of(profdata, "merge", "--sparse", "-o", work / "merged", *light, *busy)
         if "Maximum function count: 0" in output_of(profdata, "show", work / "merged"):
             sys.exit("the training left no counts")
-        counts = (work / "merged").read_bytes()
+        return (work / "merged").read_bytes()
+
+
+def main(triple: str, given: Path | None) -> None:
+    counts = given.read_bytes() if given else make_profile(triple)
     # Cargo compiles the dependencies again only if the flags change, so the name depends on the contents.
     profile = TARGET_DIR / f"pgo-{hashlib.sha256(counts).hexdigest()[:16]}.profdata"
+    TARGET_DIR.mkdir(parents=True, exist_ok=True)
     profile.write_bytes(counts)
-    build(triple, f"-Cprofile-use={profile}")
+    program = build(triple, f"-Cprofile-use={profile}")
+    program.with_suffix(".profdata").write_bytes(counts)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    if len(sys.argv) not in (2, 3):
+        sys.exit(__doc__)
+    main(sys.argv[1], Path(sys.argv[2]) if len(sys.argv) == 3 else None)

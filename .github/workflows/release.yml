@@ -1,5 +1,5 @@
 # Makes and publishes the files of a release when a tag such as v0.5.0 is pushed. `make dist` makes them on any
-# Debian 12, too.
+# Debian 12, too. Each architecture has a runner of its own kind, because the compiler is trained by running the program.
 #
 # To have the checksums signed, make a key pair with `minisign -G -W`, put the contents of its secret file into the
 # repository's secret MINISIGN_SECRET_KEY, and the public key into README.md. Without that secret nothing is signed.
@@ -14,7 +14,12 @@ jobs:
     uses: ./.github/workflows/advisories.yml
   make:
     needs: [ci, advisories]
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 240
     permissions:
       contents: read
@@ -29,16 +34,16 @@ jobs:
           git config --global --add safe.directory "$PWD"
           version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag is $GITHUB_REF_NAME, the version $version"; exit 1; }
-      - name: Compilers
+      - name: Tools
         run: |
-          dpkg --add-architecture arm64
           apt-get update
-          apt-get install --yes --no-install-recommends g++-aarch64-linux-gnu libc6-dev:arm64 python3 qemu-user iproute2
-      - run: make dist
+          apt-get install --yes --no-install-recommends python3 iproute2 openssl
+          rustup component add llvm-tools
+      - run: make dist ARCHITECTURES=${{ matrix.architecture }}
       - run: scripts/dist-try.sh target/dist
       - uses: actions/upload-artifact@v6
         with:
-          name: dist
+          name: dist-${{ matrix.architecture }}
           path: target/dist
   publish:
     needs: make
@@ -48,8 +53,14 @@ jobs:
     steps:
       - uses: actions/download-artifact@v7
         with:
-          name: dist
-          path: dist
+          pattern: dist-*
+          path: made
+      - name: Join the files and their checksums
+        run: |
+          mkdir dist
+          cp made/*/tailwater* dist/
+          sort --key=2 made/*/SHA256SUMS >dist/SHA256SUMS
+          cd dist && sha256sum --check --quiet SHA256SUMS
       - name: Sign the checksums
         env:
           MINISIGN_SECRET_KEY: ${{ secrets.MINISIGN_SECRET_KEY }}

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Compiles the program of a release. glibc is linked into it, so it runs on every Linux of its machine type; and it comes out
-# the same from one commit in any directory, given the same compilers.
+# the same from one commit in any directory, given the same compilers and the same profile.
 #   scripts/dist/build.sh amd64|arm64 DIRECTORY   writes the program there, and to DIRECTORY/link what it is linked with
+# It is built with profile-guided optimisation, unless PGO is 0. PROFILE may name the profile of an earlier build of this
+# commit; without it, this machine trains the program. The profile is written to DIRECTORY too.
 # LIBC_ROOT may name a directory with an unpacked libc6-dev of the other machine type, where that package isn't installed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -16,10 +18,6 @@ tools=$machine-linux-gnu
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR DIST_SOURCE=$PWD DIST_LINK=$out/link
 
-if ! command -v "$tools-g++" >/dev/null; then
-  echo "compiling for $1 takes $tools-g++: on Debian the package g++-${machine/_/-}-linux-gnu" >&2
-  exit 1
-fi
 if [ ! -d "$(rustc --print sysroot)/lib/rustlib/$target" ]; then
   rustup target add "$target"
 fi
@@ -52,15 +50,17 @@ CARGO_ENCODED_RUSTFLAGS=$(printf '%s\037%s\037%s' -Ctarget-feature=+crt-static -
 export CARGO_ENCODED_RUSTFLAGS CARGO_PROFILE_RELEASE_DEBUG=0 CARGO_INCREMENTAL=0
 export RUSTC_WRAPPER=$PWD/scripts/dist/rustc.sh
 unset RUSTFLAGS RUSTC_WORKSPACE_WRAPPER CFLAGS CXXFLAGS TAILWATER_COMMIT
-if [ "${PGO:-}" = 1 ] && [ "$machine" = "$(uname -m)" ]; then
-  scripts/pgo.py "$target"
+built=$CARGO_TARGET_DIR/$target/release
+if [ "${PGO:-1}" != 0 ] && { [ -n "${PROFILE:-}" ] || [ "$machine" = "$(uname -m)" ]; }; then
+  scripts/pgo.py "$target" ${PROFILE:+"$PROFILE"}
+  cp "$built/tailwater.profdata" "$out/"
 else
-  if [ "${PGO:-}" = 1 ]; then echo "careful: $1 is built without PGO, since this machine can't run its training" >&2; fi
+  if [ "${PGO:-1}" != 0 ]; then echo "careful: $1 is built without PGO, since this machine can't run its training" >&2; fi
   cargo build --release --locked -p tailwater --target "$target"
 fi
 
 program=$out/tailwater
-"$tools-strip" --strip-debug -o "$program" "$CARGO_TARGET_DIR/$target/release/tailwater"
+"$tools-strip" --strip-debug -o "$program" "$built/tailwater"
 if "$tools-readelf" --dynamic --program-headers "$program" | grep -E 'NEEDED|INTERP'; then
   echo "$program needs libraries of the machine that it runs on" >&2
   exit 1
