@@ -18,7 +18,7 @@ pub(crate) fn usage(path: &Path) -> String {
     let mut lines = Vec::new();
     let name = if is_root { program.to_owned() } else { path.name() };
     section(&mut lines, "NAME", [format!("{name} - {}", command.summary)]);
-    let words = [program, &path.name(), command.arguments, "[flags]"];
+    let words = [program, &path.name(), &adapted(command.arguments, program), "[flags]"];
     // Only the usage line of `completion` omits `[flags]`.
     let words = if command.name == "completion" { &words[..3] } else { &words[..] };
     let line: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
@@ -30,13 +30,13 @@ pub(crate) fn usage(path: &Path) -> String {
         section(&mut lines, "API VERSION", [API_VERSION.to_owned()]);
     }
     if !command.examples.is_empty() {
-        section(&mut lines, "Examples", command.examples.lines().map(str::to_owned));
+        section(&mut lines, "Examples", adapted(command.examples, program).lines().map(str::to_owned));
     }
     if !command.subcommands.is_empty() {
         section(&mut lines, "COMMANDS", commands("", command));
     }
     if !command.description.is_empty() {
-        section(&mut lines, "DESCRIPTION", command.description.trim().lines().map(str::to_owned));
+        section(&mut lines, "DESCRIPTION", adapted(command.description, program).trim().lines().map(str::to_owned));
     }
     let help = format!("  -h, --help[=false]\thelp for {}", if is_root { program } else { command.name });
     let own = path.own_flags().map(row).chain([("help", help)]);
@@ -46,6 +46,16 @@ pub(crate) fn usage(path: &Path) -> String {
         lines.extend(["GLOBAL OPTIONS:".to_owned()].into_iter().chain(sorted(inherited)).chain([String::new()]));
     }
     if program == "etcdctl" { aligned(&lines) } else { wrapped(&lines, help_width()) }
+}
+
+/// Rewrites a text of etcdctl's help for the name under which the program runs. Under another name than etcdctl's, it
+/// doesn't offer completion for PowerShell, which this program lacks.
+fn adapted(text: &str, program: &str) -> String {
+    if program == "etcdctl" {
+        return text.to_owned();
+    }
+    let text = text.split_once("\nPowerShell:").map_or(text, |(before, _)| before);
+    text.replace("|powershell", "").replace("etcdctl", program)
 }
 
 fn section(lines: &mut Vec<String>, title: &str, content: impl IntoIterator<Item = String>) {
@@ -113,4 +123,18 @@ fn wrapped(lines: &[String], width: usize) -> String {
         }));
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::ETCDCTL;
+    use crate::commands::completion::COMMAND;
+
+    #[test]
+    fn the_help_names_the_program_that_runs_and_only_its_shells() {
+        let help = usage(&Path::new("tailwater", &ETCDCTL).below(&COMMAND)).to_lowercase();
+        assert!(help.contains("source <(tailwater completion bash)"), "{help}");
+        assert!(!help.contains("etcdctl") && !help.contains("powershell"), "{help}");
+    }
 }
