@@ -22,10 +22,11 @@ pub const STOPPED: &str = "etcdserver: server stopped";
 pub const NO_LEADER: &str = "etcdserver: no leader";
 /// A node is responding on its peer URLs, but can't report its name, roles and URLs yet.
 pub const NO_DESCRIPTION: &str = "this node does not know yet what it is";
-/// The response to every call on a member with `--roles=consensus`.
+/// The response to every call on a member with `--roles=consensus`. Released commands look for this text without its
+/// last two words.
 #[doc(hidden)]
 pub const NO_CLIENTS: &str =
-    "tailwater: this member serves no clients (--roles=consensus); use a node with the role gateway";
+    "tailwater: this member serves no clients (--roles=consensus); use a node with the role gateway or fanout";
 /// Only the leader can transfer leadership.
 #[doc(hidden)]
 pub const NOT_LEADER: &str = "etcdserver: not leader";

@@ -114,7 +114,9 @@ impl Target {
 
     /// Whether `reason` indicates that this member has a client URL but doesn't serve calls on it.
     pub(super) fn is_refused(&self, reason: &str) -> bool {
-        self.member.is_some() && reason.contains(NO_CLIENTS)
+        // The advice after the semicolon differs between releases.
+        let (cause, _) = NO_CLIENTS.split_once(';').expect("the text has two parts");
+        self.member.is_some() && reason.contains(cause)
     }
 
     /// Like [`Target::ask`], but always through the configured endpoints.

@@ -92,7 +92,7 @@ impl FanoutNode {
         let id = MemberId(rand::random_range(1..=u64::MAX));
         tracing::info!(
             name = config.name,
-            roles = config.roles.names().join(","),
+            roles = "fanout",
             node_id = format!("{:x}", id.0),
             upstream = config.upstream.join(","),
             version = env!("CARGO_PKG_VERSION"),
