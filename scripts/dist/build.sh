@@ -49,7 +49,9 @@ export "BINDGEN_EXTRA_CLANG_ARGS_$variable=-I/usr/$tools/include -I/usr/include/
 CARGO_ENCODED_RUSTFLAGS=$(printf '%s\037%s\037%s' -Ctarget-feature=+crt-static --cfg 'getrandom_backend="linux_getrandom"')
 export CARGO_ENCODED_RUSTFLAGS CARGO_PROFILE_RELEASE_DEBUG=0 CARGO_INCREMENTAL=0
 export RUSTC_WRAPPER=$PWD/scripts/dist/rustc.sh
-unset RUSTFLAGS RUSTC_WORKSPACE_WRAPPER CFLAGS CXXFLAGS TAILWATER_COMMIT
+# Cargo would hash the path of the wrapper in .cargo/config.toml into each symbol, and a profile finds functions by those.
+export RUSTC_WORKSPACE_WRAPPER=
+unset RUSTFLAGS CFLAGS CXXFLAGS TAILWATER_COMMIT
 built=$CARGO_TARGET_DIR/$target/release
 if [ "${PGO:-1}" != 0 ] && { [ -n "${PROFILE:-}" ] || [ "$machine" = "$(uname -m)" ]; }; then
   scripts/pgo.py "$target" ${PROFILE:+"$PROFILE"}
