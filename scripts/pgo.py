@@ -74,7 +74,10 @@ def main(triple: str, given: Path | None) -> None:
     profile = TARGET_DIR / f"pgo-{hashlib.sha256(counts).hexdigest()[:16]}.profdata"
     TARGET_DIR.mkdir(parents=True, exist_ok=True)
     profile.write_bytes(counts)
-    program = build(triple, f"-Cprofile-use={profile}")
+    # Cargo also hashes the flags into the paths of generated sources, which end up in the program. So for a release, the
+    # flag has a directory that is the same on all machines, and dist/rustc.sh puts the real one in its place.
+    named = Path(os.environ.get("DIST_TARGET_ALIAS", TARGET_DIR), profile.name)
+    program = build(triple, f"-Cprofile-use={named}")
     program.with_suffix(".profdata").write_bytes(counts)
 
 

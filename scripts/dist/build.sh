@@ -16,7 +16,7 @@ out=$(realpath -m "$2")
 target=$machine-unknown-linux-gnu
 tools=$machine-linux-gnu
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-export CARGO_TARGET_DIR DIST_SOURCE=$PWD DIST_LINK=$out/link
+export CARGO_TARGET_DIR DIST_SOURCE=$PWD DIST_LINK=$out/link DIST_TARGET_ALIAS=/target
 
 if [ ! -d "$(rustc --print sysroot)/lib/rustlib/$target" ]; then
   rustup target add "$target"
