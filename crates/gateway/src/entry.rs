@@ -5,8 +5,8 @@
 //! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`. The crate's doc follows it from
 //!    there to the raft log.
 //!
-//! The files of the first two steps list all that a client can't make a node believe. Later code only looks at the
-//! [`Sender`] that they have checked.
+//! The files of the first two steps list all that a client can't make a node believe. Later code takes these
+//! claims only from the [`Sender`] that they have checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

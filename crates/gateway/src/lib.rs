@@ -27,23 +27,45 @@
 //! | `wire` | methods, errors and formats; `sender` lists the headers, and which ones a node believes |
 //!
 //! # From a put to the raft log
-//! Files are below `crates/`, without `src/`. The calls that lead to steps 5 and 7 go through the traits `Plane` and
-//! `Settler`. Their implementations only pass the command on, unless the cell is a mirror.
+//! Open the file, which is below `crates/`, and search for the text in the last column: that is where the put goes
+//! next. The code around it handles other calls, and failures. A test checks these tables against the code.
 //!
-//! | step | function | file | what it does |
+//! **The node that has the client's connection** turns the request into a command:
+//!
+//! | file | function | does | goes on with |
 //! |---|---|---|---|
-//! | 1 | `serve_from` | `gateway/entry.rs` | decides that this node serves the call |
-//! | 2 | `answer` | `gateway/service/rpc.rs` | decodes the request |
-//! | 3 | `put` | `gateway/service/kv.rs` | checks it, and makes a command of it |
-//! | 4 | `propose` | `gateway/service/api_server.rs` | checks the user's rights, and calls the write plane |
-//! | 5 | `ask` | `transport/write/router/attempts.rs` | finds the leader, and sends the command there if it is another node |
-//! | 6 | `take_at` | `plane/route.rs` | on the leader, hands it to the replica, usually with a request ID |
-//! | 7 | `submit` | `consensus/handle/propose.rs` | checks the quota, and waits for the answer |
-//! | 8 | `enqueue` | `consensus/replica/enqueue.rs` | encodes it into the driver's inbox |
-//! | 9 | `take_proposals` | `consensus/replica/driver.rs` | in the driver's next turn, moves the inbox into the raft core's queue |
-//! | 10 | `propose_batch` | `consensus/replica/core/proposals.rs` | when the driver calls `take_ready`, makes one raft entry of all that waits |
-//! | 11 | `carry_out` | `consensus/replica/driver.rs` | sends the entry to the followers and to the log thread |
-//! | 12 | `round` | `consensus/replica/log.rs` | appends it to the raft log, and syncs |
+//! | `node/src/clients/connection.rs` | `dispatch` | gets each HTTP request | `front.serve(` |
+//! | `node/src/clients/front.rs` | `answer` | keeps `/status` and `/ui` | `api_server.serve_from(` |
+//! | `gateway/src/entry.rs` | `serve_from` | decides that this node serves the call | `self.call_here(` |
+//! | `gateway/src/service/rpc.rs` | `call_here` | applies the deadline | `self.answer(` |
+//! | `gateway/src/service/rpc.rs` | `answer` | decodes the request | `self.put(` |
+//! | `gateway/src/service/kv.rs` | `put` | makes the command | `self.propose(` |
+//! | `gateway/src/service/api_server.rs` | `propose` | checks the user's rights | `self.propose_for(` |
+//! | `gateway/src/service/api_server.rs` | `propose_for` | calls the `Router`, as a `Plane` | `write_plane.propose(` |
+//!
+//! **The router** brings the command to the leader. Any other node sends it there with `ask_member`, and the leader's
+//! `ask` in `transport/src/write/service.rs` calls the same `take_at`.
+//!
+//! | file | function | does | goes on with |
+//! |---|---|---|---|
+//! | `transport/src/write/router.rs` | `propose` | checks this member's quota | `self.ask(&proposal)` |
+//! | `transport/src/write/router/attempts.rs` | `ask` | finds the leader, and retries | `question.ask_here(` |
+//! | `transport/src/write/router/questions.rs` | `ask_here` | borrows the command | `step.take_at(` |
+//! | `plane/src/route.rs` | `take_at` | calls `Consensus`, as a `Settler` | `settler.propose_with_id(` |
+//!
+//! **The leader** queues the command. Its driver then makes a raft entry, and its log thread writes that:
+//!
+//! | file | function | does | goes on with |
+//! |---|---|---|---|
+//! | `consensus/src/handle/settling.rs` | `propose_with_id` | checks the request ID | `self.submit_confirmed(` |
+//! | `consensus/src/handle/propose.rs` | `submit` | checks the quota, and awaits the answer | `self.check_and_enqueue(` |
+//! | `consensus/src/replica/enqueue.rs` | `enqueue` | fills the inbox, and starts the driver's `step` | `inbox.proposals.push(` |
+//! | `consensus/src/replica/driver.rs` | `take_proposals` | moves the inbox into the core's queue | `self.core.propose_in(` |
+//! | `consensus/src/replica/driver.rs` | `perform` | ends the same `step` | `self.core.take_ready()` |
+//! | `consensus/src/replica/core.rs` | `take_ready` | returns new entries as an `Append` | `self.propose_queued()` |
+//! | `consensus/src/replica/core/proposals.rs` | `propose_batch` | makes one entry of the queue | `self.node.propose(` |
+//! | `consensus/src/replica/driver.rs` | `carry_out` | gets that `Append` from `perform` | `self.log.send(LogJob::Append` |
+//! | `consensus/src/replica/log.rs` | `round` | appends it to the raft log, and syncs | `self.log.append(` |
 //!
 //! # Invariants
 //! * A node never serves a state older than the highest position that its clients have seen. This holds for reads,

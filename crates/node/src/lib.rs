@@ -7,6 +7,8 @@
 //! the two kinds of port. `settings` passes the members' settings on to fanouts and gateways. `health` has the node's
 //! conditions. The other modules report on the node: in logs, metrics, `/status` and `/ui`.
 //!
+//! To follow a put from its connection to the raft log, use the tables in `crates/gateway/src/lib.rs`.
+//!
 //! Every item is hidden from the docs, because only the `tailwater` binary uses this crate.
 #![allow(missing_docs, reason = "the public items are only for the program")]
 

@@ -12,7 +12,11 @@
 //! from someone who reads that traffic.
 //!
 //! [`Sender::read`] checks every claim once. `entry/way.rs` then refuses the call if a claim that matters is unproven.
-//! A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all of our headers.
+//! A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all headers that begin
+//! with `tailwater-`, so its clients never count as nodes.
+//!
+//! A client can't choose its user either. That is the user of its token, which must be valid. Without a token, it is
+//! the common name of its verified certificate, but only with `--client-cert-auth`, and never in the JSON API.
 //!
 //! In the other direction, a node must remove a client's claims before it adds its own proof to the call:
 //!

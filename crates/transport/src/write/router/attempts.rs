@@ -119,6 +119,7 @@ impl Inner {
         *permit = permit.take().or_else(|| self.permits.take(question.flow(), bytes));
         let Some(permit) = permit.clone() else { return Outcome::Failed(ProposeError::TooManyRequests) };
         let stream = self.stream(leader);
+        // The leader receives this in `ask` of `write/service.rs`.
         let (id, mut delivery) = stream.ask((question.flow(), bytes), request, permit);
         let mut is_sent = false;
         let error = loop {
