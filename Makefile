@@ -119,14 +119,14 @@ reference: prepare-rust-tests ## The real etcd and etcdctl that the tests compar
 	@scripts/test/reference.sh "$(TARGET)/reference"
 
 bench-reference: prepare-rust-tests ## The newer etcd that the benchmarks compare with.
-	@tests/etcd/build.sh "$(TARGET)/bench-reference" bench
+	@tests/install/etcd/build.sh "$(TARGET)/bench-reference" bench
 
 bench: build bench-reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.
 	$(MAKE) bench-full
 
 # The rows on recovery look for etcd's tools beside the server.
 bench-tools: bench-reference
-	@tests/etcd/build.sh "$(TARGET)/reference"
+	@tests/install/etcd/build.sh "$(TARGET)/reference"
 	@ln -sf ../reference/etcdctl ../reference/etcdutl "$(TARGET)/bench-reference/"
 
 bench-long: bench-tools

@@ -2,7 +2,7 @@
 # Installs Go for this user, in ~/.cache/tailwater/go, from the module proxy: distributions often have one that is too old.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-version=$(sed -n 's/^go //p' tests/etcd/go.mod)
+version=$(sed -n 's/^go //p' tests/install/etcd/go.mod)
 case $(uname -m) in x86_64) machine=amd64 ;; aarch64) machine=arm64 ;; *) exit 1 ;; esac
 proxy=${GOPROXY:-https://proxy.golang.org}
 out=$HOME/.cache/tailwater/go

@@ -21,11 +21,11 @@ has_go() { command -v go >/dev/null; }
 build_reference() { if has_go; then scripts/test/reference.sh "$reference"; fi; }
 install_s3() {
   python3 -c 'import ensurepip, venv' 2>/dev/null || return 0
-  tests/s3/install.sh "$target/s3" && mkdir -p "$reference" && ln -sf "$target/s3/bin/moto_server" "$reference/"
+  tests/install/s3/install.sh "$target/s3" && mkdir -p "$reference" && ln -sf "$target/s3/bin/moto_server" "$reference/"
 }
 install_azurite() {
   command -v npm >/dev/null || return 0
-  tests/azurite/install.sh "$target/azurite" && mkdir -p "$reference" &&
+  tests/install/azurite/install.sh "$target/azurite" && mkdir -p "$reference" &&
     ln -sf "$target/azurite/node_modules/.bin/azurite-blob" "$reference/"
 }
 install_kubernetes() {

@@ -6,8 +6,8 @@ out=$(realpath -m "${1:?usage: reference.sh OUTDIR}")
 cd "$(dirname "$0")/../.."
 source scripts/test/common.sh
 
-tests/etcd/build.sh "$out"
-go_compile -C tests build -o "$out/linearizability-checker" ./cluster/checker
+tests/install/etcd/build.sh "$out"
+go_compile -C tests build -o "$out/linearizability-checker" ./fixtures/checker
 go_compile -C tests build -o "$out/snapshot-helper" ./snapshot
-go_compile -C tests build -o "$out/tier-watchers" ./tier/watchers
-go_compile -C tests build -o "$out/quiet-client" ./watches/quiet-client
+go_compile -C tests build -o "$out/tier-watchers" ./fixtures/watchers
+go_compile -C tests build -o "$out/quiet-client" ./fixtures/quiet-client

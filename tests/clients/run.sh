@@ -5,7 +5,7 @@
 #   ETCDCTL              etcdctl 3.6 (default: from PATH)
 #   REFERENCE=1 ETCD=…   start a real etcd instead, to check the suites themselves
 #   MIRROR               an etcd; each server is then a fanout of three members that mirror it, and auth is left out
-#   CELLS=1              each server is the home of three cells (tests/cells/layout.txt). The suites that expect etcd's
+#   CELLS=1              each server is the home of three cells (tests/fixtures/cells/layout.txt). The suites that expect etcd's
 #                        numbers go through tailwater-renumber, which must lie beside TAILWATER_BIN
 #   GATEWAY=1            a fanout and a gateway stand in front of each server
 #   TARGET_DIR           where the virtual environment and node_modules go (default: target)
@@ -108,7 +108,7 @@ launch_cells() {
             # shellcheck disable=SC2086 # the words are flags
             "$TAILWATER_BIN" cells add "$name" --cell "http://$endpoint" $words --endpoints "$home" >/dev/null || return 1
         fi
-    done < <(echo home && cat "$here/../cells/layout.txt")
+    done < <(echo home && cat "$here/../fixtures/cells/layout.txt")
     endpoint=${home#http://}
     launch_gateway "$1" "$peer" || return 1
     unproxied=$endpoint home=http://$endpoint
@@ -190,7 +190,7 @@ run_go() {
         # The rules of HTTP/2 are for the server, not for a proxy in front of it.
         TAILWATER_ENDPOINTS=${unproxied:-$TAILWATER_ENDPOINTS} go test -vet=off -count=1 ./http2 &&
         # After the others, which turn auth on and off on the same server.
-        go test -vet=off -count=1 ./informer ../../tier/watchers
+        go test -vet=off -count=1 ./informer ../../fixtures/watchers
 }
 # It starts members of its own, so it needs a server of ours or a real one, and the mixin of etcd's release.
 run_metrics() {
@@ -226,7 +226,7 @@ else
     if [[ -n $etcdctl ]]; then
         suite etcdctl in_subshell run_etcdctl "$etcdctl"
     else
-        left_out "etcdctl (no etcdctl; set ETCDCTL, or build one with tests/etcd/build.sh)" || failed=1
+        left_out "etcdctl (no etcdctl; set ETCDCTL, or build one with tests/install/etcd/build.sh)" || failed=1
     fi
     # Tailwater's program by the name etcdctl. It needs an empty store too.
     if [[ -n ${TAILWATER_BIN:-} && -z ${TAILWATER_ENDPOINTS:-} ]]; then

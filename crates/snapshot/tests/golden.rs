@@ -117,5 +117,5 @@ fn output_is_stable_byte_for_byte() -> Result<(), Box<dyn std::error::Error>> {
 /// The snapshot's hash, as etcdutl prints it.
 const HASH: u32 = 3_355_203_762;
 /// The digest of our own output, which changes when the page layout does. Validate a new layout against etcd
-/// (`tests/etcd`) before updating this value.
+/// (`tests/install/etcd`) before updating this value.
 const DIGEST: &str = "772df23fb5740445c97815375d7f8009f64df64340fb64c264aa19dd14ee2a05";

@@ -16,7 +16,7 @@ async fn snapshots_of_older_releases_keep_history_leases_and_users() {
         Err(error) => return left_out("snapshots of older releases", &format!("{error:#}")),
     };
     let path = format!("{}:{}", etcdctl.parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("api/older_etcd");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/older_etcd");
     for version in ["3.4.23", "3.5.16"] {
         let server = restored(Kind::Tailwater, &folder.join(format!("{version}.db")), &[]).await;
         let mut read = command(folder.join("read.sh"));

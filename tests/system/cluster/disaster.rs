@@ -153,7 +153,9 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize, random: &mut StdRng
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::print_stdout, reason = "the figures tell more than the pass")]
 async fn timed_a_cluster_that_loses_all_disks_starts_from_its_archive() {
-    let Ok(moto) = tool("moto_server") else { return left_out("disaster", "no moto_server: see tests/s3/install.sh") };
+    let Ok(moto) = tool("moto_server") else {
+        return left_out("disaster", "no moto_server: see tests/install/s3/install.sh");
+    };
     let Some((_turn, mut setup)) = turn_alone("disaster", 3).await else { return };
     if setup.kind == Kind::Etcd {
         return;

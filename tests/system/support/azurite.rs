@@ -1,4 +1,4 @@
-//! Azurite, Microsoft's emulator of Azure Storage, on the loopback interface. tests/azurite/install.sh installs it.
+//! Azurite, Microsoft's emulator of Azure Storage, on the loopback interface. tests/install/azurite/install.sh installs it.
 
 use std::path::Path;
 use std::process::Stdio;

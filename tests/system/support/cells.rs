@@ -1,6 +1,6 @@
 //! Three cells behind one endpoint, for suites that were written for one etcd. `CELLS=1` selects them.
 //!
-//! tests/cells/layout.txt has the arguments of `tailwater cells add`. It cuts through the keys of every suite, but
+//! tests/fixtures/cells/layout.txt has the arguments of `tailwater cells add`. It cuts through the keys of every suite, but
 //! leaves those of the Go test of HashKV in the home, which answers that call.
 
 mod ledger;
@@ -13,7 +13,7 @@ use tailwater_tls::TlsConfig;
 use crate::{Kind, Options, Server, program};
 pub use renumber::Renumbering;
 
-const LAYOUT: &str = include_str!("../../cells/layout.txt");
+const LAYOUT: &str = include_str!("../../fixtures/cells/layout.txt");
 /// How the refusal of a write over two cells begins.
 pub const TWO_CELLS: &str = "tailwater: a write may touch only one cell";
 

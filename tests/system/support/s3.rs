@@ -1,5 +1,5 @@
 //! An S3-compatible server on the loopback interface, behind a proxy that can misbehave. The server is moto, which
-//! tests/s3/install.sh installs.
+//! tests/install/s3/install.sh installs.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Hands the operations to the linearizability checker in tests/cluster/checker.
+//! Hands the operations to the linearizability checker in tests/fixtures/checker.
 //!
 //! A list counts as a read of each of its keys. The changes that nobody was told of count as puts and deletes, from the
 //! start of their cause until they were seen. So a move is an ordinary put of the same value.

@@ -1,4 +1,4 @@
-module tailwater/tests/etcd
+module tailwater/tests/install/etcd
 
 go 1.26.0
 

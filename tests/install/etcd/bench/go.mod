@@ -1,4 +1,4 @@
-module tailwater/tests/etcd/bench
+module tailwater/tests/install/etcd/bench
 
 go 1.26.0
 

@@ -14,7 +14,7 @@ if ! command -v go >/dev/null; then
     exit 1
 fi
 
-source "$(dirname "${BASH_SOURCE[0]}")/../../scripts/test/common.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/test/common.sh"
 mkdir -p "$1"
 out=$(cd "$1" && pwd)
 cd "$(dirname "${BASH_SOURCE[0]}")"
