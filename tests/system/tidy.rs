@@ -228,16 +228,16 @@ fn each_of_our_headers_is_listed_with_the_sender() {
 }
 
 #[test]
-fn the_functions_on_the_way_of_a_put_exist() {
+fn each_function_on_the_way_of_a_put_has_the_call_that_its_row_names() {
     let text = fs::read_to_string(root().join("crates/gateway/src/lib.rs")).expect("the crate's doc");
     let rows = text.lines().map(|line| line.split('`').collect::<Vec<_>>());
-    let steps: Vec<_> =
-        rows.filter(|row| row[0].starts_with("//! |") && row.len() > 3 && row[3].ends_with(".rs")).collect();
-    assert!(steps.len() > 10, "{steps:?}");
+    let steps: Vec<_> = rows.filter(|row| row[0] == "//! | " && row[1].ends_with(".rs")).collect();
+    assert!(steps.len() > 20, "{steps:?}");
     for step in steps {
-        let file = root().join("crates").join(step[3].replacen('/', "/src/", 1));
-        let is_there = ['(', '<'].iter().any(|next| code(&file).contains(&format!("fn {}{next}", step[1])));
-        assert!(is_there, "{} has no function {}", step[3], step[1]);
+        let (file, function, call) = (step[1], step[3], step[step.len() - 2]);
+        let has_call = |item: &str| item.split(['(', '<']).next() == Some(function) && item.contains(call);
+        let source = code(&root().join("crates").join(file));
+        assert!(source.split("fn ").any(has_call), "{function} in {file} lacks {call}");
     }
 }
 

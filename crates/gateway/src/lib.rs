@@ -44,7 +44,7 @@
 //! | `gateway/src/service/api_server.rs` | `propose_for` | calls the `Router`, as a `Plane` | `write_plane.propose(` |
 //!
 //! **The router** brings the command to the leader. Any other node sends it there with `ask_member`, and the leader's
-//! `ask` in `transport/src/write/service.rs` calls the same `take_at`.
+//! `ask` in `transport/src/write/service.rs` calls the same `take_at`. A put normally gets a request ID here.
 //!
 //! | file | function | does | goes on with |
 //! |---|---|---|---|
@@ -53,18 +53,28 @@
 //! | `transport/src/write/router/questions.rs` | `ask_here` | borrows the command | `step.take_at(` |
 //! | `plane/src/route.rs` | `take_at` | calls `Consensus`, as a `Settler` | `settler.propose_with_id(` |
 //!
-//! **The leader** queues the command. Its driver then makes a raft entry, and its log thread writes that:
+//! **The leader** puts the command into its driver's inbox:
 //!
 //! | file | function | does | goes on with |
 //! |---|---|---|---|
 //! | `consensus/src/handle/settling.rs` | `propose_with_id` | checks the request ID | `self.submit_confirmed(` |
-//! | `consensus/src/handle/propose.rs` | `submit` | checks the quota, and awaits the answer | `self.check_and_enqueue(` |
-//! | `consensus/src/replica/enqueue.rs` | `enqueue` | fills the inbox, and starts the driver's `step` | `inbox.proposals.push(` |
-//! | `consensus/src/replica/driver.rs` | `take_proposals` | moves the inbox into the core's queue | `self.core.propose_in(` |
-//! | `consensus/src/replica/driver.rs` | `perform` | ends the same `step` | `self.core.take_ready()` |
-//! | `consensus/src/replica/core.rs` | `take_ready` | returns new entries as an `Append` | `self.propose_queued()` |
+//! | `consensus/src/handle/propose.rs` | `submit_confirmed` | waits if the cell may be detached | `self.submit(` |
+//! | `consensus/src/handle/propose.rs` | `submit` | awaits the answer | `self.check_and_enqueue(` |
+//! | `consensus/src/handle/propose.rs` | `check_and_enqueue` | checks the quota | `enqueue(shared` |
+//! | `consensus/src/replica/enqueue.rs` | `enqueue` | encodes it, and starts the driver | `inbox.proposals.push(` |
+//!
+//! **The driver's** `step` calls `take_inputs` and then `perform`. Those make a raft entry for the log thread:
+//!
+//! | file | function | does | goes on with |
+//! |---|---|---|---|
+//! | `consensus/src/replica/driver.rs` | `take_inputs` | empties the inbox | `self.take_proposals(` |
+//! | `consensus/src/replica/driver.rs` | `take_proposals` | fills the core's queue | `self.core.propose_in(` |
+//! | `consensus/src/replica/driver.rs` | `perform` | passes the core's outputs to `carry_out` | `self.core.take_ready()` |
+//! | `consensus/src/replica/core.rs` | `take_ready` | proposes, then calls `add_rafts_ready` | `self.propose_queued()` |
+//! | `consensus/src/replica/core/proposals.rs` | `propose_queued` | waits for the previous sync | `self.propose_batch()` |
 //! | `consensus/src/replica/core/proposals.rs` | `propose_batch` | makes one entry of the queue | `self.node.propose(` |
-//! | `consensus/src/replica/driver.rs` | `carry_out` | gets that `Append` from `perform` | `self.log.send(LogJob::Append` |
+//! | `consensus/src/replica/core.rs` | `add_rafts_ready` | takes the entry from raft | `Some(Append {` |
+//! | `consensus/src/replica/driver.rs` | `carry_out` | sends it to the log thread | `self.log.send(LogJob::Append` |
 //! | `consensus/src/replica/log.rs` | `round` | appends it to the raft log, and syncs | `self.log.append(` |
 //!
 //! # Invariants

@@ -81,8 +81,9 @@ impl Repeat {
 }
 
 impl Step {
-    /// Takes this step of a write at a member's own plane. That is the node's `MemberPlane`, which passes each call to
-    /// `Consensus` unless the cell is a mirror. A write then reaches `Consensus::submit`, with or without an ID.
+    /// Takes this step of a write at a member's own plane. That is `node/src/peers/member_plane.rs`, which passes
+    /// each call to `Consensus` unless the cell is a mirror. The settler is `consensus/src/handle/settling.rs`. A write
+    /// then reaches `Consensus::submit`, with or without an ID.
     pub async fn take_at(self, member: &dyn Plane, proposal: Proposal<'_>) -> Outcome<Applied> {
         match (self, member.settler()) {
             (Self::Send, _) => member.propose(proposal).await.into(),

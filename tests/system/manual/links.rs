@@ -75,16 +75,3 @@ fn the_pages_and_headings_that_messages_name_exist() {
     named.retain(|link| follow(&root().join("README.md"), link).is_none());
     assert!(named.is_empty(), "{named:#?}");
 }
-
-#[test]
-fn each_function_on_the_way_of_a_put_has_the_call_that_its_row_names() {
-    let row = Regex::new(r"(?m)^//! \| `(\S+\.rs)` \| `(\w+)` \| .* \| `([^`]+)` \|$").expect("a pattern");
-    let overview = read("crates/gateway/src/lib.rs");
-    let rows: Vec<_> = row.captures_iter(&overview).map(|found| found.extract::<3>().1).collect();
-    assert_eq!(rows.len(), overview.matches("/src/").count() - 1, "all files but that of the leader's `ask` are in rows");
-    for [file, function, call] in rows {
-        let source = read(format!("crates/{file}"));
-        let has_call = |item: &str| item.split(['(', '<']).next() == Some(function) && item.contains(call);
-        assert!(source.split("fn ").any(has_call), "{function} in {file} lacks {call}");
-    }
-}

@@ -39,25 +39,11 @@ pub(crate) fn enqueue(
     let change = Change::of(command);
     let work = Work::of(caller.as_ref(), command);
     check_size(shared, command)?;
-    // The request limit doesn't apply to a mirror's steps or to the home state, because the source etcd or the home
-    // cell has already accepted their contents.
-    let bytes_max = if matches!(command, Command::Mirror(_) | Command::Cells(_)) {
-        REQUEST_BYTES_MAX
-    } else {
-        config.request_bytes_max
-    };
-    let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
     let request_id = id.map(|RequestId { sender, number, .. }| RequestId { sender, number, ..RequestId::default() });
     let proposer_id = shared.proposer_id;
     let envelope = write::Command { proposal_id, proposer_id, caller, floor: floor.0, request_id, command: None };
     let bytes = envelope.encoded_len() + command.encoded_len();
-    if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(command) {
-        return Err(ProposeError::TooLarge);
-    }
-    let lag = shared.committed.load(Ordering::Relaxed).saturating_sub(shared.applied.get());
-    if lag > config.apply_lag_max {
-        return Err(ProposeError::TooManyRequests);
-    }
+    check_room(shared, command, envelope.caller.as_ref(), bytes)?;
     let is_full = shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max;
     let reserved = if is_full { shared.reserve.take(config.proposal_queue_bytes_max, flow, bytes) } else { None };
     if is_full && reserved.is_none() {
@@ -86,12 +72,34 @@ pub(crate) fn enqueue(
         inbox.awaits_sync
     };
     if !awaits_sync {
+        // Either way, the driver's `step` runs next: on this thread, or on its own.
         if is_alone && bytes <= OWN_TURN_BYTES_MAX { shared.take_turn() } else { shared.wake() }
     }
     if shared.stopping() {
         shared.fail_waiter(proposal_id, ProposeError::Stopped);
     }
     Ok(receiver)
+}
+
+/// Rejects a command whose encoding of `bytes` is too large, and any command while the apply thread is far behind.
+fn check_room(shared: &Shared, command: &Command, caller: Option<&Caller>, bytes: usize) -> Result<(), ProposeError> {
+    let config = &shared.config;
+    // The request limit doesn't apply to a mirror's steps or to the home state, because the source etcd or the home
+    // cell has already accepted their contents.
+    let bytes_max = if matches!(command, Command::Mirror(_) | Command::Cells(_)) {
+        REQUEST_BYTES_MAX
+    } else {
+        config.request_bytes_max
+    };
+    let envelope_bytes = ENVELOPE_BYTES_MAX + caller.map_or(0, prost::Message::encoded_len);
+    if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(command) {
+        return Err(ProposeError::TooLarge);
+    }
+    let lag = shared.committed.load(Ordering::Relaxed).saturating_sub(shared.applied.get());
+    if lag > config.apply_lag_max {
+        return Err(ProposeError::TooManyRequests);
+    }
+    Ok(())
 }
 
 /// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current API servers

@@ -8,6 +8,8 @@
 //!   and signs names with it.
 //! * The *table's secret* is shared by all cells of a cluster. It is the first part of the routing header.
 //!
+//! Only the network and `--peer-trusted-ca-file` guard a peer port; see `docs/operating/tls-and-auth.md`.
+//!
 //! The proof, the signatures and the table's secret are sent to client ports, and can be replayed. Only TLS keeps them
 //! from someone who reads that traffic.
 //!
@@ -18,9 +20,12 @@
 //! A client can't choose its user either. That is the user of its token, which must be valid. Without a token, it is
 //! the common name of its verified certificate, but only with `--client-cert-auth`, and never in the JSON API.
 //!
+//! A gateway has neither secret for its own port, so it believes no claim at all.
+//!
 //! In the other direction, a node must remove a client's claims before it adds its own proof to the call:
 //!
-//! * [`name_sender`] replaces the client's address, name and routing header.
+//! * [`name_sender`] replaces the client's address, name and routing header. It also does so before a node passes a
+//!   call on to itself, as with several cells. That call is then [`Via::Forwarded`], which the services trust.
 //! * `route/watch.rs` decodes each watch request and builds a new one, which drops the marks that need a node.
 //! * A client's `tailwater-propose` or `tailwater-settle` may travel on. It lacks the proof, so the replica refuses it.
 //!
@@ -44,7 +49,7 @@
 //! | mark a watch request with the uses of its token | a [`Kind::Node`] |
 //! | open a watch that no quota or record counts | [`Via::Node`]; or a [`Kind::Node`], and a watch ID from `FIRST_SWAPPED` on |
 //! | call `Tenants.Report`, or make calls that no tenant is charged for | [`Via::Node`] |
-//! | pass on a client's `MoveLeader` to a follower | a [`Kind::Node`] |
+//! | pass on a client's `MoveLeader` to a follower | a [`Kind::Node`]; with several cells, the follower does so for its own clients too |
 //! | call `Cells.Consult` | the routing header |
 //! | [mark](crate::wire::marks) a watch request with a floor, or as a further leg | the routing header |
 //!
@@ -54,7 +59,7 @@
 //! | header | effect |
 //! |---|---|
 //! | `grpcgateway-accept`, with any value | the connection's certificate names no user |
-//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is refused where it would have to be passed on; a watch stream chooses its own follow-ups, and isn't moved to balance the load |
+//! | `tailwater-position-min`, `tailwater-position-term` | the call waits for this position, and is refused where it would have to be passed on; a watch stream chooses its own follow-ups, and isn't counted or moved to balance the load; `MemberList` has no tier's URLs |
 //! | `tailwater-position-min` with `tailwater-remote` | a watch stream gets its own turn when the node drains, within the same grace period |
 //! | `tailwater-may-refuse` | the call is refused if it would wait too long |
 //! | `tailwater-node` | a health check is answered with the node's ID |
