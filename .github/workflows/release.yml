@@ -1,4 +1,4 @@
-# Makes and publishes the files of a release when a tag such as v0.5.0 is pushed. `make dist` makes them on any
+# Makes and publishes the files of a release when a tag such as v0.6.0 is pushed. `make dist` makes them on any
 # Debian 12, too. Each architecture has a runner of its own kind, because the compiler is trained by running the program.
 #
 # To have the checksums signed, make a key pair with `minisign -G -W`, put the contents of its secret file into the

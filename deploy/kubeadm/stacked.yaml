@@ -13,7 +13,7 @@ etcd:
   local:
     # The image is imageRepository/etcd:imageTag, so push it by that name.
     imageRepository: registry.example.com/tailwater
-    imageTag: 0.5.0
+    imageTag: 0.6.0
     dataDir: /var/lib/tailwater-etcd
     extraArgs:
     - {name: quota-backend-bytes, value: "8589934592"}

@@ -22,7 +22,7 @@ spec:
   terminationGracePeriodSeconds: 30
   containers:
   - name: etcd
-    image: registry.example.com/tailwater/etcd:0.5.0
+    image: registry.example.com/tailwater/etcd:0.6.0
     command:
     - etcd
     - --advertise-client-urls=https://10.0.0.1:2379

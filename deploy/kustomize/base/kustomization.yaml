@@ -12,4 +12,4 @@ configMapGenerator:
   literals:
   - TAILWATER_UPSTREAM=http://tailwater-0.tailwater-peers:2380,http://tailwater-1.tailwater-peers:2380,http://tailwater-2.tailwater-peers:2380
 images:
-- {name: tailwater, newTag: 0.5.0}
+- {name: tailwater, newTag: 0.6.0}

@@ -16,4 +16,4 @@ configMapGenerator:
   literals:
   - TAILWATER_UPSTREAM=http://tailwater-0.tailwater-peers:2380,http://tailwater-1.tailwater-peers:2380,http://tailwater-2.tailwater-peers:2380,http://tailwater-3.tailwater-peers:2380,http://tailwater-4.tailwater-peers:2380
 images:
-- {name: tailwater, newName: registry.example.com/tailwater, newTag: 0.5.0}
+- {name: tailwater, newName: registry.example.com/tailwater, newTag: 0.6.0}
