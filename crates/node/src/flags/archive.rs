@@ -46,7 +46,7 @@ pub(crate) struct ArchivingFlags {
     /// For tests: shortens the archive's intervals. With different values, a restore may take a living cluster for lost
     #[arg(long, hide = true, value_parser = duration::parse_with_days)]
     pub(crate) unsafe_archive_heartbeat: Option<Duration>,
-    /// If all members are empty and the archive has stopped growing, found the cluster with the archive's latest state
+    /// If all members are empty and the archive has stopped growing, create the cluster with the archive's latest state
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) restore_from_archive: bool,
 }

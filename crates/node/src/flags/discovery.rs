@@ -5,13 +5,13 @@ use clap::{ArgAction, Args};
 /// How a member finds the other founding members on its first start.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DiscoveryFlags {
-    /// Domain whose SRV records name the founding members: _etcd-server-ssl._tcp and _etcd-server._tcp
+    /// Domain whose SRV records name the initial members: _etcd-server-ssl._tcp and _etcd-server._tcp
     #[arg(long, default_value = "")]
     pub(crate) discovery_srv: String,
     /// Suffix for the SRV service names, appended after a hyphen
     #[arg(long, default_value = "")]
     pub(crate) discovery_srv_name: String,
-    /// Client URLs of another etcd, where the founding members register and wait for each other
+    /// Client URLs of another etcd, where the initial members register and wait for each other
     #[arg(long, default_value = "")]
     pub(crate) discovery_endpoints: String,
     /// Name of this cluster in the discovery service; /_etcd/registry/TOKEN/_config/size holds the number of members

@@ -5,7 +5,7 @@ use clap::{ArgAction, Args};
 /// The etcd to mirror, and how to connect to it.
 #[derive(Clone, Debug, Args)]
 pub struct FollowFlags {
-    /// Client URLs of an etcd, separated by commas. A cluster that is founded with this flag copies that etcd, serves its reads and watches, and passes writes on to it until `tailwater move`
+    /// Client URLs of an etcd, separated by commas. A cluster that is created with this flag copies that etcd, serves its reads and watches, and passes writes on to it until `tailwater move`
     #[arg(long, default_value = "")]
     pub follow_etcd: String,
     /// CA certificates for verifying that etcd and the standby [default: the system's]

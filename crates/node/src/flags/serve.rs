@@ -41,7 +41,7 @@ pub struct Flags {
     /// URLs at which other nodes reach this one [default: http://localhost:2380; for a fanout, where it listens]
     #[arg(long)]
     pub(crate) initial_advertise_peer_urls: Option<String>,
-    /// The founding members, as NAME=URL separated by commas [default: this member alone]
+    /// The initial members, as NAME=URL separated by commas [default: this member alone]
     #[arg(long)]
     pub(crate) initial_cluster: Option<String>,
     /// "new", or "existing" to join a cluster

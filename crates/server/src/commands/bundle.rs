@@ -56,7 +56,7 @@ pub(crate) struct CreateFlags {
     /// A fanout, written like a member; may be repeated
     #[arg(long, value_name = "NAME=ADDRESS")]
     fanout: Vec<String>,
-    /// The cluster has never served: write all bundles again, so that the members found it. Use this after a typo
+    /// The cluster has never served: write all bundles again, so that the members bootstrap it. Use this after a typo
     #[arg(long)]
     founding: bool,
 }
