@@ -87,8 +87,8 @@ func TestAlertsAndRunbookLinkToEachOther(t *testing.T) {
 	}
 	listed := map[string]string{}
 	for _, row := range regexp.MustCompile(`(?m)^\| \[.+\]\(#(.+)\) \|(.*)\|$`).FindAllStringSubmatch(runbook, -1) {
-		for _, name := range regexp.MustCompile(`\w+`).FindAllString(row[2], -1) {
-			listed["Tailwater"+name] = row[1]
+		for _, name := range regexp.MustCompile(`Tailwater\w+`).FindAllString(row[2], -1) {
+			listed[name] = row[1]
 		}
 	}
 	all := read(t, root+"/deploy/prometheus/tailwater.yaml") + read(t, root+"/deploy/helm/tailwater/files/rules/cells.yaml")

@@ -30,7 +30,7 @@ members:
   forceRevision: 0
   # all: serve clients too. consensus: nothing that a client does shares a CPU with the writes; needs fanouts.
   roles: all
-  # new founds a cluster when all members are empty, and existing never does. "" means new until the first upgrade of a
+  # new creates a cluster when all members are empty, and existing never does. "" means new until the first upgrade of a
   # running release. Tools that only render the chart never upgrade: there, set existing once the cluster runs.
   clusterState: ""
   # Part of the ids of the cluster, so that two of them never mix; the release's name.
@@ -221,7 +221,7 @@ monitoring:
   prometheusRule:
     enabled: false
     labels: {}
-    # Where you publish docs/operating/runbook.md. Each alert links to its section there.
+    # The URL of the runbook, such as a node's /ui/runbook. Each alert links to its section there.
     runbookUrl: ""
   dashboards:
     enabled: false

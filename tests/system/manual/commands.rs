@@ -127,8 +127,8 @@ fn the_readme_and_the_start_page_work() -> anyhow::Result<()> {
 
 #[test]
 fn the_steps_for_a_relay_work() -> anyhow::Result<()> {
-    let page = read("docs/operating/running.md");
-    let section = page.split("\n### ").find(|section| section.starts_with("Relays\n")).expect("the page has it");
+    let page = read("docs/operating/fanouts.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Relays\n")).expect("the page has it");
     follow_all("the_steps_for_a_relay_work", &[section], &[])
 }
 

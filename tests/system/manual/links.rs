@@ -7,12 +7,14 @@ use regex::Regex;
 
 use super::{read, root};
 
-/// What released programs and charts refer to.
+const SIDEBAR: &str = "docs/SUMMARY.md";
+/// Pages that released programs name, and that only lead to their successors.
+const MOVED: &[&str] = &["docs/OPERATIONS.md", "docs/SIZING.md"];
+/// What else released programs and charts refer to.
 const RELEASED: &[&str] = &[
-    "docs/OPERATIONS.md",
-    "docs/SIZING.md",
     "docs/operating/backup.md",
-    "docs/operating/running.md",
+    "docs/operating/running.md#which-source-a-fanout-follows",
+    "docs/operating/runbook.md#a-certificate-is-near-its-end",
     "docs/operating/runbook.md#a-disk-came-back-or-was-lost",
     "docs/operating/runbook.md#an-entry-that-cant-be-applied",
 ];
@@ -39,7 +41,9 @@ fn anchor(heading: &str) -> String {
 fn follow(page: &Path, link: &str) -> Option<PathBuf> {
     let (path, heading) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() { page.to_owned() } else { page.with_file_name(path) }.canonicalize().ok()?;
-    let is_it = |line: &str| line.starts_with('#') && anchor(line.trim_start_matches('#')) == heading;
+    // A renamed heading keeps its old anchor as HTML.
+    let old = format!("<a id=\"{heading}\"></a>");
+    let is_it = |line: &str| line == old || line.starts_with('#') && anchor(line.trim_start_matches('#')) == heading;
     (heading.is_empty() || prose(&target).lines().any(is_it)).then_some(target)
 }
 
@@ -56,15 +60,32 @@ fn every_link_leads_somewhere_and_every_page_is_in_an_index() {
         }
     }
     assert!(broken.is_empty(), "{broken:#?}");
-    let mut unlisted = files(&root().join("docs").canonicalize().expect("docs/"), &["md"]);
-    unlisted.retain(|page| !listed.contains(page) && !RELEASED.iter().any(|path| page.ends_with(path)));
+    let unlisted = pages_except(&listed);
     assert!(unlisted.is_empty(), "no README.md links to {unlisted:#?}");
+}
+
+#[test]
+fn every_page_is_in_the_sidebar() {
+    let summary = root().join(SIDEBAR);
+    let text = read(&summary);
+    let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let unlisted = pages_except(&links.filter_map(|link| follow(&summary, link)).collect());
+    assert!(unlisted.is_empty(), "{SIDEBAR} lacks {unlisted:#?}");
+}
+
+/// Returns the pages of the manual that aren't `listed`, although they should be.
+fn pages_except(listed: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
+    let mut pages = files(&root().join("docs").canonicalize().expect("docs/"), &["md"]);
+    pages.retain(|page| {
+        !listed.contains(page) && !page.ends_with(SIDEBAR) && !MOVED.iter().any(|it| page.ends_with(it))
+    });
+    pages
 }
 
 #[test]
 fn the_pages_and_headings_that_messages_name_exist() {
     let pattern = Regex::new(r#"(?:\\"([^"]+)\\" in[\s\\]+)?\b(docs/[\w/-]+\.md)"#).expect("a pattern");
-    let mut named: Vec<String> = RELEASED.iter().map(ToString::to_string).collect();
+    let mut named: Vec<String> = RELEASED.iter().chain(MOVED).map(ToString::to_string).collect();
     for file in files(&root(), &["rs", "html", "proto", "yaml", "sh", "py"]) {
         let text = Some(read(file)).filter(|text| text.contains("docs/")).unwrap_or_default();
         for found in pattern.captures_iter(&text) {

@@ -308,9 +308,9 @@ conditions! {
         kind: "certificate-expires",
         effect: Warns,
         logged: Warning,
-        summary: "a certificate is near its end",
-        remedy: "renew it. A new authority must sign all certificates again. No restart is needed",
-        section: "A certificate is near its end",
+        summary: "a certificate expires soon, or has expired",
+        remedy: "renew it. A new CA must sign all certificates again. No restart is needed",
+        section: "A certificate expires",
     }
     Memory {
         kind: "memory",

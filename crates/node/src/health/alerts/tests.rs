@@ -49,6 +49,7 @@ const NOT_SHOWN: &[(&str, &str)] = &[
     ("it tells of a past event", "MemberReplaced ArchiveGap"),
     ("it is a forecast, and quota-nearly-full comes in time", "SpaceSoon"),
     ("garbage is harmless until writes-throttled or disk-nearly-full", "Fragmented"),
+    ("it stands for all other conditions", "Condition"),
     ("its histogram is off by default, and locks and large lists are slow by design", "SlowCalls"),
 ];
 
@@ -158,6 +159,16 @@ fn each_alert_has_a_condition_or_a_reason_to_have_none() {
     assert_eq!(alerts, listed);
     for (kind, _) in SHOWN {
         assert!(Condition::of_kind(kind).is_some(), "{kind}");
+    }
+}
+
+#[test]
+fn the_general_alert_covers_each_condition_that_has_no_other() {
+    let files = alert_files();
+    let lists: Vec<_> = files.split("kind!~\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    assert_eq!(lists.len(), 2, "one for members, and one for fanouts");
+    for left_out in lists {
+        assert_eq!(left_out.split('|').collect::<BTreeSet<_>>(), SHOWN.iter().map(|(kind, _)| *kind).collect());
     }
 }
 

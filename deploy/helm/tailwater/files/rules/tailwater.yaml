@@ -242,8 +242,8 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }}: a certificate or authority is near its end; `tailwater status` says which."
-      runbook_url: "docs/operating/runbook.md#a-certificate-is-near-its-end"
+      summary: "{{ $labels.instance }}: a certificate or CA expires soon, or has expired; `tailwater status` says which."
+      runbook_url: "docs/operating/runbook.md#a-certificate-expires"
   - alert: TailwaterCertificateRejected
     expr: tailwater_condition{job="tailwater-members",kind="certificate-rejected"} == 1 or tailwater_condition{job="tailwater-fanouts",kind="certificate-rejected"} == 1
     for: 1m
@@ -349,3 +349,11 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: most of the files and sockets that it may have are open, or it refuses connections for want of them."
       runbook_url: "docs/operating/runbook.md#too-few-open-files"
+  - alert: TailwaterCondition
+    # The kinds that are left out have alerts of their own.
+    expr: tailwater_condition{job="tailwater-members",kind!~"archive|audit-log|calls-fail|cell-away|certificate-expires|certificate-rejected|cleanup-behind|corrupt|disk-nearly-full|healing-slow|lagging|last-replica|leader-changes|lists-refused|member-away|memory|mirror|no-leader|no-tail|nospace|open-files|quarantined|quota-nearly-full|reload-failed|slow-apply|slow-disk|slow-peers|slow-watchers|source-changes|storage-errors|tenant-quota|writes-throttled"} == 1 or tailwater_condition{job="tailwater-fanouts",kind!~"archive|audit-log|calls-fail|cell-away|certificate-expires|certificate-rejected|cleanup-behind|corrupt|disk-nearly-full|healing-slow|lagging|last-replica|leader-changes|lists-refused|member-away|memory|mirror|no-leader|no-tail|nospace|open-files|quarantined|quota-nearly-full|reload-failed|slow-apply|slow-disk|slow-peers|slow-watchers|source-changes|storage-errors|tenant-quota|writes-throttled"} == 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has had the condition {{ $labels.kind }} for 15 minutes; `tailwater status` explains it."
+      runbook_url: "docs/operating/runbook.md#conditions"
