@@ -87,7 +87,7 @@ func TestTheBuildIsSentWhatItNeeds(t *testing.T) {
 			t.Errorf("the workspace's %s is not sent", member[1])
 		}
 	}
-	for _, path := range []string{".cargo", "Cargo.toml", "Cargo.lock", "Makefile", "proto", "scripts", "deploy/rootfs.sh"} {
+	for _, path := range []string{".cargo", "Cargo.toml", "Cargo.lock", "Makefile", "proto", "scripts", "deploy/rootfs.sh", "docs/operating/runbook.md"} {
 		if !sent[path] {
 			t.Errorf("%s is not sent", path)
 		}

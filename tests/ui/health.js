@@ -62,6 +62,14 @@ async function main(cluster, browser) {
   await Promise.all([cluster.kill('m1'), cluster.kill('m2')]);
   await tab.until('the lost quorum', `${says(/m1, m2: this member doesn't answer/)} && ${says(/m3.*: there is no leader/)}`);
   await save('no-leader');
+  assert.strictEqual(await tab.evaluate('document.getElementById("elected").textContent'), '–');
+
+  // One click leads from the problem to its steps, which fit a phone.
+  await tab.resize(390, 844);
+  await tab.evaluate('document.querySelector("#health li a").click()');
+  await tab.until('the section of the runbook', 'document.querySelector(":target")?.textContent === "Loss of a majority"');
+  await tab.until('its place', 'Math.abs(document.querySelector(":target").getBoundingClientRect().top) < 50');
+  assert.strictEqual(await tab.evaluate('document.documentElement.scrollWidth'), 390);
   assert.deepStrictEqual(tab.complaints, []);
 }
 

@@ -30,7 +30,7 @@ use tailwater_model::AlarmKind;
 use tokio::sync::Notify;
 
 use self::condition::Logged;
-pub(crate) use self::condition::{Condition, Effect, see};
+pub(crate) use self::condition::{Condition, Effect};
 pub(crate) use self::lasting::Lasting;
 pub(crate) use self::monitor::Monitor;
 use self::service_manager::StatusLine;

@@ -31,6 +31,7 @@ pub mod node;
 pub mod peers;
 mod rejected;
 mod rounds;
+mod runbook;
 mod serve;
 mod settings;
 mod shared;

@@ -1,6 +1,6 @@
 //! The web UI. `/ui` shows the cluster on one page, rendered from the server-sent events at `/ui/events`. `/ui/keys`
 //! browses keys and values through the JSON API, with the user's permissions. `/ui/usage` shows clients and sizes, also
-//! through the JSON API.
+//! through the JSON API. `/ui/runbook` is the runbook.
 //!
 //! While any page is open, a single task collects the cluster status once a second, and all viewers share the result.
 //! There are at most [`STREAMS_MAX`] streams, each with at most [`FRAMES_WAITING_MAX`] queued frames. A viewer that
@@ -32,10 +32,11 @@ use crate::cluster_status::ClusterStatus;
 mod frame;
 mod page;
 
-/// Paths of the cluster page, its event stream, and the key browser.
+/// Paths of the cluster page, its event stream, the key browser and the runbook.
 pub(crate) const PAGE: &str = "/ui";
 pub(crate) const EVENTS: &str = "/ui/events";
 pub(crate) const KEYS: &str = "/ui/keys";
+pub(crate) const RUNBOOK: &str = "/ui/runbook";
 
 /// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 16;
@@ -117,6 +118,7 @@ impl Ui {
             PAGE => Some(page::CLUSTER.response()),
             KEYS => Some(page::KEYS.response()),
             "/ui/usage" => Some(page::USAGE.response()),
+            RUNBOOK => Some(page::RUNBOOK.response()),
             EVENTS => Some(self.events(request.extensions().get().copied(), may_see_keys)),
             _ => None,
         }

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::health::Condition;
+use crate::runbook::see;
 use crate::status::{Node, Status};
-
-const MANUAL: &str = "See \"The wrong disk\" in docs/operating/runbook.md";
 
 /// The responses received so far.
 #[derive(Default)]
@@ -34,11 +33,13 @@ impl Answers {
     /// Adds an answer, and returns whether it was accepted.
     pub(super) fn add(&mut self, status: &Status) -> bool {
         let node = &status.node;
+        let manual = || see("The wrong disk");
         if !node.is_only_gateway() && node.cluster_id != "0" {
             let cluster_id = &*self.cluster_id.get_or_insert_with(|| node.cluster_id.clone());
             if node.cluster_id != *cluster_id && status.cells.iter().all(|cell| cell.cluster_id != *cluster_id) {
                 let (node, other) = (describe(node), &node.cluster_id);
-                self.warnings.insert(format!("{node} belongs to another cluster, {other}, and is left out. {MANUAL}"));
+                self.warnings
+                    .insert(format!("{node} belongs to another cluster, {other}, and is left out. {}", manual()));
                 return false;
             }
         }
@@ -46,7 +47,7 @@ impl Answers {
             let is_listed = |url| status.members.iter().any(|it| it.id == node.id && it.peer_urls.contains(url));
             let is_real = node.peer_urls.iter().any(is_listed);
             let [real, copy] = if is_real { [node, &twin.node] } else { [&twin.node, node] }.map(describe);
-            self.warnings.insert(format!("{copy} runs on a copy of the disk of {real}: stop the copy. {MANUAL}"));
+            self.warnings.insert(format!("{copy} runs on a copy of the disk of {real}: stop the copy. {}", manual()));
             if !is_real {
                 return false;
             }

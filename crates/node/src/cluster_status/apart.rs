@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rejected;
+use crate::runbook::see;
 use crate::status::{Rejected, Status};
 
 /// Whether the node that sent this status has stopped serving because its data has diverged. If so, the leader and
@@ -41,8 +42,9 @@ pub(super) fn left_behind(answers: &BTreeMap<String, Status>) -> Option<String> 
     (!names.is_empty()).then(|| {
         format!(
             "{}: left behind by --force-new-cluster, but running. Stop and replace such members now: a majority of \
-             the old cluster takes over with its old data as soon as it can't reach the new one.",
-            Vec::from_iter(names).join(", ")
+             the old cluster takes over with its old data as soon as it can't reach the new one. {}",
+            Vec::from_iter(names).join(", "),
+            see("Loss of a majority")
         )
     })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tailwater_model::{KeyRange, Scope};
 
 use super::{ClusterStatus, Door, Doors};
+use crate::runbook::see;
 use crate::status::{CellStatus, DETACHED, Node, Range, Status};
 
 /// Version prefix of the releases whose fanouts can't detect that their cell is detached.
@@ -94,8 +95,8 @@ impl ClusterStatus {
         let names: Vec<_> = orphaned.map(|node| &*node.name).collect();
         (!names.is_empty() && !self.cells.is_empty()).then(|| {
             format!(
-                "{}: the members below don't belong to any cell; if they were replaced or removed, change --upstream",
-                names.join(", ")
+                "{}: the members below don't belong to any cell; if they were replaced or removed, change --upstream. {}",
+                names.join(", "), see("A cell is detached or away")
             )
         })
     }

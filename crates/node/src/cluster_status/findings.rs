@@ -6,13 +6,14 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{ClusterStatus, ListedNode, NO_STATUS};
-use crate::health::{Condition, Effect, see};
+use crate::health::{Condition, Effect};
+use crate::runbook::see;
 use crate::status::Problem;
 
 /// The warning for NOSPACE. Releases up to 0.4.0 don't report that as a condition.
 #[doc(hidden)]
 pub const NOSPACE: &str = "NOSPACE is raised, so writes are refused. `tailwater alarm list` shows whose alarm it is; \
-                           a member that is down can't end its own. See \"NOSPACE\" in docs/operating/runbook.md";
+                           a member that is down can't end its own. See \"NOSPACE\" in the runbook";
 
 /// A finding names at most this many nodes.
 const NAMES_MAX: usize = 6;
@@ -38,6 +39,11 @@ impl fmt::Display for Finding {
 }
 
 impl Finding {
+    /// Returns the nodes and the summary, without the remedy.
+    pub(super) fn headline(&self) -> String {
+        Self { remedy: String::new(), ..self.clone() }.to_string()
+    }
+
     fn serious(nodes: String, summary: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { is_serious: true, nodes, summary: summary.into(), remedy: remedy.into() }
     }
@@ -106,7 +112,7 @@ impl ClusterStatus {
             all.push(Finding::serious(String::new(), row.summary, row.advice(None)));
         }
         all.extend(
-            self.closed_links().into_iter().map(|link| Finding::serious(String::new(), link, CLOSED_LINK_REMEDY)),
+            self.closed_links().into_iter().map(|link| Finding::serious(String::new(), link, closed_link_remedy())),
         );
         all.extend(self.turned_away.iter().map(|rejection| Finding {
             nodes: rejection.named().to_owned(),
@@ -121,7 +127,8 @@ impl ClusterStatus {
                 all.push(Finding::serious(name(), summary, see("A cell is detached or away")));
             }
             if let Some(open) = cell.incoming.as_ref().filter(|open| !open.problem.is_empty()) {
-                all.push(Finding::serious(name(), "The move is stuck", &open.problem));
+                let remedy = format!("{}. {}", open.problem, see("A cell is detached or away"));
+                all.push(Finding::serious(name(), "The move is stuck", remedy));
             }
         }
         all.sort_by_key(|finding| !finding.is_serious);
@@ -144,20 +151,28 @@ impl ClusterStatus {
         lines
     }
 
+    /// Whether too few voters have answered to form a quorum.
+    pub(super) fn is_majority_silent(&self) -> bool {
+        let voters = || self.nodes.iter().filter(|it| it.is_member && !it.is_learner);
+        voters().filter(|it| it.answered).count() * 2 <= voters().count()
+    }
+
     fn silent_nodes(&self) -> Vec<Finding> {
         let (members, others): (Vec<_>, Vec<_>) =
             self.nodes.iter().filter(|it| !it.answered).partition(|it| it.is_member);
         let mut found = Vec::new();
         if !members.is_empty() {
             let remedy = if self.leader.is_empty() {
-                format!("start it with its disk, or check the network to it. {}", see("No leader"))
+                let section = if self.is_majority_silent() { "Loss of a majority" } else { "No leader" };
+                format!("start it with its disk, or check the network to it. {}", see(section))
             } else {
                 format!("start it, or check the network to it. If it is lost, replace it. {}", see("Replace a member"))
             };
             found.push(Finding::serious(names(&members), "this member doesn't answer", remedy));
         }
         if !others.is_empty() {
-            let remedy = "check that it runs, and that its advertised URL leads to it";
+            let section = see("A fanout or gateway doesn't answer");
+            let remedy = format!("check that it runs, and that its advertised URL leads to it. {section}");
             found.push(Finding {
                 is_serious: false,
                 ..Finding::serious(names(&others), "this node doesn't answer", remedy)
@@ -203,12 +218,20 @@ impl ClusterStatus {
             let unknown = if self.leader.is_empty() { "there is no leader" } else { "its /readyz says why" };
             reasons.entry(listed_node.failed_probe.as_deref().unwrap_or(unknown)).or_default().push(listed_node);
         }
-        reasons.into_iter().map(|(reason, nodes)| Finding::serious(names(&nodes), "not ready", reason)).collect()
+        let remedy = |reason: &str| {
+            if self.leader.is_empty() { format!("{reason}. {}", see("No leader")) } else { reason.to_owned() }
+        };
+        reasons
+            .into_iter()
+            .map(|(reason, nodes)| Finding::serious(names(&nodes), "not ready", remedy(reason)))
+            .collect()
     }
 }
 
-pub(super) const CLOSED_LINK_REMEDY: &str =
-    "Members need both directions. Check the firewall, that URL and the peer certificates.";
+pub(super) fn closed_link_remedy() -> String {
+    let section = see("A member is away");
+    format!("Members need both directions. Check the firewall, that URL and the peer certificates. {section}")
+}
 
 fn names(nodes: &[&ListedNode]) -> String {
     // A member that has never started has no name yet.

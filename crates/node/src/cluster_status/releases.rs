@@ -1,9 +1,18 @@
-//! Finds the nodes whose release is too old for a move between cells.
+//! Finds the nodes whose release is too old for a feature.
 
 use super::{ClusterStatus, ListedNode};
 
 /// Version prefixes of the releases that don't support moves.
 const BEFORE_MOVES: [&str; 2] = ["0.1.", "0.2."];
+/// Version prefixes of the releases that lack `/ui/runbook`.
+const BEFORE_RUNBOOK: [&str; 5] = ["0.1.", "0.2.", "0.3.", "0.4.", "0.5."];
+
+impl ListedNode {
+    pub(super) fn serves_runbook(&self) -> bool {
+        let version = &self.node.version;
+        !version.is_empty() && !BEFORE_RUNBOOK.iter().any(|prefix| version.starts_with(prefix))
+    }
+}
 
 impl ClusterStatus {
     /// Describes each node whose release doesn't support moves, as in "the fanout f1 at URL runs 0.2.0".

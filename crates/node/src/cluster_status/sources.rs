@@ -3,8 +3,9 @@
 use tailwater_transport::TailServiceConfig;
 
 use super::{ClusterStatus, ListedNode};
+use crate::runbook::see;
 
-const MANUAL: &str = "See \"Which source a fanout follows\" in docs/operating/running.md";
+const SECTION: &str = "A source feeds too many fanouts";
 /// A source is near its limit of readers from this percentage on.
 const NEARLY_FULL_PERCENT: usize = 80;
 
@@ -21,8 +22,10 @@ impl ClusterStatus {
         };
         Some(format!(
             "{}: the leader feeds {fanouts}, although the follower {} is ready: if this lasts over a minute, check \
-             --upstream and --upstream-policy. {MANUAL}",
-            leader.node.name, follower.node.name
+             --upstream and --upstream-policy. {}",
+            leader.node.name,
+            follower.node.name,
+            see(SECTION)
         ))
     }
 
@@ -32,8 +35,9 @@ impl ClusterStatus {
         let sources = self.nodes.iter().filter(|it| it.is_member || !it.node.peer_urls.is_empty());
         let warn = |source: &ListedNode| {
             let (name, count) = (&source.node.name, self.readers_of(source));
-            (100 * count >= NEARLY_FULL_PERCENT * limit)
-                .then(|| format!("{name}: it feeds {count} fanouts, and its limit is {limit}: add relays. {MANUAL}"))
+            (100 * count >= NEARLY_FULL_PERCENT * limit).then(|| {
+                format!("{name}: it feeds {count} fanouts, and its limit is {limit}: add relays. {}", see(SECTION))
+            })
         };
         sources.filter_map(warn).collect()
     }

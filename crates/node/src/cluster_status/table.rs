@@ -1,5 +1,6 @@
 //! Renders the cluster status as text.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tailwater_model::SlowStream;
@@ -9,12 +10,16 @@ use tailwater_text::{size, table};
 use tailwater_transport::NodeReport;
 use time::OffsetDateTime;
 
-use super::findings::CLOSED_LINK_REMEDY;
-use super::{ClusterStatus, ListedNode};
+use super::findings::closed_link_remedy;
+use super::{ClusterStatus, Finding, ListedNode};
+use crate::runbook::{MANUAL_DIRECTORY, see};
 use crate::status::{CellStatus, Rejected};
+use crate::ui;
 
-/// The runbook section about diverged data.
-const MANUAL: &str = "\"A disk came back or was lost\" in docs/operating/runbook.md";
+/// From this age on, the table gives seconds in place of milliseconds, as `/ui` does.
+const AGE_IN_SECONDS_MIN: Duration = Duration::from_secs(10);
+/// The columns from REVISION to RSS, which only a node's own answer fills.
+const MEASURED_COLUMNS: Range<usize> = 4..14;
 
 /// Maximum number of slow streams to show.
 const STREAMS_SHOWN_MAX: usize = 20;
@@ -60,19 +65,23 @@ pub(crate) fn render(cluster_status: &ClusterStatus) -> String {
         out.push_str(&render_cells(&cluster_status.cells));
         out.push('\n');
     }
+    let before_problems = out.len();
     for rejection in &cluster_status.turned_away {
         put_away(&mut out, rejection);
     }
     if !cluster_status.turned_away.is_empty() {
-        put_line(&mut out, &format!("What to do: {MANUAL}"));
+        put_line(&mut out, &format!("  {}", see("A disk came back or was lost")));
         out.push('\n');
     }
     put_closed_links(&mut out, cluster_status);
     for finding in cluster_status.findings(true) {
-        put_line(&mut out, &finding.to_string());
+        put_finding(&mut out, &finding);
         out.push('\n');
     }
     put_furthest(&mut out, cluster_status);
+    if out.len() > before_problems {
+        put_manual(&mut out, cluster_status);
+    }
     put_nodes(&mut out, cluster_status);
     let slowest = cluster_status.slowest(STREAMS_SHOWN_MAX);
     if !slowest.is_empty() {
@@ -92,7 +101,7 @@ pub fn render_with_cells(cluster_status: &ClusterStatus, others: &[(String, Clus
         out.push('\n');
         put_line(&mut out, &format!("cell {name}"));
         for finding in cell.findings(true) {
-            put_line(&mut out, &finding.to_string());
+            put_finding(&mut out, &finding);
         }
         put_furthest(&mut out, cell);
         if !cell.nodes.is_empty() {
@@ -101,6 +110,25 @@ pub fn render_with_cells(cluster_status: &ClusterStatus, others: &[(String, Clus
         put_errors(&mut out, cell);
     }
     out
+}
+
+fn put_finding(out: &mut String, finding: &Finding) {
+    put_line(out, &finding.headline());
+    if !finding.remedy.is_empty() {
+        put_line(out, &format!("  {}", finding.remedy));
+    }
+}
+
+/// Says where to find the runbook that the problems refer to.
+fn put_manual(out: &mut String, cluster_status: &ClusterStatus) {
+    let nodes = cluster_status.nodes.iter().filter(|it| it.answered && it.serves_runbook());
+    let url = nodes.filter_map(|it| cluster_status.client_url_of(&it.node)).find(|url| url.starts_with("http"));
+    match url {
+        Some(url) => put_line(out, &format!("The runbook is at {}{}", url.trim_end_matches('/'), ui::RUNBOOK)),
+        None => put_line(out, &format!("Nodes serve the runbook at {}, from release 0.6.0 on.", ui::RUNBOOK)),
+    }
+    put_line(out, &format!("The package installs the whole manual in {MANUAL_DIRECTORY}."));
+    out.push('\n');
 }
 
 fn put_nodes(out: &mut String, cluster_status: &ClusterStatus) {
@@ -138,10 +166,7 @@ fn put_errors(out: &mut String, cluster_status: &ClusterStatus) {
 
 /// If the cell has lost quorum, prints which node is the most up to date.
 fn put_furthest(out: &mut String, cluster_status: &ClusterStatus) {
-    let voters = || cluster_status.nodes.iter().filter(|it| it.is_member && !it.is_learner);
-    if voters().filter(|it| it.answered).count() * 2 > voters().count()
-        || cluster_status.nodes.iter().any(|it| it.answered && it.is_leader)
-    {
+    if !cluster_status.is_majority_silent() || cluster_status.nodes.iter().any(|it| it.answered && it.is_leader) {
         return;
     }
     let holders =
@@ -155,7 +180,7 @@ fn put_furthest(out: &mut String, cluster_status: &ClusterStatus) {
         &format!("Most members aren't responding. {} is furthest ahead, at revision {}.", node.name, node.revision),
     );
     if !is_member {
-        put_line(out, "Keep it running, and save its keys: \"Loss of a majority\" in docs/operating/runbook.md");
+        put_line(out, &format!("  Keep it running, and save its keys. {}", see("Loss of a majority")));
     }
     out.push('\n');
 }
@@ -201,7 +226,7 @@ fn put_closed_links(out: &mut String, cluster_status: &ClusterStatus) {
         put_line(out, &format!("{link}."));
     }
     if !closed.is_empty() {
-        put_line(out, CLOSED_LINK_REMEDY);
+        put_line(out, &format!("  {}", closed_link_remedy()));
         out.push('\n');
     }
 }
@@ -214,8 +239,9 @@ fn row(listed_node: &ListedNode) -> Vec<String> {
     };
     let load = &node.load;
     let age = match Duration::from_millis(node.core_age_ms) {
-        _ if !listed_node.answered || node.is_only_gateway() => "-".into(),
+        _ if node.is_only_gateway() => "-".into(),
         age if age >= NodeReport::UNKNOWN_AGE => "unknown".into(),
+        age if age >= AGE_IN_SECONDS_MIN => format!("{:.0}s", age.as_secs_f64()),
         age => format!("{}ms", age.as_millis()),
     };
     let held = match load.held_bytes_max {
@@ -239,6 +265,9 @@ fn row(listed_node: &ListedNode) -> Vec<String> {
     row.push(load.keys.to_string());
     row.push(size::binary(load.resident_bytes));
     row.push(node.client_urls.first().cloned().unwrap_or_else(|| "-".into()));
+    if !listed_node.answered {
+        row[MEASURED_COLUMNS].fill("-".into());
+    }
     row
 }
 

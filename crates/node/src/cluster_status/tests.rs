@@ -208,8 +208,8 @@ fn the_table_begins_with_rejected_nodes() {
     let lines: Vec<&str> = text.lines().collect();
     let sides = "It is at position 50, and n1 at 9. The side with n1 keeps serving. Since 2026-09-21 14:13:20 UTC.";
     assert_eq!(lines[2], format!("n2 (2): why\\u001b[2J. {sides}"), "text of other nodes can't steer the terminal");
-    assert_eq!(lines[3], "What to do: \"A disk came back or was lost\" in docs/operating/runbook.md");
-    assert!(lines[5].starts_with("nc: this node doesn't answer") && lines[7].starts_with("NODE"), "{text}");
+    assert_eq!(lines[3], "  See \"A disk came back or was lost\" in the runbook");
+    assert!(lines[5].starts_with("nc: this node doesn't answer") && lines[11].starts_with("NODE"), "{text}");
 }
 
 #[test]
@@ -218,9 +218,10 @@ fn the_table_shows_the_tree_and_slow_streams() {
     let text = render(&compose(&answers(), Vec::new(), errors));
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], "cluster 7, leader n1, term 4, revision 9");
-    assert!(lines[2].starts_with("n2: this member doesn't answer: start it"), "{text}");
-    assert!(lines[4].starts_with("nc: this node doesn't answer"), "{text}");
-    let lines = &lines[4..];
+    assert_eq!(lines[2], "n2: this member doesn't answer");
+    assert!(lines[3].starts_with("  start it") && lines[3].ends_with("\"Replace a member\" in the runbook"), "{text}");
+    assert_eq!(lines[5], "nc: this node doesn't answer");
+    let lines = &lines[9..];
     assert!(lines[2].starts_with("NODE"), "{text}");
     assert!(lines[3].starts_with("n1 ") && lines[3].contains("leader"), "{text}");
     assert!(lines[4].starts_with("└ na"), "{text}");
@@ -229,6 +230,40 @@ fn the_table_shows_the_tree_and_slow_streams() {
     let slow = lines.iter().position(|line| *line == "slowest watch streams").expect("there is one");
     assert_eq!(lines[slow + 2], "nb    10.0.0.9:77  /a/ /a0  12       2.0 KiB");
     assert_eq!(lines.last(), Some(&"no answer from http://c:c: refused"));
+}
+
+#[test]
+fn the_table_has_no_figures_for_a_silent_node_and_seconds_for_old_data() {
+    let mut answers = answers();
+    answers.get_mut("1").expect("a member").node.core_age_ms = 15_635;
+    answers.get_mut("a").expect("a relay").node.core_age_ms = 9_999;
+    let text = render(&compose(&answers, Vec::new(), Vec::new()));
+    let row = |name: &str| text.lines().find(|line| line.starts_with(name)).expect("a row");
+    assert!(row("n1 ").contains(" 16s ") && row("└ na").contains(" 9999ms "), "{text}");
+    let figures = row("n2 ").split_once("no answer").expect("its state").1;
+    assert_eq!(figures.split_whitespace().collect::<Vec<_>>(), ["-"; 11], "{text}");
+}
+
+#[test]
+fn problems_come_with_the_address_of_a_node_that_has_the_runbook() {
+    let mut answers = answers();
+    answers.get_mut("1").expect("a member").node.version = "0.5.0".into();
+    let shown = |answers: &_| render(&compose(answers, Vec::new(), Vec::new()));
+    assert!(shown(&answers).contains("\nNodes serve the runbook at /ui/runbook, from"), "{}", shown(&answers));
+    answers.get_mut("a").expect("a relay").node.version = env!("CARGO_PKG_VERSION").into();
+    assert!(shown(&answers).contains("\nThe runbook is at http://c:a/ui/runbook\n"), "{}", shown(&answers));
+}
+
+#[test]
+fn silent_members_lead_to_the_section_for_their_number() {
+    for (answering, leader, section) in
+        [(2, "0", "Replace a member"), (2, "", "No leader"), (1, "", "Loss of a majority")]
+    {
+        let member = |at| ListedNode { is_member: true, answered: at < answering, ..ListedNode::default() };
+        let nodes = (0..3).map(member).collect();
+        let findings = ClusterStatus { nodes, leader: leader.into(), ..ClusterStatus::default() }.findings(true);
+        assert_eq!(crate::runbook::split_reference(&findings[0].remedy).map(|(_, it)| it), Some(section));
+    }
 }
 
 #[test]

@@ -4,8 +4,7 @@
 
 use self::Effect::{RefusesCalls, Unhealthy, Unready, Warns};
 use self::Logged::{Error, Info, Warning, WarningIfItLasts};
-
-const RUNBOOK: &str = "docs/operating/runbook.md";
+use crate::runbook::see;
 
 /// What a condition does to calls and probes. Each effect includes those before it, and has the reason that they give.
 /// No condition fails `/livez`.
@@ -48,11 +47,6 @@ impl Row {
     pub(crate) fn advice(&self, detail: Option<&str>) -> String {
         format!("{}. {}", detail.unwrap_or(self.remedy).trim_end_matches('.'), see(self.section))
     }
-}
-
-/// Refers to a heading of the runbook.
-pub(crate) fn see(section: &str) -> String {
-    format!("See \"{section}\" in {RUNBOOK}")
 }
 
 impl Condition {

@@ -9,6 +9,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use super::*;
 use crate::cluster_status::{ClusterStatus, ListedNode, table};
+use crate::runbook::{anchor, see};
 use crate::status::{self, Status};
 
 /// Collects the fields of all log lines.
@@ -107,7 +108,8 @@ fn each_condition_comes_and_goes_in_every_view() {
         for view in [&json, &table, &page, &manager, &log.take()] {
             assert!(view.contains(row.summary), "{}: {view}", row.kind);
         }
-        assert!(table.contains(&see(row.section)) && page.contains(row.section), "{table}{page}");
+        assert!(table.contains(&see(row.section)), "{table}");
+        assert!(page.contains(&format!("\"anchor\":\"{}\"", anchor(row.section))), "{page}");
         assert_eq!(metric(&health), [format!("tailwater_condition{{kind=\"{}\"}} 1", row.kind)]);
         let now = health.current();
         let answers = [probe(&health, "/health"), probe(&health, "/readyz"), now.refusal().map(str::to_owned)];
@@ -127,22 +129,36 @@ fn each_condition_comes_and_goes_in_every_view() {
 }
 
 #[test]
-fn each_condition_has_its_own_kind_and_a_section_of_the_runbook() {
-    let read =
-        |page| std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).expect("a page");
-    let (runbook, reference) = (read("operating/runbook.md"), read("reference/status.md"));
+fn each_condition_has_its_own_kind() {
     for condition in Condition::ALL.iter().copied() {
+        assert_eq!(Condition::of_kind(condition.row().kind), Some(condition));
+    }
+}
+
+/// `UPDATE=1` writes the table, which is the end of the runbook.
+#[test]
+fn the_runbook_has_the_table_of_conditions() {
+    const HEAD: &str = "| kind | meaning | effect | see |\n|---|---|---|---|\n";
+    let line = |condition: &Condition| {
         let row = condition.row();
-        assert_eq!(Condition::of_kind(row.kind), Some(condition));
-        assert!(runbook.contains(&format!("# {}\n", row.section)), "the runbook lacks {:?}", row.section);
         let effect = match row.effect {
-            Effect::Warns => "| none |",
-            Effect::Unhealthy => "| `/health` fails |",
-            Effect::Unready(_) => "| `/readyz` fails too |",
-            Effect::RefusesCalls(_) => "| calls are refused too |",
+            Effect::Warns => "warning",
+            Effect::Unhealthy => "unhealthy",
+            Effect::Unready(_) => "not ready",
+            Effect::RefusesCalls(_) => "refuses calls",
         };
-        let line = reference.lines().find(|line| line.starts_with(effect)).expect("a line for each effect");
-        assert!(line.contains(&format!("`{}`", row.kind)), "the reference lacks {} in {effect}", row.kind);
+        let (section, id) = (row.section, anchor(row.section));
+        format!("| `{}` | {} | {effect} | [{section}](#{id}) |\n", row.kind, row.summary)
+    };
+    let mut lines: Vec<_> = Condition::ALL.iter().map(line).collect();
+    lines.sort();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating/runbook.md");
+    let runbook = std::fs::read_to_string(path).expect("the runbook");
+    let (before, table) = runbook.split_once(HEAD).expect("the head of the table");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(path, [before, HEAD, &lines.concat()].concat()).expect("the runbook can be written");
+    } else {
+        assert_eq!(table, lines.concat(), "UPDATE=1 make test CRATE=node writes the table");
     }
 }
 

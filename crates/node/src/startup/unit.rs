@@ -10,7 +10,6 @@ use crate::config::data_dir_of;
 use crate::config::roles::Roles;
 use crate::data_dir::{choice, has_raft_log};
 use crate::flags::Flags;
-use crate::health::see;
 
 /// Sets the data directory. Returns a warning for each variable that has no effect.
 ///
@@ -33,7 +32,7 @@ pub fn apply(flags: &mut Flags) -> Result<Vec<String>, String> {
     if let Some(advice) = dropped_flags(&env::var("DAEMON_ARGS").unwrap_or_default(), &given) {
         // The flags may protect the data. But a member that has run without them must stay up, and they may be stale.
         if !has_raft_log(&data_dir_of(flags)) {
-            return Err(format!("{advice}. {}", see("A setting is ignored")));
+            return Err(format!("{advice}. See \"A setting is ignored\" in docs/operating/runbook.md"));
         }
         warnings.push(advice);
     }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tailwater_model::readable;
 
 use crate::cluster_status::{ClusterStatus, Finding, ListedNode, Unanswered};
+use crate::runbook;
 use crate::status::{MoveStatus, Rejected, Store};
 
 /// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
@@ -31,8 +32,8 @@ pub(crate) struct Frame<'a> {
     revision: i64,
     mirror: &'a str,
     /// What is wrong. Empty if all is well.
-    findings: Vec<Finding>,
-    /// The first findings, as `tailwater status` prints them.
+    findings: Vec<FindingView>,
+    /// The first findings, each as one line.
     problems: Vec<String>,
     cells: Vec<CellView<'a>>,
     nodes: Vec<NodeView<'a>>,
@@ -41,6 +42,16 @@ pub(crate) struct Frame<'a> {
     prefixes: Option<Vec<PrefixView>>,
     errors: &'a [Unanswered],
     turned_away: Vec<RejectedView<'a>>,
+}
+
+/// A finding whose reference to the runbook has become a link.
+#[derive(Serialize)]
+struct FindingView {
+    #[serde(flatten)]
+    finding: Finding,
+    /// A heading of the runbook, and its ID. Both are empty if the finding names none.
+    section: String,
+    anchor: String,
 }
 
 /// One cell of a multi-cell cluster, as shown on the page.
@@ -159,7 +170,7 @@ impl<'a> Frame<'a> {
             revision: cluster_status.revision,
             mirror: &cluster_status.mirror,
             problems: findings.iter().take(ERRORS_SHOWN_MAX).map(Finding::to_string).collect(),
-            findings,
+            findings: findings.into_iter().map(FindingView::new).collect(),
             cells: cells.collect(),
             nodes: cluster_status.nodes.iter().map(NodeView::new).collect(),
             slowest: slowest.collect(),
@@ -174,6 +185,16 @@ impl<'a> Frame<'a> {
         // Compact JSON always fits on one line, because newlines in strings are escaped.
         let json = serde_json::to_string(self).expect("numbers and strings are JSON");
         format!("data: {json}\n\n").into()
+    }
+}
+
+impl FindingView {
+    fn new(mut finding: Finding) -> Self {
+        let last = if finding.remedy.is_empty() { &mut finding.summary } else { &mut finding.remedy };
+        let (text, section) = runbook::split_reference(last).unwrap_or((last, ""));
+        let section = section.to_owned();
+        last.truncate(text.len());
+        Self { finding, anchor: runbook::anchor(&section), section }
     }
 }
 

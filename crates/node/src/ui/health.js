@@ -7,12 +7,14 @@ function showHealth(findings) {
   const list = $('health').querySelector('ul');
   while (list.children.length > shown.length) list.lastElementChild.remove();
   while (list.children.length < shown.length) list.append(made('finding'));
-  shown.forEach(({ is_serious, nodes, summary, remedy }, at) => {
+  shown.forEach(({ is_serious, nodes, summary, remedy, section, anchor }, at) => {
     const item = list.children[at];
     item.classList.toggle('serious', is_serious);
     text(item.querySelector('b'), nodes && `${nodes}:`);
     text(item.querySelector('.summary'), summary);
-    text(item.querySelector('.note'), remedy);
+    text(item.querySelector('.remedy'), remedy);
+    text(item.querySelector('a'), section ? `Runbook: ${section}` : 'Runbook');
+    item.querySelector('a').href = `ui/runbook#${anchor}`;
   });
   const serious = findings.filter((finding) => finding.is_serious).length;
   const warnings = findings.length - serious;

@@ -107,7 +107,7 @@ function electedAt(term) {
 function showFacts(frame) {
   const leader = leaderOf(frame);
   text($('leader'), leader ? leader.name || leader.id : frame.leader || 'none');
-  text($('elected'), electedAt(frame.term));
+  text($('elected'), frame.leader ? electedAt(frame.term) : '–');
   text($('revision'), whole.format(frame.revision));
   text($('cluster'), frame.cluster_id || 'not known yet');
   text($('server'), frame.served_by);

@@ -11,6 +11,7 @@ use http::{HeaderValue, Response, header};
 use sha2::{Digest as _, Sha256};
 
 use super::set;
+use crate::runbook;
 
 /// The cluster page.
 pub(super) static CLUSTER: LazyLock<Page> = LazyLock::new(|| {
@@ -54,6 +55,13 @@ pub(super) static USAGE: LazyLock<Page> = LazyLock::new(|| {
             include_str!("usage/main.js"),
         ],
     )
+});
+
+/// The runbook, which needs no script.
+pub(super) static RUNBOOK: LazyLock<Page> = LazyLock::new(|| {
+    let frame = include_str!("runbook/page.html").replace("/* manual */", runbook::MANUAL_DIRECTORY);
+    let html = frame.replace("/* runbook */", &runbook::render());
+    Page::new(&html, &[include_str!("common.css"), include_str!("runbook/page.css")], &[])
 });
 
 pub(super) struct Page {

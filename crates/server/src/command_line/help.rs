@@ -19,6 +19,10 @@ const CLIENTS: &[(&str, &str)] = &[
     ("completion, version", "A script for your shell, and etcdctl's version"),
 ];
 
+/// The last paragraph of the program's help.
+const MANUAL: &str = "Each node serves the runbook at /ui/runbook. The whole manual is in manual/index.html, and as \
+                      Markdown in docs/. Both are in the tarball, and in the package's /usr/share/doc/tailwater.";
+
 /// A label, such as a flag, and the text beside it.
 type Row = (String, String);
 
@@ -51,6 +55,9 @@ fn render(command: &Command, width: usize) -> String {
         let column = wrap::column(rows.iter().map(|(label, _)| label.as_str()), width);
         let rows: String = rows.iter().map(|(label, text)| wrap::beside(label, text, column, width)).collect();
         parts.push(wrap::beside("", &format!("{title}:"), 0, width) + &rows);
+    }
+    if command.get_name() == "tailwater" {
+        parts.push(wrap::beside("", MANUAL, 0, width));
     }
     parts.join("\n")
 }

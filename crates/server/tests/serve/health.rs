@@ -242,6 +242,8 @@ fn a_node_without_its_cluster_says_what_it_waits_for() {
     let frame = Events::open(port).next().unwrap();
     let [only] = &frame["problems"].as_array().unwrap()[..] else { panic!("{frame}") };
     assert!(only.as_str().unwrap().starts_with(&format!("lost: {reason}")), "{frame}");
+    let heading = format!(" id={}>", frame["findings"][0]["anchor"]);
+    assert!(get(port, "/ui/runbook").body.contains(&format!("{heading}A fanout that is not ready<")), "{frame}");
 }
 
 #[test]

@@ -83,13 +83,13 @@ async fn watch(server: &Server, key: &str) -> tonic::Streaming<pb::WatchResponse
 fn pages_are_served_on_every_http_port() {
     let server = Server::start(&[]);
     for port in [server.port, server.metrics_port] {
-        for path in ["/ui", "/ui/keys"] {
+        for (path, bytes_max) in [("/ui", 60_000), ("/ui/keys", 60_000), ("/ui/runbook", 150_000)] {
             let page = get(port, path);
             assert_eq!((page.status, page.header("content-type")), (200, Some("text/html; charset=utf-8")));
             assert!(page.header("content-security-policy").unwrap().contains("default-src 'none'"));
             // Unlike API responses, this page must not be readable from other origins.
             assert_eq!(page.header("access-control-allow-origin"), None);
-            assert!(page.body.starts_with("<!doctype html>") && page.body.len() < 60_000);
+            assert!(page.body.starts_with("<!doctype html>") && page.body.len() < bytes_max);
         }
         let unknown =
             [("POST", "/ui"), ("POST", "/ui/keys"), ("GET", "/ui/"), ("GET", "/ui/nope"), ("POST", "/ui/events")];

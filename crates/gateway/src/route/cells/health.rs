@@ -68,8 +68,8 @@ fn trouble(
         return found(
             alarm,
             &format!(
-                "it has the alarm {alarm}; docs/operating/runbook.md has the remedy. `tailwater cells show -w \
-                 endpoints` lists the members of all cells"
+                "it has the alarm {alarm}; the runbook has the remedy. `tailwater cells show -w endpoints` \
+                 lists the members of all cells"
             ),
         );
     }

@@ -9,6 +9,7 @@ use tailwater_eventlog::EventLog;
 
 use crate::data_dir::kept;
 use crate::peers::snapshots;
+use crate::runbook::see;
 
 /// Temporary file name for the snapshot while it is being written. The name is fixed, so files from interrupted
 /// attempts don't pile up.
@@ -29,7 +30,7 @@ pub(super) async fn save(log: EventLog, data_dir: PathBuf) -> Result<(), String>
     }
     write(log, &data_dir, &file)
         .await
-        .map_err(|error| format!("{name} can't be written: {error:#}. See \"Kept data\" in docs/operating/runbook.md"))
+        .map_err(|error| format!("{name} can't be written: {error:#}. {}", see("Kept data")))
 }
 
 async fn write(log: EventLog, data_dir: &Path, file: &Path) -> anyhow::Result<()> {
