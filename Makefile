@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-cuts test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster docs dist test test-all test-rest test-deploy test-cuts test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -65,6 +65,10 @@ install: ## Copy the program that was built to $(PREFIX)/bin.
 
 cluster: quick ## Build, then serve three members and two fanouts on localhost with data in cluster.tailwater.
 	@"$(TARGET)/quick/tailwater" dev --data-dir cluster.tailwater
+
+docs: ## The manual as a site with a sidebar and a search, in target/manual. Installs mdBook.
+	@scripts/tool.sh mdbook
+	@scripts/docs.py '$(TARGET)/manual'
 
 dist: prepare-release ## The files of a release, for amd64 and arm64, in target/dist; ARCHITECTURES=amd64 for one of them (needs Debian). PGO=0: built sooner, but needs more CPU.
 	@scripts/dist.sh $(ARCHITECTURES)

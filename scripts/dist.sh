@@ -20,7 +20,8 @@ profile_name() { echo "tailwater-$version-linux-$1.profdata.gz"; }
 profiles=$(mktemp -d)
 trap 'rm -rf "$profiles"' EXIT
 
-# A build takes long, so look for all that is needed first.
+# A build takes long, so look for all that is needed first. The manual's links must not depend on who builds it.
+SOURCE_URL='' make --no-print-directory docs
 for architecture in "$@"; do
   case $architecture in
     amd64) machine=x86_64 ;;
@@ -43,7 +44,7 @@ mkdir -p "$out"
 for architecture in "$@"; do
   work=$CARGO_TARGET_DIR/dist-$architecture
   PROFILE=${PROFILES:+$profiles/$architecture} scripts/dist/build.sh "$architecture" "$work"
-  scripts/dist/pack.py "$architecture" "$work/tailwater" "$work/link" "$out"
+  scripts/dist/pack.py "$architecture" "$work/tailwater" "$work/link" "$out" "$CARGO_TARGET_DIR/manual"
   if [ -f "$work/tailwater.profdata" ]; then
     gzip --no-name --stdout "$work/tailwater.profdata" >"$out/$(profile_name "$architecture")"
   fi

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs a tool of the tests or the lints for this user, in ~/.cache/tailwater/bin, unless it is on PATH.
-# Usage: tool.sh cargo-nextest | cargo-deny | ruff | mypy
+# Installs a tool of the tests, the lints or the manual for this user, in ~/.cache/tailwater/bin, unless it is on PATH.
+# Usage: tool.sh cargo-nextest | cargo-deny | mdbook | ruff | mypy
 set -euo pipefail
-name=${1:?usage: tool.sh cargo-nextest | cargo-deny | ruff | mypy}
+name=${1:?usage: tool.sh cargo-nextest | cargo-deny | mdbook | ruff | mypy}
 cache=$HOME/.cache/tailwater
 if PATH=$cache/bin:$PATH command -v "$name" >/dev/null; then exit 0; fi
 prefix=$cache/tools/$name
@@ -26,6 +26,7 @@ from_pypi() { python3 -m venv "$prefix" && "$prefix/bin/pip" -q --disable-pip-ve
 case $name in
   cargo-nextest) version=0.9.132 ;;
   cargo-deny) version=0.19.0 ;;
+  mdbook) version=0.5.2 ;;
   ruff) version=0.16.9 ;;
   mypy) version=1.18.2 ;;
   *) echo "$0: $name is not one of the tools" >&2 && exit 2 ;;
@@ -33,7 +34,7 @@ esac
 echo "installing $name $version for this user ..." >&2
 # An installation may have been cut short.
 rm -rf "$prefix"
-if [[ $name == cargo-* ]]; then
+if [[ $name == cargo-* || $name == mdbook ]]; then
   from_conda "$version" || from_makers "$version" || from_crates "$version"
 else
   from_pypi "$version"

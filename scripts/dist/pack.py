@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Packs a program for one architecture: an archive, a Debian package, an image, and what is linked into it.
 
-    scripts/dist/pack.py amd64|arm64 PROGRAM LINK DIRECTORY
+    scripts/dist/pack.py amd64|arm64 PROGRAM LINK DIRECTORY [SITE]
 
 LINK has the C and C++ libraries that the program was linked with, DIRECTORY takes the files. SOURCE_DATE_EPOCH is their date.
+SITE is the manual that `make docs` has built.
 """
 
 import json
@@ -37,6 +38,11 @@ def tracked(*paths: str) -> list[Entry]:
     return [archives.read(ROOT / name, name) for name in names if name]
 
 
+def built_manual(site: Path) -> list[Entry]:
+    """The files of the site."""
+    return [archives.read(path, f"manual/{path.relative_to(site)}") for path in site.rglob("*") if path.is_file()]
+
+
 def dockerfile() -> dict[str, object]:
     """What the last stage of deploy/Dockerfile says of how the image runs."""
     stage = (ROOT / "deploy/Dockerfile").read_text().rpartition("\nFROM ")[2]
@@ -64,7 +70,7 @@ def image_root(program: Path) -> list[Entry]:
         return found
 
 
-def main(architecture: str, program: Path, link: Path, out: Path) -> None:
+def main(architecture: str, program: Path, link: Path, out: Path, site: Path | None = None) -> None:
     """Writes all files for one architecture."""
     os.chdir(ROOT)
     machine = MACHINES[architecture]
@@ -80,7 +86,8 @@ def main(architecture: str, program: Path, link: Path, out: Path) -> None:
     share = manual.entries(program, runner, version, moment.strftime("%Y-%m-%d"))
     bill = linked.bill(parts, target, commit, created)
     papers = [
-        *tracked("README.md", "LICENSE", "docs", "deploy"),
+        *tracked("README.md", "CHANGELOG.md", "LICENSE", "docs", "deploy"),
+        *(built_manual(site) if site else []),
         Entry("LICENSES.txt", linked.licences(parts)),
         Entry("tailwater.cdx.json", bill),
     ]
@@ -103,6 +110,6 @@ def main(architecture: str, program: Path, link: Path, out: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 5 or sys.argv[1] not in MACHINES:
+    if len(sys.argv) not in (5, 6) or sys.argv[1] not in MACHINES:
         raise SystemExit(__doc__)
     main(sys.argv[1], *(Path(argument).resolve() for argument in sys.argv[2:]))

@@ -4,6 +4,7 @@
 #   tests/ui/run.sh             all tests
 #   tests/ui/run.sh NAME…       only these: values, page, health, keys, usage, certificates
 #   tests/ui/run.sh picture     draws TARGET_DIR/ui/ui.png anew, which docs/ui.png is a copy of
+#   tests/ui/run.sh manual      the site that `make docs` has built in TARGET_DIR/manual, or the one in MANUAL; needs no server
 #   TAILWATER_BIN   server binary to start
 #   CHROMIUM        the browser (default: chromium or google-chrome from PATH)
 #   TARGET_DIR      where the pictures go (default: target)
@@ -25,8 +26,9 @@ for name in "${CHROMIUM:-}" chromium chromium-browser google-chrome; do
 done
 [[ -n ${chromium:-} ]] || { left_out 'the page /ui in a browser (Chromium is not installed; set CHROMIUM, or install the package chromium)'; exit; }
 
-TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
+[[ $* == manual ]] || TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
+MANUAL=$(realpath -m "${MANUAL:-$pictures/../manual}")
 PICTURES=$(realpath "$pictures")
-export TAILWATER_BIN PICTURES CHROMIUM=$chromium
+export TAILWATER_BIN MANUAL PICTURES CHROMIUM=$chromium
 (($#)) || set -- values page health keys usage certificates
 for name; do node "$here/$name.js"; done
