@@ -4,7 +4,8 @@
 Usage: run.py PROGRAM [MINUTES]
 
 The caches are small, so they fill in the first half of the run. It fails if a node still grows in the second half,
-or if a client that checks its answers fails. The default is 120 minutes, and needs a release build.
+if a client that checks its answers fails, or unless the fanout's window is full and packed at the end. The default is
+120 minutes, and needs a release build.
 """
 
 import base64
@@ -12,6 +13,7 @@ import contextlib
 import http.client
 import itertools
 import json
+import random
 import socket
 import ssl
 import statistics
@@ -24,7 +26,12 @@ from pathlib import Path
 
 MEMBERS = ["m1", "m2", "m3"]
 NODES = [*MEMBERS, "fanout", "gateway"]
-SMALL_CACHES = ["--cache-bytes=16MiB", "--raft-log-bytes=4MiB", "--window-bytes=2MiB"]
+WINDOW_BYTES = 2 << 20
+SMALL_CACHES = ["--cache-bytes=16MiB", "--raft-log-bytes=4MiB", f"--window-bytes={WINDOW_BYTES}"]
+# One client keeps changing a few bytes of large values, which the fanout can pack.
+OBJECT_BYTES = 30_000
+OBJECTS = 20
+UPDATES_PER_SECOND = 20
 # Each of these clients keeps its connections for the whole run.
 STEADY_LOADS = {
     "gateway": "watch --streams=12 --watch-conns=4 --rate=25 --prev-kv --validate",
@@ -138,6 +145,34 @@ def visit_until(cluster, deadline):
         time.sleep(0.2)
 
 
+def update_until(cluster, deadline, times):
+    """Appends the time of each update to `times`."""
+    objects = [random.randbytes(OBJECT_BYTES // 2).hex() for _ in range(OBJECTS)]
+    while time.monotonic() < deadline:
+        number = len(times)
+        body = {
+            "key": encoded(f"/objects/{number % OBJECTS}"),
+            "value": encoded(f"{objects[number % OBJECTS]}{number}"),
+        }
+        try:
+            cluster.request("fanout", "/v3/kv/put", body)
+            times.append(time.monotonic())
+        except (OSError, http.client.HTTPException) as error:
+            print(f"update {number} failed: {error}")
+        time.sleep(1 / UPDATES_PER_SECOND)
+
+
+def check_window(cluster, times):
+    """Returns what is wrong. A window is packed if the updates in it are larger than the window itself."""
+    lines = cluster.request("fanout", "/metrics").decode().splitlines()
+    metrics = dict(line.split() for line in lines if line.startswith("tailwater_fanout_window_"))
+    used, seconds = (float(metrics[f"tailwater_fanout_window_{name}"]) for name in ("bytes", "seconds"))
+    plain = OBJECT_BYTES * sum(at > time.monotonic() - seconds for at in times)
+    state = f"the fanout's window of {WINDOW_BYTES} bytes uses {used:.0f}, and has updates of {plain} bytes"
+    print(state)
+    return [] if used > 0.8 * WINDOW_BYTES and plain > WINDOW_BYTES else [f"not full and packed: {state}"]
+
+
 def measure(cluster, seconds):
     """Returns each node's median memory in each period."""
     started = time.monotonic()
@@ -163,9 +198,14 @@ def soak(cluster, seconds):
         loads[name] = cluster.start(arguments, f"{name}.out")
     visitor = threading.Thread(target=visit_until, args=(cluster, time.monotonic() + seconds), daemon=True)
     visitor.start()
+    times = []
+    updater = threading.Thread(target=update_until, args=(cluster, time.monotonic() + seconds, times), daemon=True)
+    updater.start()
     periods = measure(cluster, seconds)
+    problems = check_window(cluster, times)
     visitor.join()
-    problems = [f"the load at {name} failed" for name, load in loads.items() if load.wait() != 0]
+    updater.join()
+    problems += [f"the load at {name} failed" for name, load in loads.items() if load.wait() != 0]
     for name in loads:
         print((cluster.folder / f"{name}.out").read_text())
     for name, middle, end in zip(NODES, periods[PERIODS // 2], periods[-1]):
