@@ -20,6 +20,7 @@ use tailwater_model::activity::REPORT_INTERVAL;
 use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
@@ -71,6 +72,8 @@ pub(crate) struct Front {
     fanout: Arc<OnceLock<Fanout>>,
     pub(super) inheritance: Arc<Inheritance>,
     ui: Ui,
+    /// If set, probes and scrapes on the metrics ports wait until it is cancelled.
+    probes_held: Arc<OnceLock<CancellationToken>>,
     metrics: PrometheusHandle,
     /// Whether client ports restrict tenant metrics to the root user.
     hides_tenants: bool,
@@ -147,6 +150,7 @@ impl Front {
             fanout: Arc::default(),
             inheritance: shared.inheritance.clone(),
             ui,
+            probes_held: Arc::default(),
             metrics,
             hides_tenants: !config.metrics_listens.is_empty() && !config.has_public_quota_metrics,
             sample: Arc::default(),
@@ -370,11 +374,19 @@ impl Front {
         Box::pin(std::future::ready(response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())))
     }
 
+    /// Makes probes and scrapes on the metrics ports wait until the result is dropped.
+    pub(crate) fn hold_probes(&self) -> DropGuard {
+        self.probes_held.get_or_init(CancellationToken::new).clone().drop_guard()
+    }
+
     /// Answers a request on a listener that serves only metrics and health.
     pub(crate) async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
         // Access to metrics doesn't imply access to keys.
         if let Some(seen) = self.overview(&request, false) {
             return seen;
+        }
+        if let Some(held) = self.probes_held.get() {
+            held.cancelled().await;
         }
         let api_server = self.api_server.read().clone();
         match api_server {

@@ -14,6 +14,7 @@ use tailwater_transport::{Listener, PortServer};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::clients::connection::Draining;
@@ -41,6 +42,8 @@ pub(crate) struct Host {
     draining: watch::Sender<Draining>,
     connections: TaskTracker,
     is_listening: AtomicBool,
+    /// Set while the metrics ports serve only pages. Dropping it lets them answer the requests that have waited.
+    held_probes: Mutex<Option<DropGuard>>,
     pub(crate) announcer: Arc<Announcer>,
     monitor: Monitor,
     _trimming: AbortOnDropHandle<()>,
@@ -70,12 +73,23 @@ impl Host {
             draining: watch::channel(Draining::No).0,
             connections: TaskTracker::new(),
             is_listening: AtomicBool::new(false),
+            held_probes: Mutex::default(),
             announcer: Arc::new(Announcer { welcome: Mutex::new(welcome::text(config)) }),
             monitor: Monitor::start(health, control.handle()),
             _trimming: AbortOnDropHandle::new(control.spawn(super::trim::when_idle())),
             control,
             clients: Builder::new_multi_thread().thread_name("clients").enable_all().build()?,
         })
+    }
+
+    /// Serves `/ui` and `/status` on the metrics ports, for a member that may wait long for a leader. Probes and
+    /// scrapes wait until [`Host::listen`]. The client ports accept nothing, so that clients use other endpoints.
+    ///
+    /// # Errors
+    /// Fails if a listener can't be used.
+    pub(crate) fn serve_pages(&self, front: &Front) -> anyhow::Result<()> {
+        *self.held_probes.lock() = Some(front.hold_probes());
+        self.serve_metrics_ports(front)
     }
 
     /// Starts accepting clients and probes. Safe to call more than once.
@@ -86,8 +100,6 @@ impl Host {
         if self.is_listening.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        let connections =
-            Connections::new(front.clone(), self.limits, self.draining.subscribe(), self.connections.clone());
         let (surface, traffic) =
             if self.http_listeners.is_empty() { (Surface::Client, "grpc+http") } else { (Surface::Grpc, "grpc") };
         for Bound { listener, door } in &self.client_listeners {
@@ -102,18 +114,25 @@ impl Host {
         for Bound { listener, .. } in &self.http_listeners {
             tracing::info!(traffic = "http", address = listener.address()?, "serving client traffic");
         }
+        self.accept(front, &self.client_listeners, surface, &self.clients)?;
+        self.accept(front, &self.http_listeners, Surface::Http, &self.clients)?;
+        let were_held = self.held_probes.lock().take().is_some();
+        if were_held { Ok(()) } else { self.serve_metrics_ports(front) }
+    }
+
+    fn serve_metrics_ports(&self, front: &Front) -> anyhow::Result<()> {
         for Bound { listener, .. } in &self.metrics_listeners {
             tracing::info!(address = listener.address()?, "serving metrics");
         }
-        for (listeners, surface, runtime) in [
-            (&self.client_listeners, surface, &self.clients),
-            (&self.http_listeners, Surface::Http, &self.clients),
-            (&self.metrics_listeners, Surface::Metrics, &self.control),
-        ] {
-            for Bound { listener, door } in listeners {
-                let accepting = connections.on(surface).accept(listener.try_clone()?, door.clone());
-                self.connections.spawn_on(report_end(accepting), runtime.handle());
-            }
+        self.accept(front, &self.metrics_listeners, Surface::Metrics, &self.control)
+    }
+
+    fn accept(&self, front: &Front, listeners: &[Bound], surface: Surface, runtime: &Runtime) -> anyhow::Result<()> {
+        let connections =
+            Connections::new(front.clone(), self.limits, self.draining.subscribe(), self.connections.clone());
+        for Bound { listener, door } in listeners {
+            let accepting = connections.on(surface).accept(listener.try_clone()?, door.clone());
+            self.connections.spawn_on(report_end(accepting), runtime.handle());
         }
         Ok(())
     }
@@ -139,6 +158,8 @@ impl Host {
     pub(crate) fn drain_with(self, is_staggered: bool, end_streams: impl FnOnce()) {
         // The kernel goes on accepting connections for as long as any handle of a socket is open.
         drop((self.client_listeners, self.http_listeners, self.metrics_listeners));
+        // A probe that waits must not delay the stop.
+        drop(self.held_probes);
         let count = u32::try_from(self.connections.len()).unwrap_or(u32::MAX);
         // The last quarter is for the calls of the last connections.
         let within = DRAIN_STEP.saturating_mul(count).min(self.drain_grace / 4 * 3);

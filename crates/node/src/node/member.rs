@@ -118,6 +118,7 @@ impl MemberNode {
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             let serving = async {
+                self.host.serve_pages(&self.front)?;
                 let telling = tell_waiting(&self.host, &self.consensus, &self.peer, &self.others);
                 self.join_or_say_why_not().await?;
                 drop(telling);

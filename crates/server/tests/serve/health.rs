@@ -127,6 +127,25 @@ fn a_lost_quorum_shows_at_every_node() {
 }
 
 #[test]
+fn a_member_that_restarts_without_a_quorum_serves_its_pages_but_no_probe() {
+    let mut cluster = Cluster::new();
+    let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
+    for member in &mut members {
+        member.wait_ready();
+    }
+    members.iter_mut().for_each(kill);
+    let survivor = cluster.start(0, &[]);
+    let port = survivor.metrics_port;
+    wait_until("the port is bound", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let probe = std::thread::spawn(move || get(port, "/livez").status);
+    assert_eq!(get(port, "/ui/runbook").status, 200);
+    Events::open(port).wait_for("the section", |frame| frame["findings"][0]["anchor"] == "loss-of-a-majority");
+    assert!(!probe.is_finished(), "a startup probe must go on waiting");
+    let _back = cluster.start(1, &[]);
+    assert_eq!(probe.join().unwrap(), 200);
+}
+
+#[test]
 fn a_failed_reload_and_a_near_end_only_warn() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new(home.path(), "ca");
