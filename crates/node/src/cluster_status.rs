@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tailwater_api::tail::Problem;
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
-use tailwater_transport::{DescribeClient, LinkConfig};
+use tailwater_transport::{DescribeClient, LinkConfig, NodeReport};
 use tokio::time::Instant;
 
 use crate::status::{CellStatus, MemberStatus, Node, Rejected, Status};
@@ -111,7 +111,9 @@ impl ListedNode {
     pub(crate) fn unlisted(name: &str, problems: Vec<Problem>) -> Self {
         let node =
             Node { name: name.into(), problems: problems.into_iter().map(Into::into).collect(), ..Node::default() };
-        Self { node, answered: true, ..Self::default() }
+        // It has no data, so its age is unknown.
+        let core_age_ms = u64::try_from(NodeReport::UNKNOWN_AGE.as_millis()).unwrap_or(u64::MAX);
+        Self { node: Node { core_age_ms, ..node }, answered: true, ..Self::default() }
     }
 
     /// Returns the name that the documentation uses for this kind of node.

@@ -75,6 +75,16 @@ pub(crate) fn is_quarantined(kind: &str, other_goes_on: bool) -> bool {
     kind == OTHER_DATA && other_goes_on
 }
 
+/// Returns the runbook's section for a kind of rejection.
+pub(crate) fn section(kind: &str) -> &'static str {
+    match kind {
+        LOST_ENTRIES => "A truncated log",
+        EMPTY_DIRECTORY => "An empty data directory",
+        OTHER_HISTORY => "A node ahead of its cluster",
+        _ => "A disk came back or was lost",
+    }
+}
+
 /// Whether two entries describe the same problem. A pair of diverged members matches in either order, because a leader
 /// change can swap which of them is rejected.
 fn is_same(one: &RejectedNode, other: &RejectedNode) -> bool {

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{ClusterStatus, ListedNode, NO_STATUS};
 use crate::health::{Condition, Effect};
+use crate::rejected;
 use crate::runbook::see;
 use crate::status::Problem;
 
@@ -114,10 +115,11 @@ impl ClusterStatus {
         all.extend(
             self.closed_links().into_iter().map(|link| Finding::serious(String::new(), link, closed_link_remedy())),
         );
+        all.extend(self.furthest().filter(|finding| !finding.remedy.is_empty()));
         all.extend(self.turned_away.iter().map(|rejection| Finding {
             nodes: rejection.named().to_owned(),
             summary: rejection.reason.clone(),
-            remedy: see("A disk came back or was lost"),
+            remedy: see(rejected::section(&rejection.kind)),
             is_serious: false,
         }));
         for cell in &self.cells {
@@ -151,10 +153,24 @@ impl ClusterStatus {
         lines
     }
 
-    /// Whether too few voters have answered to form a quorum.
-    pub(super) fn is_majority_silent(&self) -> bool {
+    /// Whether too few voters answer to form a quorum. A node that is cut off may still name its last leader.
+    fn lacks_quorum(&self) -> bool {
         let voters = || self.nodes.iter().filter(|it| it.is_member && !it.is_learner);
         voters().filter(|it| it.answered).count() * 2 <= voters().count()
+            && !self.nodes.iter().any(|it| it.answered && it.is_leader)
+    }
+
+    /// If the cell has lost its quorum, names the node that is the most up to date. Only a fanout needs a remedy.
+    pub(super) fn furthest(&self) -> Option<Finding> {
+        let holders = self.nodes.iter().filter(|it| it.answered && !it.stands_aside && !it.node.is_only_gateway());
+        // A fanout that is still copying has no keys to save, and doesn't know the members yet.
+        let holders = holders.filter(|it| it.node.revision > 0);
+        let furthest = holders.max_by_key(|it| (it.node.revision, it.is_member, !it.node.is_partial));
+        let ListedNode { node, is_member, .. } = furthest.filter(|_| self.lacks_quorum())?;
+        let summary =
+            format!("Most members aren't responding. {} is furthest ahead, at revision {}.", node.name, node.revision);
+        let remedy = format!("Keep it running, and save its keys. {}", see("Loss of a majority"));
+        Some(Finding::serious(String::new(), summary, if *is_member { "" } else { &remedy }))
     }
 
     fn silent_nodes(&self) -> Vec<Finding> {
@@ -162,8 +178,8 @@ impl ClusterStatus {
             self.nodes.iter().filter(|it| !it.answered).partition(|it| it.is_member);
         let mut found = Vec::new();
         if !members.is_empty() {
-            let remedy = if self.leader.is_empty() {
-                let section = if self.is_majority_silent() { "Loss of a majority" } else { "No leader" };
+            let remedy = if self.lacks_quorum() || self.leader.is_empty() {
+                let section = if self.lacks_quorum() { "Loss of a majority" } else { "No leader" };
                 format!("start it with its disk, or check the network to it. {}", see(section))
             } else {
                 format!("start it, or check the network to it. If it is lost, replace it. {}", see("Replace a member"))

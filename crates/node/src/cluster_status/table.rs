@@ -14,7 +14,7 @@ use super::findings::closed_link_remedy;
 use super::{ClusterStatus, Finding, ListedNode};
 use crate::runbook::{MANUAL_DIRECTORY, see};
 use crate::status::{CellStatus, Rejected};
-use crate::ui;
+use crate::{rejected, ui};
 
 /// From this age on, the table gives seconds in place of milliseconds, as `/ui` does.
 const AGE_IN_SECONDS_MIN: Duration = Duration::from_secs(10);
@@ -70,7 +70,6 @@ pub(crate) fn render(cluster_status: &ClusterStatus) -> String {
         put_away(&mut out, rejection);
     }
     if !cluster_status.turned_away.is_empty() {
-        put_line(&mut out, &format!("  {}", see("A disk came back or was lost")));
         out.push('\n');
     }
     put_closed_links(&mut out, cluster_status);
@@ -164,25 +163,11 @@ fn put_errors(out: &mut String, cluster_status: &ClusterStatus) {
     }
 }
 
-/// If the cell has lost quorum, prints which node is the most up to date.
 fn put_furthest(out: &mut String, cluster_status: &ClusterStatus) {
-    if !cluster_status.is_majority_silent() || cluster_status.nodes.iter().any(|it| it.answered && it.is_leader) {
-        return;
+    if let Some(finding) = cluster_status.furthest() {
+        put_finding(out, &finding);
+        out.push('\n');
     }
-    let holders =
-        cluster_status.nodes.iter().filter(|it| it.answered && !it.stands_aside && !it.node.is_only_gateway());
-    // A fanout that is still copying has no keys to save, and doesn't know the members yet.
-    let holders = holders.filter(|it| it.node.revision > 0);
-    let Some(furthest) = holders.max_by_key(|it| (it.node.revision, it.is_member, !it.node.is_partial)) else { return };
-    let ListedNode { node, is_member, .. } = furthest;
-    put_line(
-        out,
-        &format!("Most members aren't responding. {} is furthest ahead, at revision {}.", node.name, node.revision),
-    );
-    if !is_member {
-        put_line(out, &format!("  Keep it running, and save its keys. {}", see("Loss of a majority")));
-    }
-    out.push('\n');
 }
 
 /// Renders the cells of a cluster.
@@ -218,6 +203,7 @@ fn put_away(out: &mut String, rejection: &Rejected) {
     let name = rejection.named();
     let since = instant(rejection.since);
     put_line(out, &format!("{name} ({}): {}. {} Since {since}.", rejection.id, rejection.reason, rejection.sides()));
+    put_line(out, &format!("  {}", see(rejected::section(&rejection.kind))));
 }
 
 fn put_closed_links(out: &mut String, cluster_status: &ClusterStatus) {

@@ -256,9 +256,12 @@ fn problems_come_with_the_address_of_a_node_that_has_the_runbook() {
 
 #[test]
 fn silent_members_lead_to_the_section_for_their_number() {
-    for (answering, leader, section) in
-        [(2, "0", "Replace a member"), (2, "", "No leader"), (1, "", "Loss of a majority")]
-    {
+    for (answering, leader, section) in [
+        (2, "0", "Replace a member"),
+        (2, "", "No leader"),
+        (1, "", "Loss of a majority"),
+        (0, "0", "Loss of a majority"),
+    ] {
         let member = |at| ListedNode { is_member: true, answered: at < answering, ..ListedNode::default() };
         let nodes = (0..3).map(member).collect();
         let findings = ClusterStatus { nodes, leader: leader.into(), ..ClusterStatus::default() }.findings(true);
@@ -347,4 +350,12 @@ fn a_fanout_without_data_is_not_offered_as_the_last_copy() {
     };
     assert!(shown(9).contains("na is furthest ahead"), "{}", shown(9));
     assert!(!shown(0).contains("furthest ahead"), "{}", shown(0));
+}
+
+#[test]
+fn the_page_says_that_a_fanout_has_the_last_copy() {
+    let status =
+        Status { node: node("a", &[], 9), members: vec![member("1")], leader: "1".into(), ..Status::default() };
+    let findings = compose(&BTreeMap::from([("a".to_owned(), status)]), Vec::new(), Vec::new()).all_findings(false);
+    assert!(findings.iter().any(|it| it.remedy.starts_with("Keep it running")), "{findings:?}");
 }

@@ -303,7 +303,7 @@ conditions! {
         effect: Warns,
         logged: Warning,
         summary: "a certificate expires soon, or has expired",
-        remedy: "renew it. A new CA must sign all certificates again. No restart is needed",
+        remedy: "renew it. If it is a CA, sign all certificates again. No restart is needed",
         section: "A certificate expires",
     }
     Memory {

@@ -129,6 +129,13 @@ fn each_condition_comes_and_goes_in_every_view() {
 }
 
 #[test]
+fn each_kind_of_rejection_has_a_section_of_the_runbook() {
+    for section in crate::rejected::KINDS.map(crate::rejected::section) {
+        assert!(crate::runbook::split_reference(&see(section)).is_some(), "{section}");
+    }
+}
+
+#[test]
 fn each_condition_has_its_own_kind() {
     for condition in Condition::ALL.iter().copied() {
         assert_eq!(Condition::of_kind(condition.row().kind), Some(condition));

@@ -31,7 +31,7 @@ fn render_markdown(markdown: &str) -> String {
             Event::End(TagEnd::Link) => match other_page.take() {
                 Some(path) => events.extend([
                     Event::InlineHtml(" <small>".into()),
-                    Event::Text(format!("({path})").into()),
+                    Event::Text(format!("(manual: {path})").into()),
                     Event::InlineHtml("</small>".into()),
                 ]),
                 None => events.push(event),
@@ -70,7 +70,8 @@ mod tests {
     fn only_links_within_the_page_stay_links() {
         let html = render_markdown("## It `can't`\n[a](#it-cant), [b](backup.md#c) and [d](../reference/limits.md)");
         let expected = "<h2 id=\"it-cant\">It <code>can't</code></h2>\n<p><a href=\"#it-cant\">a</a>, \
-                        b <small>(operating/backup#c)</small> and d <small>(reference/limits)</small></p>\n";
+                        b <small>(manual: operating/backup#c)</small> and \
+                        d <small>(manual: reference/limits)</small></p>\n";
         assert_eq!(html, expected);
     }
 

@@ -157,7 +157,7 @@ function showTiles(frame, writes, events) {
   const [behind, streams] = [sum(frame.nodes, 'watchers_behind'), sum(frame.nodes, 'streams')];
   const lag = Math.max(0, ...frame.nodes.map((node) => node.stream_lag_revisions));
   const keys = Math.max(0, ...frame.nodes.map((node) => node.keys));
-  showTile('writes', writes, rate, keys ? `${count(keys)} keys` : `revision ${whole.format(frame.revision)}`);
+  showTile('writes', writes, rate, keys ? `${count(keys)} ${keys === 1 ? 'key' : 'keys'}` : `revision ${whole.format(frame.revision)}`);
   const [writeRate, eventRate] = [tileOf('writes').series.now, tileOf('events').series.now];
   showTile('events', events, rate, writeRate && eventRate ? `${(eventRate / writeRate).toFixed(1)} for each write` : 'sent by all nodes');
   showTile('watchers', watchers, (_, now) => count(now), `on ${plural(streams, 'stream')}, ${behind ? count(behind) : 'none'} catching up`);

@@ -118,7 +118,10 @@ async fn cluster_status(connection: &Connection, asking: &Asking) -> anyhow::Res
         return Ok(cluster_status);
     }
     let reasons: Vec<_> = cluster_status.errors.iter().map(ToString::to_string).collect();
-    bail!("no endpoint responded; {}", reasons.join("; "))
+    bail!(
+        "no endpoint responded; {}. A node that runs has the runbook at /ui/runbook; see --help for other copies",
+        reasons.join("; ")
+    )
 }
 
 /// Like [`ask_all`], but a node counts as ready only if its `/readyz` also says so.
