@@ -92,8 +92,19 @@ pub(super) async fn open_watches(access: &Access, endpoints: &[String], count: u
     let connections = connect(access, endpoints, WATCH_CONNECTIONS_PER_NODE).await?;
     let range_end = prefix_end(WATCHED.as_bytes());
     let create = pb::WatchCreateRequest { key: WATCHED.into(), range_end, ..Default::default() };
-    let open = |(_, connection)| watch(connection, vec![create.clone()]);
+    let open = |(_, connection)| open_watch(connection, &create);
     answered(try_join_all((0..count).zip(connections.iter().cycle()).map(open))).await
+}
+
+/// Tries twice, because etcd's proxy sometimes cancels a new stream when thousands arrive at once.
+async fn open_watch(connection: &Connection, create: &pb::WatchCreateRequest) -> anyhow::Result<Messages> {
+    match watch(connection, vec![create.clone()]).await {
+        Ok(stream) => Ok(stream),
+        Err(error) => {
+            eprintln!("opening a watch again: {error:#}");
+            watch(connection, vec![create.clone()]).await
+        }
+    }
 }
 
 /// Clients that count what they have received. Dropping this ends them.
