@@ -3,9 +3,14 @@
 
 Usage: run.py PROGRAM [MINUTES]
 
-The caches are small, so they fill in the first half of the run. It fails if a node still grows in the second half,
-if a client that checks its answers fails, or unless the fanout's window is full and packed at the end. The default is
-120 minutes, and needs a release build.
+It fails if a node still grows in the second half, if a client that checks its answers fails, or unless the fanout's
+window is full and packed at the end. The default is 120 minutes, and needs a release build.
+
+Everything that has a bound must reach it in the first half, so run it for at least an hour. The caches are set small.
+Two bounds have no flag, and the load reaches both within 20 minutes: the answers to the last 131,072 writes, and the
+8,192 deleted keys of the delete summary.
+
+Run it on an idle machine. When other work stalls the nodes, their queues grow, and the allocator keeps that memory.
 """
 
 import base64
@@ -37,7 +42,10 @@ STEADY_LOADS = {
     "gateway": "watch --streams=12 --watch-conns=4 --rate=25 --prev-kv --validate",
     "fanout": "txn-put --rate=25 --clients=5 --val-size=2048",
     "m2": "keepalive --rate=5 --clients=2 --ttl=600",
+    "m3": "put --rate=50 --clients=2 --val-size=8 --key-space=100 --prefix=/small/",
 }
+# The keys of each client that comes and goes. They are deleted with its lease.
+LEASED_KEYS = 4
 SAMPLE_SECONDS = 5
 PERIODS = 12
 GROWTH_MIB_MAX = 2
@@ -118,9 +126,11 @@ def visit(cluster, number):
     """Acts as a client that comes and goes. Its lease expires, or is revoked."""
     name = NODES[number % len(NODES)]
     lease = json.loads(cluster.request(name, "/v3/lease/grant", {"TTL": 30}))["ID"]
-    key = encoded(f"/soak/{number}")
-    cluster.request(name, "/v3/kv/put", {"key": key, "value": encoded("x" * 500), "lease": lease})
-    cluster.request(name, "/v3/kv/range", {"key": key})
+    keys = [encoded(f"/soak/{number}/{index}") for index in range(LEASED_KEYS)]
+    puts = [{"key": key, "value": encoded("x" * 500), "lease": lease} for key in keys]
+    cluster.request(name, "/v3/kv/put", puts[0])
+    cluster.request(name, "/v3/kv/txn", {"success": [{"request_put": put} for put in puts[1:]]})
+    cluster.request(name, "/v3/kv/range", {"key": keys[0]})
     if number % 2:
         cluster.request(name, "/v3/lease/revoke", {"ID": lease})
     if number % 3 == 0:
