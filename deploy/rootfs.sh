@@ -11,7 +11,7 @@ usage() {
 }
 
 make_root() {
-  local binary=$1 root=$2 library
+  local binary=$1 root=$2 library libc
   if [ -e "$root" ]; then
     echo "$root is there already" >&2
     exit 1
@@ -21,9 +21,14 @@ make_root() {
   install -m 755 "$binary" "$root/usr/bin/tailwater"
   ln -s tailwater "$root/usr/bin/etcd"
   ln -s tailwater "$root/usr/bin/etcdctl"
-  # By the paths that the loader looks at, the loader itself among them. The program of a release needs none.
+  # The loader keeps its path. Libraries go beside libc, because this root has no ld.so.cache to find them elsewhere.
+  # The program of a release needs none.
+  libc=$(ldd "$binary" 2>/dev/null | grep -o '/[^ ]*/libc\.so[^ ]*' || true)
   while IFS= read -r library; do
-    install -D -m 755 "$library" "$root$library"
+    case $library in
+      */ld-*) install -D -m 755 "$library" "$root$library" ;;
+      *) install -D -m 755 "$library" "$root${libc%/*}/${library##*/}" ;;
+    esac
   done < <(ldd "$binary" 2>/dev/null | grep -o '/[^ ]*')
   printf 'root:x:0:0::/:/nologin\ntailwater:x:%s:%s::/var/lib/tailwater:/nologin\n' "$user" "$user" >"$root/etc/passwd"
   printf 'root:x:0:\ntailwater:x:%s:\n' "$user" >"$root/etc/group"

@@ -35,10 +35,14 @@ if [ "${1:-}" = variables ]; then
   exit
 fi
 if [ -f "$out/librocksdb.a" ]; then exit 0; fi
-if [ "$machine" = "$(uname -m)" ]; then
-  export CXX=${CXX:-c++} AR=${AR:-ar}
+debian=$machine-linux-gnu
+if [ "$machine" != "$(uname -m)" ]; then
+  export CXX=$debian-g++ AR=$debian-ar
+elif [ "$out" = "$release" ] && command -v "$debian-g++" >/dev/null; then
+  # A release is linked with Debian's libstdc++, which may be older than that of `c++`.
+  export CXX=${CXX:-$debian-g++} AR=${AR:-ar}
 else
-  export CXX=$machine-linux-gnu-g++ AR=$machine-linux-gnu-ar
+  export CXX=${CXX:-c++} AR=${AR:-ar}
 fi
 
 # Where cargo has unpacked a crate of Cargo.lock.

@@ -31,7 +31,8 @@ echo '== the files of a release'
 if command -v dpkg-deb >/dev/null && [ "$(id -u)" = 0 ]; then
   # As scripts/dist.sh packs them, around the program that is there.
   mkdir "$work/link"
-  ln -s "$(c++ -print-file-name=libstdc++.a)" "$(c++ -print-file-name=libc.a)" "$work/link/"
+  debian_cxx=$(uname -m)-linux-gnu-g++
+  ln -s "$("$debian_cxx" -print-file-name=libstdc++.a)" "$("$debian_cxx" -print-file-name=libc.a)" "$work/link/"
   SOURCE_DATE_EPOCH=0 DIST_GZIP_LEVEL=1 PYTHONDONTWRITEBYTECODE=1 \
     "$root/scripts/dist/pack.py" "$(dpkg --print-architecture)" "$work/tailwater" "$work/link" "$work/dist"
   (cd "$work/dist" && sha256sum -- * >SHA256SUMS)
