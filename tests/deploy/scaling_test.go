@@ -25,7 +25,7 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 		objects := installed(t, valuesOf(t, "default", c[0]))
 		fanouts := of[*apps.Deployment](objects)[0]
 		fanouts.Spec.Replicas = new(int32(7))
-		fanouts.ManagedFields = []meta.ManagedFieldsEntry{{Manager: "kubectl", FieldsV1: &meta.FieldsV1{Raw: []byte(`{"f:spec":{"f:replicas":{}}}`)}}}
+		fanouts.ManagedFields = []meta.ManagedFieldsEntry{{Manager: "kubectl", FieldsV1: meta.NewFieldsV1(`{"f:spec":{"f:replicas":{}}}`)}}
 		manifests, _, err := renderWith(upgrade, valuesOf(t, "default", c[1]), stored(t, objects))
 		got := fmt.Sprint(err)
 		if err == nil {

@@ -51,7 +51,7 @@ func installBuiltins(server *genericapiserver.GenericAPIServer, etcd *genericopt
 	for _, override := range overrides {
 		factory.SetEtcdLocation(override.GroupResource, override.Servers)
 	}
-	getter := etcd.CreateRESTOptionsGetter(factory, nil)
+	getter := optionsGetter(etcd, factory)
 
 	events, err := newStore(getter, schema.GroupResource{Resource: "events"}, "event",
 		func() runtime.Object { return &core.Event{} }, func() runtime.Object { return &core.EventList{} })

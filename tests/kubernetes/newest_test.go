@@ -6,6 +6,9 @@ import (
 	"context"
 	"time"
 
+	"k8s.io/apiserver/pkg/registry/generic"
+	genericoptions "k8s.io/apiserver/pkg/server/options"
+	serverstorage "k8s.io/apiserver/pkg/server/storage"
 	"k8s.io/apiserver/pkg/storage/cacher/consistency"
 )
 
@@ -14,3 +17,7 @@ func checkPeriod() *time.Duration { return &consistency.CheckPeriod }
 
 func (strategy) AllowUnconditionalUpdate(context.Context) bool { return false }
 func (strategy) AllowCreateOnUpdate(context.Context) bool      { return false }
+
+func optionsGetter(etcd *genericoptions.EtcdOptions, factory serverstorage.StorageFactory) generic.RESTOptionsGetter {
+	return etcd.CreateRESTOptionsGetter(factory, nil, nil)
+}

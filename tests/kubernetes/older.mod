@@ -1,7 +1,7 @@
 // The older minor, for OLDER=1 of run.sh. It only covers this folder, so change it with `go get -modfile`, and don't tidy it.
 module tailwater/tests
 
-go 1.26.0
+go 1.27.4
 
 require (
 	github.com/spf13/pflag v1.0.9

@@ -5,6 +5,9 @@ package kubernetes
 import (
 	"time"
 
+	"k8s.io/apiserver/pkg/registry/generic"
+	genericoptions "k8s.io/apiserver/pkg/server/options"
+	serverstorage "k8s.io/apiserver/pkg/server/storage"
 	"k8s.io/apiserver/pkg/storage/cacher"
 )
 
@@ -13,3 +16,7 @@ func checkPeriod() *time.Duration { return &cacher.ConsistencyCheckPeriod }
 
 func (strategy) AllowUnconditionalUpdate() bool { return false }
 func (strategy) AllowCreateOnUpdate() bool      { return false }
+
+func optionsGetter(etcd *genericoptions.EtcdOptions, factory serverstorage.StorageFactory) generic.RESTOptionsGetter {
+	return etcd.CreateRESTOptionsGetter(factory, nil)
+}

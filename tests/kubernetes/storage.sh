@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
 # Runs the tests of Kubernetes' own storage library, with its `correctness` suite, on tailwater.
 # They don't run on the reference etcd, because some need the RangeStream of etcd 3.7.
-# Go downloads the library, and the newer compiler that it needs. Each test gets an empty store from testserver.go.
+# Go downloads the library. Each test gets an empty store from testserver.go.
 #   TAILWATER_BIN, MIRROR, GATEWAY=1, RUN=regexp, TARGET_DIR   as for run.sh
 set -euo pipefail
 
 library=k8s.io/apiserver@v0.38.0
 checksum=h1:yjTre4XWyYlAbnZMgCcsTe+AjMwZ+p4ZNEqMRZsNUJo=
-export GOTOOLCHAIN=go1.27.0
 packages=(etcd3 cacher/delegator)
 # This test allows a compaction only 100 ms, so it fails on a busy machine.
 skipped='^TestCompact$'

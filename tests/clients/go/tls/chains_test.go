@@ -40,6 +40,8 @@ func TestChainsGetGosVerdict(t *testing.T) {
 		}
 		switch {
 		case (theirs == nil) == (ours == nil):
+		case ours == nil && strings.HasSuffix(theirs.Error(), "SAN iPAddress contains IPv4-mapped IPv6 address"):
+			// Go refuses these since 1.27. Every release has accepted them, as etcd does with an earlier Go.
 		case ours == nil:
 			onlyWe++
 			t.Errorf("chain %d is accepted, but Go says: %v", number, theirs)

@@ -3,6 +3,7 @@ package tls
 // This file generates random chains. Each choice is mostly sound, so that a refused chain often has just one fault.
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
@@ -24,6 +25,7 @@ const (
 	smallCurve    = "the curve P-224"
 	quotedMailbox = "an email address with quotes"
 	mappedAddress = "an IPv4 address in IPv6 form"
+	oddAttribute  = "an attribute of an unusual type"
 )
 
 // chain is one case. All but the keys and the current time follows from the seed and its number.
@@ -141,9 +143,13 @@ func (c *chain) subject(level int) []byte {
 	wide := "\x00" + strings.Join(strings.Split(name, ""), "\x00")
 	usual := pick(c, commonName(asn1.TagUTF8String, name+"ë"), commonName(asn1.TagPrintableString, name+"*"),
 		commonName(asn1.TagT61String, name+"_\xeb"), commonName(asn1.TagBMPString, wide), commonName(asn1.TagIA5String, name))
-	return rarely(c, 200, usual, commonName(asn1.TagUTF8String, name+"\xff"), commonName(asn1.TagPrintableString, name+"_"),
-		commonName(asn1.TagBMPString, wide+"x"), commonName(asn1.TagBMPString, wide+"\xd8\x00"),
-		commonName(asn1.TagGeneralString, name), commonName(0x80|asn1.TagUTF8String, name))
+	general, private := commonName(asn1.TagGeneralString, name), commonName(0x80|asn1.TagUTF8String, name)
+	subject := rarely(c, 200, usual, commonName(asn1.TagUTF8String, name+"\xff"), commonName(asn1.TagPrintableString, name+"_"),
+		commonName(asn1.TagBMPString, wide+"x"), commonName(asn1.TagBMPString, wide+"\xd8\x00"), general, private)
+	if bytes.Equal(subject, general) || bytes.Equal(subject, private) {
+		c.limits = append(c.limits, oddAttribute)
+	}
+	return subject
 }
 
 func (c *chain) addUsages(d *draft, level int) {

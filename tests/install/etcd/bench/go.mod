@@ -1,6 +1,6 @@
 module tailwater/tests/install/etcd/bench
 
-go 1.26.0
+go 1.27.4
 
 tool go.etcd.io/etcd/server/v3
 
