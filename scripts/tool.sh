@@ -27,8 +27,8 @@ case $name in
   cargo-nextest) version=0.9.132 ;;
   cargo-deny) version=0.19.0 ;;
   mdbook) version=0.5.2 ;;
-  ruff) version=0.16.9 ;;
-  mypy) version=1.18.2 ;;
+  ruff) version=0.17.8 ;;
+  mypy) version=2.5.0 ;;
   *) echo "$0: $name is not one of the tools" >&2 && exit 2 ;;
 esac
 echo "installing $name $version for this user ..." >&2

@@ -20,6 +20,9 @@ jobs:
         with:
           # The test upgrades from released programs and charts, which it builds from the history.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - uses: actions/cache@v5
         with:
           path: |

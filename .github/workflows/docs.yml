@@ -16,6 +16,12 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v5
+        with:
+          node-version-file: tests/clients/node/package.json
       # It spares compiling mdBook.
       - uses: mamba-org/setup-micromamba@v2
         with:

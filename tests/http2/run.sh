@@ -19,7 +19,7 @@ has() { command -v "$1" >/dev/null; }
 has_python() { python3 -c 'import ensurepip, venv; from asyncio import timeout' 2>/dev/null; }
 
 if ! has "$ETCD_BIN" || ! has openssl || ! has_python; then
-  left_out 'HTTP/2 beside etcd (it needs etcd, openssl, and Python 3.11 with its venv module)'
+  left_out 'HTTP/2 beside etcd (it needs etcd, openssl, and Python with its venv module)'
   exit
 fi
 for client in go node nghttp; do

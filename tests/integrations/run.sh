@@ -16,7 +16,7 @@ TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 mkdir -p "${TARGET_DIR:-$root/target}/integrations"
 build=$(cd "${TARGET_DIR:-$root/target}/integrations" && pwd)
 kwok=v0.8.0
-patroni='patroni[etcd3,psycopg3]==4.1.5'
+patroni='patroni[etcd3,psycopg3]==4.1.6'
 
 if ! command -v go >/dev/null; then
   left_out 'controllers, CoreDNS and Patroni (Go is not installed)'
