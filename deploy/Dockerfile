@@ -1,12 +1,12 @@
 # docker build --file deploy/Dockerfile --tag tailwater . ; from the repository alone. The image holds the program and the
 # libraries that it loads, and nothing else: no shell, no package manager.
-FROM rust:1.95.0-trixie AS build
+FROM rust:1.100.1-trixie AS build
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends libclang1 libclang-common-19-dev protobuf-compiler \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 # The toolchain of this image, without the parts that only developers need.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 COPY . .
 # The commit that `tailwater --version` names: --build-arg TAILWATER_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG TAILWATER_COMMIT=

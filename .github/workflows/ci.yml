@@ -17,7 +17,7 @@ jobs:
     # Without a cache, test-rest also builds every released program.
     timeout-minutes: 150
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests mount small disks, make networks of their own, and keep their data in /dev/shm.
       options: --privileged --init --shm-size=4g
     env:
@@ -32,6 +32,12 @@ jobs:
         with:
           # The upgrade tests build the released programs from the history.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v5
+        with:
+          node-version-file: tests/clients/node/package.json
       - uses: actions/cache/restore@v5
         id: cache
         with:

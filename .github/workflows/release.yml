@@ -19,16 +19,19 @@ jobs:
     permissions:
       contents: read
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Tools
         run: |
           git config --global --add safe.directory "$PWD"
           apt-get update
-          apt-get install --yes --no-install-recommends python3 libclang-dev protobuf-compiler
+          apt-get install --yes --no-install-recommends libclang-dev protobuf-compiler
       - run: tests/upgrade/api.py
   make:
     needs: [ci, advisories, api]
@@ -42,7 +45,7 @@ jobs:
     permissions:
       contents: read
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # scripts/dist-try.sh tries each file in a network of its own.
       options: --privileged
     steps:
@@ -52,10 +55,13 @@ jobs:
           git config --global --add safe.directory "$PWD"
           version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag is $GITHUB_REF_NAME, the version $version"; exit 1; }
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends python3 iproute2 openssl
+          apt-get install --yes --no-install-recommends iproute2 openssl
           rustup component add llvm-tools
       - run: make dist ARCHITECTURES=${{ matrix.architecture }}
       - run: scripts/dist-try.sh target/dist

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use tailwater_api::channel::ChannelConfig;
 use tailwater_tls::{ClientTls, Protocol, Stream, Target, with_scheme};

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use tailwater_text::duration::{self, Malformed};
+use unicode_properties::{GeneralCategoryGroup as Group, UnicodeGeneralCategory as _};
 
 /// Quotes text and escapes unprintable characters.
 pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
@@ -21,9 +22,7 @@ pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
 }
 
 fn escape(c: char, out: &mut String) {
-    // Put a letter before the character, because `escape_debug` escapes a combining accent at the start of a string,
-    // and such an accent should count as printable.
-    let is_printable = || c == ' ' || ['a', c].iter().collect::<String>().escape_debug().count() == 2;
+    let is_printable = || c == ' ' || !matches!(c.general_category_group(), Group::Separator | Group::Other);
     match c {
         '"' => out.push_str("\\\""),
         '\\' => out.push_str("\\\\"),

@@ -69,7 +69,6 @@ pub fn command_position(arguments: &[OsString]) -> Option<usize> {
 }
 
 /// Runs a command line and returns the exit code. `arguments` excludes the program name.
-#[must_use]
 pub fn run(program: &OsStr, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let program = if is_etcdctl(program) { "etcdctl" } else { "tailwater" };
     let arguments = arguments.into_iter().map(OsString::into_vec).collect();

@@ -6,7 +6,7 @@ pub(crate) const PATCH_BYTES: usize = 4;
 /// Returns a copy of `base` with `patches` applied.
 pub(crate) fn patched(base: &[u8], patches: &[u8]) -> Vec<u8> {
     let mut bytes = base.to_vec();
-    for patch in patches.chunks_exact(PATCH_BYTES) {
+    for patch in patches.as_chunks::<PATCH_BYTES>().0 {
         let at = usize::from(u16::from_le_bytes([patch[0], patch[1]]));
         let how = patch[2];
         let value = patch[3];

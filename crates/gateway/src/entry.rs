@@ -242,6 +242,7 @@ impl Forwarder {
     ///
     /// # Errors
     /// Returns the request unhandled if its path isn't part of the JSON API.
+    #[expect(clippy::result_large_err, reason = "the signature is released, and a response is nearly as large")]
     pub async fn call_json(
         &self,
         request: Request<Body>,

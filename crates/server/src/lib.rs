@@ -22,7 +22,6 @@ use crate::commands::{
 };
 
 /// Runs the command selected by the arguments and the environment, and returns its exit code.
-#[must_use]
 pub fn run() -> ExitCode {
     if let Some(code) = run_client() {
         return code;

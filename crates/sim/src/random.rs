@@ -1,7 +1,7 @@
 //! A world's only source of randomness.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A seeded random number generator.
 #[derive(Debug)]

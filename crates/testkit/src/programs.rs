@@ -15,7 +15,7 @@ use crate::command;
 /// # Errors
 /// When the program isn't found. The message explains the fix.
 pub fn built(name: &str) -> anyhow::Result<PathBuf> {
-    find(name, above_this_test(2), "cargo build --workspace --bins --examples")
+    find(name, profile_folder(), "cargo build --workspace --bins --examples")
 }
 
 /// Finds another program, such as `etcdutl`: through its variable (`ETCDUTL`), or else where `make reference` puts it,
@@ -24,7 +24,7 @@ pub fn built(name: &str) -> anyhow::Result<PathBuf> {
 /// # Errors
 /// When the program isn't found. The message explains the fix.
 pub fn tool(name: &str) -> anyhow::Result<PathBuf> {
-    let reference = above_this_test(3).map(|target| target.join("reference"));
+    let reference = profile_folder().map(|profile| profile.with_file_name("reference"));
     let path = env::var_os("PATH");
     find(name, reference.into_iter().chain(path.iter().flat_map(env::split_paths)), "make reference")
 }
@@ -65,7 +65,7 @@ fn find(name: &str, folders: impl IntoIterator<Item = PathBuf>, remedy: &str) ->
         .with_context(|| format!("can't find {name}: run `{remedy}`, or set {variable}"))
 }
 
-/// Returns a folder above `target/<profile>/deps/<this test>`.
-fn above_this_test(levels: usize) -> Option<PathBuf> {
-    Some(env::current_exe().ok()?.ancestors().nth(levels)?.to_owned())
+/// Returns `target/<profile>` of the running test. It is found by cargo's lock file, because the layout below it changes.
+fn profile_folder() -> Option<PathBuf> {
+    Some(env::current_exe().ok()?.ancestors().find(|folder| folder.join(".cargo-lock").exists())?.to_owned())
 }

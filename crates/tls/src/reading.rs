@@ -123,8 +123,12 @@ mod tests {
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-        let server = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.into()], key.into());
-        let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let server =
+            ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().unwrap();
+        let server = server.with_no_client_auth().with_single_cert(vec![made.cert.into()], key.into());
+        let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let client = client.with_root_certificates(roots).with_no_client_auth();
         let (near, far) = duplex(buffer_bytes);
         let connecting = TlsConnector::from(Arc::new(client)).connect("node".try_into().unwrap(), near);
         let accepting = TlsAcceptor::from(Arc::new(server.unwrap())).accept(far);

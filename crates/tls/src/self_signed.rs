@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256};
 use time::{Duration, OffsetDateTime};
 
 use crate::files::TlsError;
@@ -35,7 +35,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u32) -> Result<(PathBuf,
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
     params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = KeyPair::generate().map_err(library)?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(library)?;
     let certificate = params.self_signed(&key).map_err(library)?;
     let open = |path: &Path, error: std::io::Error| TlsError::Open { path: path.to_owned(), reason: error.to_string() };
     fs::create_dir_all(dir).map_err(|error| open(dir, error))?;
@@ -62,6 +62,8 @@ mod tests {
         let first = fs::read(&cert).expect("written");
         assert_eq!(self_signed(&at, &hosts, 1).expect("there"), (cert.clone(), key.clone()));
         assert_eq!(fs::read(&cert).expect("still there"), first);
+        let pair = KeyPair::from_pem(&fs::read_to_string(&key).expect("written")).expect("a key");
+        assert_eq!(pair.algorithm(), &PKCS_ECDSA_P256_SHA256);
         let config = TlsConfig { cert_file: Some(cert), key_file: Some(key), ..TlsConfig::default() };
         ServerTls::new(&config).expect("usable");
     }

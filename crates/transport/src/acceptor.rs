@@ -48,7 +48,7 @@ pub struct Permit(Option<&'static AtomicU64>);
 impl Permit {
     /// Takes one descriptor from an allowance, if any is left.
     fn take(used: &'static AtomicU64, allowance: u64) -> Option<Self> {
-        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < allowance).then_some(used + 1)).ok()?;
+        used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < allowance).then_some(used + 1)).ok()?;
         Some(Self(Some(used)))
     }
 

@@ -335,7 +335,7 @@ async fn a_snapshot_under_writes_captures_one_revision() {
     let url = origin.url().to_owned();
     let writer = tokio::spawn(async move {
         let mut kv = KvClient::new(channel(&url));
-        for at in 0_u64.. {
+        for at in 0..u64::MAX {
             let put =
                 pb::PutRequest { key: b"busy".to_vec().into(), value: at.to_string().into(), ..Default::default() };
             kv.put(put).await.unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
 use tailwater_testkit::{async_command, eventually, left_out, seed, tool, until};
 use tailwater_tests::azurite::{ACCOUNT, Azurite, KEY, SAS};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
 use tailwater_testkit::{left_out, scaled, seed, time_limit, tool};
 use tailwater_tests::cluster::{Cluster, Fanout};

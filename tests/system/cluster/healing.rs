@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, cluster_client::ClusterClient, kv_client::KvClient};
 use tailwater_testkit::{scaled, seed, time_limit};
 use tailwater_tests::Kind;

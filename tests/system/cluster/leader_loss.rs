@@ -39,7 +39,7 @@ struct Newest(Arc<AtomicU64>);
 async fn write(index: usize, channels: Vec<Channel>, clock: Clock, newest: Newest) {
     let keys = [format!("load/{index:03}")];
     let mut slot = index;
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let action = Action::Put { value: format!("{number:0100}") };
         let call = clock.now();
         let channel = channels[slot % channels.len()].clone();

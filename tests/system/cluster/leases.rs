@@ -177,7 +177,7 @@ impl Expired {
     }
 
     async fn watch(self, channels: Vec<Channel>, clock: Clock) {
-        for slot in 0.. {
+        for slot in 0..usize::MAX {
             drop(self.watch_on(channels[slot % channels.len()].clone(), clock).await);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_tests::cluster::{Cluster, connect};
 use tokio::sync::watch;

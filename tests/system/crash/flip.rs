@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::crash::load::Load;
 use tailwater_tests::{Node, copy_tree, written_end};

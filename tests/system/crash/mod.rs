@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_testkit::{acceptance, seed};
 
 use crate::crash::load::Load;

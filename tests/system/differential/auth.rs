@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_tests::cells::{self, TWO_CELLS};

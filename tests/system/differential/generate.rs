@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::TargetUnion;
 use tailwater_api::etcdserverpb::request_op::Request as Op;

@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 use tailwater_testkit::PATIENCE;
 use tailwater_tests::cells::TWO_CELLS;
@@ -98,6 +98,7 @@ fn without_words(message: Value) -> Value {
             || text.contains("unexpected EOF")
             || text.contains("looking for beginning of value")
             || text.contains("invalid character")
+            || text.contains("invalid escape sequence")
     };
     if message.as_str().is_some_and(is_decoders) { Value::from("the decoder's words") } else { message }
 }

@@ -1,7 +1,7 @@
 //! Generates random paths and messages for the JSON gateway.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_tests::cells::cell_of;
 
 use crate::differential::json_text::{Node, Writer};

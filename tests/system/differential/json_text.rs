@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// A message or field value before serialization.

@@ -1,7 +1,7 @@
 //! Seeded random values and byte mutations.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Common boundary values.
 const NUMBERS: [i64; 16] =

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_client::{Change, Client, Informer, Phase, Snapshot, Subscription};
 use tailwater_testkit::{PATIENCE, acceptance, seed};

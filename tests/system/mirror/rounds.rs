@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_testkit::{acceptance, number, seed};
 use tailwater_tests::cluster::{Cluster, Mirrored, printed};
 use tokio::time::{Instant, sleep};

@@ -2,7 +2,7 @@
 //! format that later stores the data.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const SIZES_SMALL: [usize; 6] = [0, 1, 127, 128, 255, 256];
 /// 32,768 bytes is the maximum key length in etcd's file format.

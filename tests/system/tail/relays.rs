@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_model::{KeyRange, MemberId, Position};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_testkit::{scaled, seed};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_testkit::{acceptance, left_out, scaled, seed, tool};
 use tailwater_tests::cluster::Fanout;
 

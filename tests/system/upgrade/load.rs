@@ -98,7 +98,7 @@ impl Load {
 async fn write(writer: usize, urls: Vec<String>, answered: Keys) {
     let mut clients: Vec<_> =
         urls.iter().map(|url| KvClient::new(connect(url).expect("a URL of the cluster's own"))).collect();
-    for number in 0_usize.. {
+    for number in 0..usize::MAX {
         let key = format!("{PREFIX}{writer}/{number}");
         let put = pb::PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
         let client = &mut clients[(writer + number) % urls.len()];

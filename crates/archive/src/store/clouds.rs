@@ -73,6 +73,8 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, variables: &Variables) -> R
 
 pub(super) fn google(bucket: &str, config: &StoreConfig, variables: &Variables) -> Result<Store, String> {
     let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_retry(once());
+    // A bulk delete uses Google's JSON API, which a proxy or a compatible server may lack.
+    builder = builder.with_disable_bulk_delete(true);
     if let Some(url) = &config.endpoint {
         builder = builder.with_base_url(server("--archive-endpoint", url)?);
     }

@@ -30,11 +30,11 @@ impl Proxy {
         let get = |name: &str| variables.get(name).or_else(|| variables.get(&name.to_lowercase()));
         let url = get(variable)?;
         let exempt = get("NO_PROXY").unwrap_or_default();
-        let server = Matcher::builder().all(url).build().intercept(&Uri::from_static(ANY));
+        let server = Matcher::builder().all(url).build_lossy().intercept(&Uri::from_static(ANY));
         // If the password contains an unescaped slash, the username would be mistaken for the host.
         let is_usable =
             |it: &Intercept| it.uri().scheme_str() == Some("http") && it.basic_auth().is_some() == url.contains('@');
-        let wanted = Matcher::builder().all(ANY).no(exempt).build();
+        let wanted = Matcher::builder().all(ANY).no(exempt).build_lossy();
         // The matcher's own `*` covers host names, but not IP addresses.
         (exempt != "*").then(|| Self { variable, server: server.filter(is_usable), wanted })
     }

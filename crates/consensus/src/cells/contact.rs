@@ -43,7 +43,7 @@ impl Cells {
     async fn contact_rounds(&self) {
         let cells = self.state();
         let mut unled = Instant::now();
-        for round in 0.. {
+        for round in 0..usize::MAX {
             let (leader, is_first) = (self.leader(), cells.is_unconfirmed());
             if leader == MemberId(0) || leader == self.config().member_id {
                 unled = Instant::now();

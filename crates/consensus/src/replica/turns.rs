@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam::sync::Parker;
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 
 use super::driver::Driver;
 use super::queue::JOBS_MAX;
@@ -33,8 +33,9 @@ type TickObserver = Box<dyn FnMut() + Send>;
 /// Holds the driver while the replica thread runs. A simulation steps the driver itself, and leaves this empty.
 #[derive(Default)]
 pub(crate) struct Turns {
-    /// Held for a whole turn. Only the replica thread waits for it.
-    running: Mutex<Option<Running>>,
+    /// Held for a whole turn. Only the replica thread waits for it. The lock is fair, so that the turns of other threads
+    /// can't keep delaying a tick.
+    running: FairMutex<Option<Running>>,
     observers: Mutex<Vec<TickObserver>>,
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 
 use super::deleted_files::DeletedFiles;
 use super::deletes::Deletes;
@@ -33,7 +33,9 @@ pub(crate) struct Generation {
     /// Locked during each step of a merge into the base, so that the merge point has a single writer. Holds the last
     /// step's target revision. Once the merge point reaches that revision, no key has a gap in its versions across
     /// `base` and `log`.
-    pub(super) merging: Mutex<Revision>,
+    ///
+    /// The lock is fair, so that a copy or a hash waits for one step, and not for a whole merge.
+    pub(super) merging: FairMutex<Revision>,
     /// The compacted revision at which unreadable rows were last removed from `base`; see [`Generation::cleared`].
     pub(super) cleared: AtomicI64,
     /// Held while all files are being merged.

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicI64;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 use tailwater_model::DeleteSummary;
 
 use super::deletes::Deletes;
@@ -58,7 +58,7 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
         deletes: Mutex::new(deletes),
         tree: index.shared_tree(),
         // The target revision of the last merge step isn't stored, so assume the highest possible one.
-        merging: Mutex::new(Revision(state.compacted.0 - 1)),
+        merging: FairMutex::new(Revision(state.compacted.0 - 1)),
         cleared: AtomicI64::new(0),
         defragmenting: Mutex::new(()),
         flushing: Mutex::new(()),

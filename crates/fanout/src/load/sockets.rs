@@ -84,7 +84,7 @@ impl SocketShare {
             let reserved = reserved - self.extra + extra;
             (extra <= self.extra || reserved + streams <= bytes_max / 16 * sixteenths).then_some(reserved)
         };
-        let is_granted = self.reserved().fetch_update(Ordering::Relaxed, Ordering::Relaxed, resized).is_ok();
+        let is_granted = self.reserved().try_update(Ordering::Relaxed, Ordering::Relaxed, resized).is_ok();
         if is_granted {
             self.extra = extra;
         }

@@ -60,7 +60,7 @@ impl ListMemory {
         let own = permit.bytes;
         let more = permit.uncounted;
         let admit = |held: usize| (held == permit.beside + own || held + more <= self.bytes_max).then(|| held + more);
-        if self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
+        if self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
             return Err(ReadError::TooManyRequests);
         }
         permit.bytes = own + more;

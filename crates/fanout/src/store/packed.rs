@@ -92,7 +92,7 @@ fn dictionary(base: Option<&Event>, number: usize) -> &[u8] {
 mod tests {
     use proptest::prelude::*;
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
     use tailwater_model::{Envelope, EventKind, LeaseId};
 
     use super::*;

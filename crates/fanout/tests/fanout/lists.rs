@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_fanout::{Fanout, FanoutConfig, ListEnd, ListQuery, ListStream, ReadError};
 use tailwater_model::{Event, EventKind, KeyRange, Revision};
 use tokio::runtime::{Builder, Runtime};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, FanoutParts, RangeQuery, ReadError, SortBy, assemble};
 use tailwater_model::{History, HistoryEvent, HistoryPoint, KeyRange, Revision};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeAnswer, RangeQuery, ReadError, SortBy};
 use tailwater_model::{Event, EventKind, KeyRange, Revision};
 

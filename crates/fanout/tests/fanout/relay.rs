@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tailwater_fanout::{Fanout, FanoutConfig, MemberSource, RangeQuery, ReadError};
 use tailwater_model::{

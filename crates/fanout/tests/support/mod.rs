@@ -252,7 +252,7 @@ impl History for World {
     }
 
     fn changed_state_at(&self, query: &StateQuery, until: Revision) -> Result<StateChunk, HistoryError> {
-        self.read_state(query, Some(until).filter(|_| !self.sends_whole_pages.load(Ordering::SeqCst)))
+        self.read_state(query, (!self.sends_whole_pages.load(Ordering::SeqCst)).then_some(until))
     }
 }
 

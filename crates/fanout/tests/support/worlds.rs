@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchFilter};
 use tailwater_model::{KeyRange, Revision, Scope};
 use tailwater_testkit::wait_until;

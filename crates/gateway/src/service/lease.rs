@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::RequestStream;
 use tailwater_api::write::Caller;

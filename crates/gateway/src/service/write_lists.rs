@@ -136,7 +136,7 @@ impl ApiServer {
         self.authorize_command(credentials, command).await?;
         let turn = self.turn_for_large_value(credentials).await?;
         let lists = self.reserve_lists(credentials, command).await?;
-        Ok(WriteLists { _turn: Some(turn).filter(|_| lists.bytes() > 0), ..lists })
+        Ok(WriteLists { _turn: (lists.bytes() > 0).then_some(turn), ..lists })
     }
 
     async fn reserve_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {

@@ -8,7 +8,7 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response<Body>> {
     let path = clean(uri.path()).filter(|_| *method != Method::CONNECT)?;
     let place = uri.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
     // The text comes from a request line, so it is a valid header value.
-    let location = HeaderValue::try_from(&place).ok()?;
+    let location = HeaderValue::from_bytes(place.as_bytes()).ok()?;
     let shows_link = [Method::GET, Method::HEAD].contains(method);
     let link = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", escaped(&place));
     let mut response = Response::new(if shows_link { Body::from(link) } else { Body::empty() });
@@ -87,5 +87,12 @@ mod tests {
         let Some(answer) = redirect(&Method::GET, &uri) else { panic!("sent elsewhere") };
         assert_eq!(answer.headers()["location"], "/x?a='&b=1");
         assert_eq!(escaped("\"'&<>"), "&#34;&#39;&amp;&lt;&gt;");
+    }
+
+    #[test]
+    fn a_path_that_is_not_ascii_is_redirected() {
+        let uri = "//zürich".parse().expect("a path");
+        let answer = redirect(&Method::GET, &uri).expect("a redirect");
+        assert_eq!(answer.headers()["location"].as_bytes(), "/zürich".as_bytes());
     }
 }

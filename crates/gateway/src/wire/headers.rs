@@ -32,7 +32,7 @@ pub(crate) fn formatted(text: std::fmt::Arguments<'_>) -> HeaderValue {
     let mut rest = &mut buffer[..];
     let value = match rest.write_fmt(text).map(|()| rest.len()) {
         Ok(unused) => HeaderValue::from_bytes(&buffer[..buffer.len() - unused]),
-        Err(_) => HeaderValue::try_from(text.to_string()),
+        Err(_) => HeaderValue::from_bytes(text.to_string().as_bytes()),
     };
     value.expect("the text is printable")
 }

@@ -222,7 +222,7 @@ fn refusal(status: StatusCode, fault: &Fault) -> Response<Body> {
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let (code, text) = fault.status();
     if code == Code::Unauthenticated
-        && let Ok(text) = HeaderValue::from_str(text)
+        && let Ok(text) = HeaderValue::from_bytes(text.as_bytes())
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, text);
     }

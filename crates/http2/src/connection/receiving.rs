@@ -265,7 +265,7 @@ where
         if head.has(flag::ACK) || !payload.len().is_multiple_of(6) {
             return broken(Reason::FrameSizeError, "SETTINGS has an invalid length");
         }
-        for entry in payload.chunks_exact(6) {
+        for entry in payload.as_chunks::<6>().0 {
             let value = number(&entry[2..]).unwrap_or_default();
             match u16::from_be_bytes([entry[0], entry[1]]) {
                 setting::HEADER_TABLE_SIZE if value < HEADER_TABLE_DEFAULT => self.sending.out.shrink_header_table(),

@@ -118,7 +118,7 @@ pub(super) async fn run(tier: &str, watching: &Watching, asking: &Asking, descri
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::sample::{Answer, Sample};
     use super::*;

@@ -36,7 +36,7 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
 /// Decodes the file and strips any byte order mark.
 pub(super) fn decode(file: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16(&units)
             .map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
     };

@@ -200,7 +200,7 @@ fn a_cleanly_closed_log_vouches_for_its_last_batch_after_a_loss_of_power() {
 
 #[test]
 fn garbage_never_panics() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let (disk, _) = killed();
     let (name, bytes) = files(&disk).pop().unwrap();
     let mut rng = rand::rngs::StdRng::seed_from_u64(5);

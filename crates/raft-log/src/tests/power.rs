@@ -1,7 +1,7 @@
 //! After a power loss, synced data survives, unsynced batches are either intact or discarded, and the log always opens.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

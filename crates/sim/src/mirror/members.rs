@@ -151,7 +151,7 @@ impl Threads {
         if let Some(source) = self.waiting.poll() {
             self.world.executor.spawn(Some(self.index), running.mirror.clone().run(source.clone()));
             running.source = Some(source.clone());
-            self.observed = Some((source.clone(), source.tail.end())).filter(|_| self.index != RIVAL);
+            self.observed = (self.index != RIVAL).then(|| (source.clone(), source.tail.end()));
         }
         let Some((source, cursor)) = &mut self.observed else { return Ok(()) };
         let end = source.tail.end();

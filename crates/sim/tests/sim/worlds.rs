@@ -61,15 +61,15 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::PromoteEarly => 2,
         Bug::FoundWhenSilent => 1,
         Bug::StateStaysNew => 1,
-        Bug::NoProof => 7,
-        Bug::LeaderMeansFresh => 7,
+        Bug::NoProof => 11,
+        Bug::LeaderMeansFresh => 8,
         Bug::HeartbeatMeansFresh => 9,
         Bug::FollowUpAhead => 28,
         Bug::DeletesForgotten => 44,
         Bug::ResumesByKey => 21,
         Bug::LeaseEndsEarly => 4,
-        Bug::LeaderToldOnce => 1,
-        Bug::WrongPrevious => 1,
+        Bug::LeaderToldOnce => 5,
+        Bug::WrongPrevious => 2,
     }
 }
 

@@ -16,7 +16,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom as _;
 use tailwater_model::MemberId;
 
@@ -252,7 +252,7 @@ impl Ranking {
     }
 
     /// Records the leader that the tail names. This overrides what the sources have said, which may be outdated.
-    pub(super) fn on_leader(&mut self, leader: MemberId, now: Instant, random: &mut impl Rng) {
+    pub(super) fn on_leader(&mut self, leader: MemberId, now: Instant, random: &mut impl RngExt) {
         let mut is_news = false;
         for Source { facts, .. } in &mut self.sources {
             is_news |= facts.leads != (facts.id == leader);
@@ -264,7 +264,7 @@ impl Ranking {
     }
 
     /// Records the new source. `is_move` says that the one before was still working.
-    pub(super) fn on_connected(&mut self, at: usize, is_move: bool, now: Instant, random: &mut impl Rng) {
+    pub(super) fn on_connected(&mut self, at: usize, is_move: bool, now: Instant, random: &mut impl RngExt) {
         self.current = Some(at);
         self.has_connected = true;
         self.moved_at = is_move.then_some(now);
@@ -292,7 +292,7 @@ impl Ranking {
     }
 
     /// Returns the configured sources in the order in which a search asks them.
-    pub(super) fn search(&self, now: Instant, random: &mut impl Rng) -> Vec<usize> {
+    pub(super) fn search(&self, now: Instant, random: &mut impl RngExt) -> Vec<usize> {
         let mut order = self.by_promise(0..self.configured, now, random);
         // A refused transfer waits for room, rather than burden the leader.
         let refusing = order.iter().filter(|at| self.sources[**at].has_left(Departure::Refused, BUSY_FOR, now));
@@ -303,7 +303,7 @@ impl Ranking {
     }
 
     /// Returns the fallbacks that a search goes on with, after the configured sources in `answered` have answered.
-    pub(super) fn search_fallbacks(&self, answered: &[usize], now: Instant, random: &mut impl Rng) -> Vec<usize> {
+    pub(super) fn search_fallbacks(&self, answered: &[usize], now: Instant, random: &mut impl RngExt) -> Vec<usize> {
         let has = |fitness| answered.iter().any(|at| self.sources[*at].fitness == fitness);
         let are_needed = match self.current {
             None => !has(Fitness::Fresh) && !has(Fitness::Stale),
@@ -346,7 +346,7 @@ impl Ranking {
     }
 
     /// Returns the sources that a look asks, all at once. They include the current one if readers are to be compared.
-    pub(super) fn look(&self, now: Instant, random: &mut impl Rng) -> Vec<usize> {
+    pub(super) fn look(&self, now: Instant, random: &mut impl RngExt) -> Vec<usize> {
         let Some(current) = self.current else { return Vec::new() };
         let own = self.rank(current, now);
         let mut others: Vec<(usize, Rank)> = self.others(current).map(|at| (at, self.rank(at, now))).collect();
@@ -365,7 +365,7 @@ impl Ranking {
     }
 
     /// Ends a look. Returns the source to move to, if any.
-    pub(super) fn end_look(&mut self, answered: &[usize], now: Instant, random: &mut impl Rng) -> Option<usize> {
+    pub(super) fn end_look(&mut self, answered: &[usize], now: Instant, random: &mut impl RngExt) -> Option<usize> {
         let current = self.current?;
         self.look_at = now + self.look_pause(random);
         if now >= self.compare_at {
@@ -387,7 +387,7 @@ impl Ranking {
         (random.random_range(0..2 * own) < own - other).then_some(best)
     }
 
-    fn look_pause(&self, random: &mut impl Rng) -> Duration {
+    fn look_pause(&self, random: &mut impl RngExt) -> Duration {
         if self.needs_fallbacks() { FALLBACK_PAUSE } else { random.random_range(LOOK_PAUSE) }
     }
 
@@ -455,7 +455,7 @@ impl Ranking {
 
     /// Sorts sources by their promise. Equal ones come in random order, so that the readers of a lost source spread
     /// out. Only a new reader has recent numbers of readers to go by.
-    fn by_promise(&self, sources: impl Iterator<Item = usize>, now: Instant, random: &mut impl Rng) -> Vec<usize> {
+    fn by_promise(&self, sources: impl Iterator<Item = usize>, now: Instant, random: &mut impl RngExt) -> Vec<usize> {
         let readers = |at: usize| self.sources[at].facts.readers;
         let others = sources.filter(|at| Some(*at) != self.current);
         let mut ranked: Vec<(usize, Rank)> = others.map(|at| (at, self.promise(at, now))).collect();

@@ -88,7 +88,7 @@ impl Writer {
             let key = format!("key/{:02}", number * 17 % 40);
             let is_live = self.index.latest(key.as_bytes()).is_some();
             let value = vec![b'v'; value_bytes];
-            self.write(&[(&key, Some(&value[..]).filter(|_| !is_live || number % 7 != 0))]);
+            self.write(&[(&key, (!is_live || number % 7 != 0).then_some(&value[..]))]);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::{eventually, left_out, number, scaled, seed, until};
 use tailwater_tests::Kind;

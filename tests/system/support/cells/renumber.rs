@@ -230,7 +230,7 @@ impl Translator {
             revision
         });
         if highest > 1 {
-            ledger.settle(Some(highest).filter(|_| !self.is_request)).await?;
+            ledger.settle((!self.is_request).then_some(highest)).await?;
         }
         let translated = self.rewrite(&unit, &mut |name, number| match self.is_request {
             true if name.starts_with("start") => ledger.start_revision(number),

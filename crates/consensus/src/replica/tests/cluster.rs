@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
 use tailwater_model::{Position, Tail};

@@ -1,7 +1,7 @@
 //! Tests cells with several members: elections, replication, membership changes, failures and possibly lost entries.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tailwater_api::write;
 use tailwater_raft_log::Disk;
 use tailwater_state::machine::member_message;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use tailwater_client::{Client, KeyRange, api as pb};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;

@@ -65,7 +65,8 @@ fn cookie_token(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut cookies =
         headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let token = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(b"token="))?;
-    HeaderValue::try_from(format!("{BEARER} {}", str::from_utf8(token).ok()?.trim_matches('"'))).ok()
+    let value = format!("{BEARER} {}", str::from_utf8(token).ok()?.trim_matches('"'));
+    HeaderValue::from_bytes(value.as_bytes()).ok()
 }
 
 /// Reads the token from a subprotocol list of the form `Bearer, <token>`.
@@ -147,8 +148,8 @@ mod tests {
 
     #[test]
     fn the_token_is_read_from_a_cookie() {
-        let token =
-            |line: &str| cookie_token(&HeaderMap::from_iter([(header::COOKIE, line.parse().expect("a header"))]));
+        let value = |line: &str| HeaderValue::from_bytes(line.as_bytes()).expect("a header");
+        let token = |line| cookie_token(&HeaderMap::from_iter([(header::COOKIE, value(line))]));
         for line in ["token=a.b", "city=Zürich; token=a.b; x=y", "token=\"a.b\""] {
             assert_eq!(token(line).expect("a token"), "Bearer a.b", "{line}");
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom as _;
 
 /// The number of fanouts that are asked in each round.
@@ -34,7 +34,7 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Replaces the list of all other fanouts.
-    pub(super) fn set_fanouts(&mut self, ids: &BTreeSet<String>, random: &mut impl Rng) {
+    pub(super) fn set_fanouts(&mut self, ids: &BTreeSet<String>, random: &mut impl RngExt) {
         self.other_tiers.retain(|id| ids.contains(id));
         self.counts.retain(|(id, _)| ids.contains(id));
         self.turns = ids.difference(&self.other_tiers).cloned().collect();

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData as _,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
 };
 use time::{Duration, OffsetDateTime};
 use x509_parser::extensions::GeneralName;
@@ -58,7 +58,7 @@ impl Pair {
 impl Authority {
     /// `cluster` tells clusters apart, and `side` the two authorities of one.
     pub(super) fn generate(cluster: &str, side: &str) -> anyhow::Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(&format!("{cluster} {side}"), &[], OffsetDateTime::now_utc() + AUTHORITY_LIFE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -86,7 +86,7 @@ impl Authority {
 
     /// Signs a new key. Without hosts, the certificate is only for a client.
     pub(super) fn sign(&self, name: &str, hosts: &[String]) -> anyhow::Result<Pair> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(name, hosts, self.next_end())?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;

@@ -127,7 +127,7 @@ impl Directory {
     /// Writes the list of `nodes`, and the bundles of the `changed` ones.
     fn write(&self, nodes: &[Node], changed: &[&Node], founds: bool, signs_root: bool) -> anyhow::Result<()> {
         // Root must not take the files from the directory's owner.
-        let owner = Some(fs::metadata(&self.path)?.uid()).filter(|_| rustix::process::geteuid().is_root());
+        let owner = rustix::process::geteuid().is_root().then_some(fs::metadata(&self.path)?.uid());
         let mut staged = Staged::default();
         let mut add_pair = |name: &str, pair: &Pair| {
             staged.add(self.path.join(format!("{name}.key")), &pair.key, PRIVATE, owner)?;

@@ -176,7 +176,7 @@ impl SpanFlags {
             Span { start: prefix.clone().into(), end: end.into() }
         };
         let ranges =
-            self.range.chunks_exact(2).map(|ends| Span { start: ends[0].clone().into(), end: ends[1].clone().into() });
+            self.range.as_chunks().0.iter().cloned().map(|[start, end]| Span { start: start.into(), end: end.into() });
         let mut spans: Vec<_> = self.prefix.iter().map(of_prefix).chain(ranges).collect();
         spans.sort_by(|one, other| one.start.cmp(&other.start));
         spans

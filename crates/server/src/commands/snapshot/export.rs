@@ -80,7 +80,7 @@ fn abandon(scratch: &Path, signal: i32) -> ! {
     if !(0..DELETE_TRIES).any(|_| fs::remove_dir_all(scratch).is_ok()) {
         tailwater_ctl::complain(&format!("error: interrupted; delete {}", scratch.display()));
     }
-    end_by(signal);
+    let _ = end_by(signal);
     end_at_once(1)
 }
 

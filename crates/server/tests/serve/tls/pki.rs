@@ -71,7 +71,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         fs::write(dir.join(format!("{name}.crt")), params.self_signed(&key).unwrap().pem()).unwrap();
         Self { dir: dir.to_owned(), name: name.to_owned(), issuer: Issuer::new(params, key) }
     }
@@ -91,7 +91,7 @@ impl Authority {
         let now = OffsetDateTime::now_utc();
         (params.not_before, params.not_after) =
             (now + Duration::days(wanted.days.0), now + Duration::days(wanted.days.1));
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let files = Files { cert: self.dir.join(format!("{file}.crt")), key: self.dir.join(format!("{file}.key")) };
         fs::write(&files.cert, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
         fs::write(&files.key, key.serialize_pem()).unwrap();

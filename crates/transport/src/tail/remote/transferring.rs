@@ -230,7 +230,7 @@ async fn open(
     if let Some(refusals) = refusals {
         refusals.wait().await?;
     }
-    let point = Some(point).filter(|_| shared.takes_any_order);
+    let point = shared.takes_any_order.then_some(point);
     let follows = point.map_or(after, |point| point.key(resume_at.unwrap_or_default().revision)).cloned();
     let donors = shared.donors.lock().clone();
     let uplink = donors.as_deref().unwrap_or(&shared.uplink);

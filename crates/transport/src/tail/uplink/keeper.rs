@@ -96,7 +96,8 @@ impl Keeper {
             } else if !is_move {
                 self.ranking.on_left_for_route(Instant::now());
             }
-            former = Some(std::mem::replace(&mut current, better)).filter(|_| is_move);
+            let left = std::mem::replace(&mut current, better);
+            former = is_move.then_some(left);
             reports = self.give_out(&current, is_move);
         }
     }

@@ -39,8 +39,8 @@ fn a_rolled_back_cell_never_reuses_a_term() {
     // The members' clocks don't advance.
     let again = cell.elect();
     assert_ne!(used, again);
-    for at in 0..3 {
-        let log = &cell.nodes[at].core.node.raft.raft_log;
+    for member in &cell.nodes[..3] {
+        let log = &member.core.node.raft.raft_log;
         assert_eq!(log.last_term(), again, "whoever stands for election tells its own term");
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tailwater_api::mvccpb;
 
 use super::*;

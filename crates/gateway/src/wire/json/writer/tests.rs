@@ -1,7 +1,7 @@
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind as Described, MessageDescriptor, SerializeOptions, Value};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tailwater_api::etcdserverpb as pb;
 
 use super::*;

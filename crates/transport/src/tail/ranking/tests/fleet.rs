@@ -90,7 +90,7 @@ impl Fleet {
     fn accident(&mut self, number: u32) {
         let seconds = self.random.random_range(2..120);
         let count = self.random.random_range(1..RELAYS);
-        let some = (0..RELAYS).choose_multiple(&mut self.random, count);
+        let some = (0..RELAYS).sample(&mut self.random, count);
         let all: Vec<usize> = (0..RELAYS).collect();
         match number % 6 {
             0 => self.outage(&some, Departure::Ended, seconds),
@@ -108,7 +108,7 @@ impl Fleet {
             4 => self.outage(&[all, vec![RELAYS + seconds as usize % 3]].concat(), Departure::Silent, seconds),
             _ => {
                 let seen = self.world.clone();
-                for at in (0..FANOUTS).choose_multiple(&mut self.random, count * FANOUTS / RELAYS) {
+                for at in (0..FANOUTS).sample(&mut self.random, count * FANOUTS / RELAYS) {
                     let seed = self.random.random();
                     self.change(at, |reader| *reader = Reader::start(&seen, SOURCES, UpstreamPolicy::Equal, seed));
                 }
