@@ -29,7 +29,8 @@ type cell struct {
 
 // TestCells gives the API server a single URL, of a gateway in front of four cells. Leases are split between the home
 // and a second cell. Events and a custom resource have a cell each. It kills each cell in turn. No write to the other
-// cells may fail, and their watches must go on. The watch of the leases needs both of their cells.
+// cells may fail, and their watches must go on. The watch of the leases needs both of their cells, and so
+// would a get from the watch cache.
 //
 // While the home is down, no lease can be granted. Events go on because the API server uses one lease for a minute.
 func TestCells(t *testing.T) {
@@ -45,7 +46,7 @@ func TestCells(t *testing.T) {
 		{name: "events", resource: events, keys: []string{"--prefix", "/registry/events"}},
 		{name: "widgets", keys: []string{"--prefix", "/registry/" + group + "/widgets"}},
 	}
-	api := startAPIServer(t, "api", []string{startCells(t, cells).url})
+	api := startAPIServer(t, "api", []string{startCells(t, cells).url}, getsFromStore...)
 	cells[3].resource = define(t, api, "widgets")
 	for i, c := range cells {
 		if c.informer = cells[0].informer; i != 1 {

@@ -12,6 +12,9 @@ import (
 	"k8s.io/apiserver/pkg/storage/cacher/consistency"
 )
 
+// getsFromStore are the flags with which a get doesn't wait for the watch cache.
+var getsFromStore = []string{"--feature-gates=ConsistentGetFromCache=false"}
+
 // checkPeriod is how often the watch cache is compared with the store: a constant of five minutes in production.
 func checkPeriod() *time.Duration { return &consistency.CheckPeriod }
 

@@ -11,6 +11,9 @@ import (
 	"k8s.io/apiserver/pkg/storage/cacher"
 )
 
+// getsFromStore is empty, because a get of this version never waits for the watch cache.
+var getsFromStore []string
+
 // checkPeriod is how often the watch cache is compared with the store: a constant of five minutes in production.
 func checkPeriod() *time.Duration { return &cacher.ConsistencyCheckPeriod }
 
