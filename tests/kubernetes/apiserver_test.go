@@ -124,7 +124,8 @@ lines:
 				continue lines
 			}
 		}
-		value, err := strconv.ParseFloat(rest[strings.LastIndexByte(rest, ' ')+1:], 64)
+		// A timestamp may follow the value.
+		value, err := strconv.ParseFloat(strings.Fields(rest[strings.LastIndexByte(rest, '}')+1:])[0], 64)
 		if err == nil {
 			sum += value
 		}
