@@ -9,6 +9,7 @@ pub(crate) mod call_notes;
 pub(crate) mod checks;
 pub(crate) mod clean_path;
 pub(crate) mod cors;
+pub(crate) mod descriptors;
 pub(crate) mod forwarded;
 pub(crate) mod headers;
 pub(crate) mod identity;

@@ -1,18 +1,19 @@
 //! Describes a call for logs, traces and `top`. A description never contains a value, a password or a token.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
+use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tailwater_model::{KeyRange, readable};
 
 use super::AuditLevel;
 use crate::service::auth::Credentials;
+use crate::wire::descriptors::DESCRIPTORS;
 use crate::wire::methods::Method;
 use crate::wire::status::{Fault, code_name};
 
@@ -21,9 +22,6 @@ const SHOWN_TEXTS: [&str; 11] =
     ["name", "user", "role", "key", "range_end", "prefix", "start", "end", "peerURLs", "peer_urls", "version"];
 const TEXT_BYTES_MAX: usize = 1024;
 const FIELDS_MAX: usize = 32;
-
-static TYPES: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it"));
 
 /// Who made a call, what it asked for, and how it ended.
 #[derive(Clone, Debug)]
@@ -162,7 +160,7 @@ impl CallRecord {
             // Return early, so that most nodes never have to load the descriptors.
             _ if self.level.is_none() || request.is_empty() => {}
             _ => {
-                let input = TYPES
+                let input = DESCRIPTORS
                     .get_service_by_name(method.service())?
                     .methods()
                     .find(|it| it.name() == method.name())?

@@ -5,22 +5,22 @@ use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 use tailwater_state::LimitError;
 
 use super::shapes::Shapes;
 use super::strict;
 use super::writer::{Malformed, Room, Turn, Writer};
+use crate::wire::descriptors::DESCRIPTORS;
 use crate::wire::methods::Method;
 use crate::wire::status::Fault;
 
 /// The message types of all methods.
 static TYPES: LazyLock<Types> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
     let mut answers = Shapes::default();
     let mut codec = |path: &'static str| {
         let (service, name) = path[1..].split_once('/').expect("a path names service and method");
-        let service = pool.get_service_by_name(service).expect("every service is in the descriptors");
+        let service = DESCRIPTORS.get_service_by_name(service).expect("every service is in the descriptors");
         let method = service.methods().find(|method| method.name() == name);
         let method = method.expect("every method is in the descriptors");
         (path, Codec { request: method.input(), answer: answers.add(&method.output()) })
