@@ -113,7 +113,7 @@ impl Engine {
         let unused = ColumnFamilyDescriptor::new("default", unused_options(&cache));
         let families = families.into_iter().chain([unused]);
         // Not all of RocksDB's open errors name the directory.
-        let db = DB::open_cf_descriptors(&database_options()?, &config.path, families)
+        let db = DB::open_cf_descriptors(&database_options(config.memtable_bytes)?, &config.path, families)
             .map_err(|error| StorageError::Engine(format!("{}: {error}", config.path.display())))?;
         Ok(Self {
             db,

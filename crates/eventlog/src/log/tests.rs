@@ -749,6 +749,22 @@ fn each_start_writes_a_new_manifest() {
     assert_ne!(start(), start());
 }
 
+/// With RocksDB's own sizes, the free memory of a member with small caches grew for an hour.
+#[test]
+fn small_memtables_have_small_blocks_and_file_buffers() {
+    let sizes = |memtable_bytes| {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, _) = EventLog::open(&EventLogConfig { memtable_bytes, ..config(dir.path()) }).unwrap();
+        let files = fs::read_dir(log.current().path()).unwrap().map(|file| file.unwrap().path());
+        let newest = files.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("OPTIONS")).max();
+        let text = fs::read_to_string(newest.unwrap()).unwrap();
+        // The last section is one of our column families, and not RocksDB's default one.
+        let bytes = |name| text.lines().rev().find_map(|line| line.trim().strip_prefix(name)?.parse::<usize>().ok());
+        ["arena_block_size=", "writable_file_max_buffer_size="].map(|name| bytes(name).unwrap() >> 10)
+    };
+    assert_eq!([1 << 20, 16 << 20, 64 << 20, 1 << 30].map(sizes), [[16, 64], [256, 256], [1024, 1024], [1024, 1024]]);
+}
+
 /// Truncating the MANIFEST has the same effect as a bit flip in one of its record lengths.
 #[test]
 fn truncated_manifest_is_not_mistaken_for_an_older_store() {

@@ -8,6 +8,14 @@ use crate::{Background, StorageError};
 
 /// Maximum number of memtables per column family, including those being flushed. Writes stall beyond it.
 const MEMTABLES_MAX: i32 = 4;
+/// A full memtable has at least this many blocks. Larger blocks fragment the heap: small objects settle in a freed
+/// block, and the next one needs new memory.
+const MEMTABLE_BLOCKS: usize = 64;
+/// RocksDB's default size of a memtable's block, and of the buffer in which a thread gathers a file's bytes.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
+const MEMTABLE_BLOCK_BYTES_MIN: usize = 4 << 10;
+/// A smaller buffer would cost many system calls.
+const FILE_BUFFER_BYTES_MIN: usize = 64 << 10;
 /// Number of concurrent flushes.
 const FLUSHES: i32 = 1;
 /// Number of concurrent file merges. The second keeps the other column families tidy during a long merge of `base`.
@@ -60,7 +68,12 @@ pub(crate) fn prioritize_background() -> Result<(), StorageError> {
     Ok(())
 }
 
-pub(super) fn database_options() -> Result<Options, StorageError> {
+/// Returns the size of a memtable's blocks.
+fn memtable_block_bytes(memtable_bytes: usize) -> usize {
+    (memtable_bytes / MEMTABLE_BLOCKS).clamp(MEMTABLE_BLOCK_BYTES_MIN, BUFFER_BYTES_MAX)
+}
+
+pub(super) fn database_options(memtable_bytes: usize) -> Result<Options, StorageError> {
     let mut options = Options::default().get_options_from_string([NO_FLUSH_AT_CLOSE, PACED_WRITES].join(";"))?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -73,6 +86,8 @@ pub(super) fn database_options() -> Result<Options, StorageError> {
     options.set_max_file_opening_threads(1);
     options.set_max_background_jobs(FLUSHES + COMPACTIONS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
+    // Each thread that flushes or merges keeps about twice this much memory.
+    options.set_writable_file_max_buffer_size(memtable_block_bytes(memtable_bytes).max(FILE_BUFFER_BYTES_MIN) as u64);
     // This lets the kernel read ahead while a scan or a merge processes the data that it already has.
     options.set_advise_random_on_open(false);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
@@ -111,6 +126,7 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
     // The caller flushes at `memtable_bytes`. RocksDB flushes on its own only if the caller falls behind.
     options.set_write_buffer_size(memtable_bytes.saturating_mul(2).max(64 << 10));
     options.set_max_write_buffer_number(MEMTABLES_MAX);
+    options.set_arena_block_size(memtable_block_bytes(memtable_bytes));
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_zero_slowdown_writes_trigger(STALL_FILES);
     options.set_level_zero_stop_writes_trigger(2 * STALL_FILES);
