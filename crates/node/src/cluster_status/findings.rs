@@ -64,7 +64,7 @@ impl ListedNode {
         self.failed_probe = Some(reason);
     }
 
-    fn conditions(&self) -> impl Iterator<Item = Condition> {
+    pub(super) fn conditions(&self) -> impl Iterator<Item = Condition> {
         self.node.problems.iter().filter_map(|problem| Condition::of_kind(&problem.kind))
     }
 

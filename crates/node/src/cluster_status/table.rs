@@ -12,6 +12,7 @@ use time::OffsetDateTime;
 
 use super::findings::closed_link_remedy;
 use super::{ClusterStatus, Finding, ListedNode};
+use crate::health::Condition;
 use crate::runbook::{MANUAL_DIRECTORY, see};
 use crate::status::{CellStatus, Rejected};
 use crate::{rejected, ui};
@@ -121,9 +122,15 @@ fn put_finding(out: &mut String, finding: &Finding) {
 /// Says where to find the runbook that the problems refer to.
 fn put_manual(out: &mut String, cluster_status: &ClusterStatus) {
     let nodes = cluster_status.nodes.iter().filter(|it| it.answered && it.serves_runbook());
-    let url = nodes.filter_map(|it| cluster_status.client_url_of(&it.node)).find(|url| url.starts_with("http"));
-    match url {
+    // A member that is starting answers nothing on its client port.
+    let (starting, started): (Vec<_>, Vec<_>) =
+        nodes.partition(|node| node.conditions().any(|it| it == Condition::Starting));
+    let mut urls = started.iter().filter_map(|it| cluster_status.client_url_of(&it.node));
+    match urls.find(|url| url.starts_with("http")) {
         Some(url) => put_line(out, &format!("The runbook is at {}{}", url.trim_end_matches('/'), ui::RUNBOOK)),
+        None if !starting.is_empty() => {
+            put_line(out, &format!("A member that is starting serves {} on --listen-metrics-urls.", ui::RUNBOOK));
+        }
         None => put_line(out, &format!("Nodes serve the runbook at {}, from release 0.6.0 on.", ui::RUNBOOK)),
     }
     put_line(out, &format!("The package installs the whole manual in {MANUAL_DIRECTORY}."));

@@ -255,6 +255,18 @@ fn problems_come_with_the_address_of_a_node_that_has_the_runbook() {
 }
 
 #[test]
+fn the_runbook_is_not_at_the_client_port_of_a_member_that_is_starting() {
+    let mut answers = answers();
+    let member = &mut answers.get_mut("1").expect("a member").node;
+    member.version = env!("CARGO_PKG_VERSION").into();
+    member.problems.push(Problem { kind: "starting".into(), ..Problem::default() }.into());
+    let shown = |answers: &_| render(&compose(answers, Vec::new(), Vec::new()));
+    assert!(shown(&answers).contains(" serves /ui/runbook on --listen-metrics-urls.\n"), "{}", shown(&answers));
+    answers.get_mut("a").expect("a relay").node.version = env!("CARGO_PKG_VERSION").into();
+    assert!(shown(&answers).contains("\nThe runbook is at http://c:a/ui/runbook\n"), "{}", shown(&answers));
+}
+
+#[test]
 fn silent_members_lead_to_the_section_for_their_number() {
     for (answering, leader, section) in [
         (2, "0", "Replace a member"),
