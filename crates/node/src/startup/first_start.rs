@@ -128,6 +128,14 @@ fn begin_empty(
     let mut start = Starting { config, health, link: config.link(), core, empty, joins, shown, asker };
     let port = start.serve(ports, handle)?;
     let beginning = handle.block_on(start.decide())?;
+    // A member that the leader has admitted has its disk ID as its member ID.
+    if beginning.identity.member_id == start.empty.told.disk {
+        tracing::warn!(
+            data_dir = %config.data_dir.display(),
+            "the cluster has admitted this member with a new ID, because it has no data; if it should have some, check \
+             that its disk is mounted"
+        );
+    }
     Ok((start.empty.begin(beginning)?, Some(port)))
 }
 

@@ -60,6 +60,8 @@ fn an_old_disk_that_comes_back_after_its_replacement_is_moved_away() {
     members[2] = cluster.start(2, &["--initial-cluster-state=existing"]);
     let second = healed(&members[0], &first);
     members[2].wait_ready();
+    let says_so = |member: &Server| member.log().contains("admitted this member with a new ID");
+    assert_eq!(members.iter().map(says_so).collect::<Vec<_>>(), [false, false, true]);
 
     kill(&mut members[2]);
     std::fs::remove_dir_all(&data).unwrap();
