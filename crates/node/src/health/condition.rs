@@ -191,7 +191,8 @@ conditions! {
         effect: RefusesCalls("tailwater: waiting for an upstream"),
         logged: WarningIfItLasts,
         summary: "waiting for an upstream",
-        remedy: "--upstream needs the peer URLs of running members or relays. Its log has the error for each URL",
+        remedy: "start the members, or correct --upstream: it needs the peer URLs of members or relays. This node's \
+                 log has the error for each URL",
         section: "A fanout that is not ready",
     }
     AuditRefuses {
