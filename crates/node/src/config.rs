@@ -1,5 +1,6 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
+mod allowed;
 mod archiving;
 pub(crate) mod auth_flags;
 pub(crate) mod connections;
@@ -14,6 +15,7 @@ pub mod text_file;
 mod tls;
 pub mod urls;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
 
+pub(crate) use self::allowed::Unsafe;
 use self::archiving::Archiving;
 pub use self::archiving::open_archive;
 use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
@@ -62,6 +65,8 @@ pub struct Config {
     pub(crate) name: String,
     pub(crate) roles: Roles,
     pub(crate) given: Given,
+    /// What `--allow-unsafe` names.
+    pub(crate) allowed: BTreeSet<Unsafe>,
     /// Chosen at random each time the process starts.
     pub(crate) forwarding_secret: ForwardingSecret,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
@@ -221,6 +226,7 @@ impl Config {
             name: flags.name.clone(),
             roles,
             given: flags.given.clone(),
+            allowed: flags.allow_unsafe.iter().copied().collect(),
             forwarding_secret: ForwardingSecret(rand::random::<[u8; 32]>().to_vec().into()),
             upstream,
             upstream_policy: upstream_policy(roles, flags)?,
@@ -451,6 +457,7 @@ impl Config {
             ranges: self.ranges.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id,
+            allowed_unsafe: self.allowed.iter().map(Unsafe::to_string).collect(),
             ..Default::default()
         }
     }

@@ -12,6 +12,7 @@ use super::given::Given;
 use super::tls::TlsFlags;
 use super::traces::TraceFlags;
 use super::units::{milliseconds, seconds};
+use crate::config::Unsafe;
 
 /// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";
@@ -257,6 +258,9 @@ pub struct Flags {
     /// Work factor of password hashes, 4 to 31
     #[arg(long, default_value_t = 10)]
     pub(crate) bcrypt_cost: u32,
+    /// What this node may do although it is unsafe, separated by commas [default: nothing]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', action = ArgAction::Set)]
+    pub(crate) allow_unsafe: Vec<Unsafe>,
 
     #[command(flatten)]
     pub(crate) archiving: ArchivingFlags,

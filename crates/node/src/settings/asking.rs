@@ -91,7 +91,7 @@ mod tests {
     fn other_nodes_are_asked_if_the_upstream_is_cut_off_or_has_just_started() {
         let will_do = |ages: [Option<u64>; 3], is_first| {
             let members = ages.map(|age_ms| MemberSettings { age_ms, ..Default::default() }).to_vec();
-            will_do(&CellSettings { members }, is_first)
+            will_do(&CellSettings { members, ..Default::default() }, is_first)
         };
         assert!(will_do([Some(0), Some(900), Some(RECENT_MS)], true));
         assert!(!will_do([Some(0), Some(RECENT_MS), Some(RECENT_MS)], false));

@@ -59,7 +59,7 @@ impl Heard {
                 settings: answer.and_then(|it| it.settings.clone()),
             }
         };
-        CellSettings { members: self.members.iter().cloned().map(report).collect() }
+        CellSettings { members: self.members.iter().cloned().map(report).collect(), ..Default::default() }
     }
 
     /// Takes the newer answers from another node's report. Their ages count from when that node was `asked`, so a delay

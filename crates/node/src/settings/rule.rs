@@ -37,6 +37,8 @@ pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings], runni
         bcrypt_cost: of(flag::BCRYPT_COST).map(|it| it.bcrypt_cost).max().unwrap_or(own.bcrypt_cost),
         jwt_key_id: own.jwt_key_id,
         serves_clients: own.serves_clients,
+        policy: None,
+        archive: None,
     };
     InUse { settings, member_keys: (tokens == Some(Tokens::Jwt)).then_some(running_keys) }
 }

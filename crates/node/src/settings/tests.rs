@@ -26,7 +26,7 @@ const OWN: &[&str] = &[
     "heartbeat-interval stuck-timeout grpc-keepalive-interval grpc-keepalive-timeout max-connection-age
      max-connection-age-grace rebalance-tier progress-on-close drain-grace",
     // Who may reach it.
-    "enable-grpc-gateway cors host-whitelist public-quota-metrics cert-file key-file client-cert-file client-key-file
+    "allow-unsafe enable-grpc-gateway cors host-whitelist public-quota-metrics cert-file key-file client-cert-file client-key-file
      replica-server-names client-cert-auth trusted-ca-file client-crl-file client-cert-allowed-hostname auto-tls
      peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file peer-client-cert-auth peer-trusted-ca-file
      peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification peer-auto-tls

@@ -190,7 +190,7 @@ impl DescribeClient {
             protocol_version: PROTOCOL_VERSION,
             cluster_id,
             settings_only: self.neighbors.is_some(),
-            count_readers: false,
+            ..Default::default()
         });
         put_offer(request.metadata_mut(), neighbors.unwrap_or_default());
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;

@@ -51,6 +51,8 @@ pub struct NodeReport {
     pub closed_links: Vec<(MemberId, MemberId)>,
     /// Problems on this node that need an operator's attention.
     pub problems: Vec<wire::Problem>,
+    /// The names in the node's `--allow-unsafe`.
+    pub allowed_unsafe: Vec<String>,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -166,6 +168,7 @@ impl NodeReport {
                 .map(|(from, to)| wire::ClosedLink { from: from.0, to: to.0 })
                 .collect(),
             problems: self.problems.clone(),
+            allowed_unsafe: self.allowed_unsafe.clone(),
         }
     }
 
@@ -189,6 +192,7 @@ impl NodeReport {
             forwarding_secret: ForwardingSecret(node.forwarding_secret),
             closed_links: node.closed_links.iter().map(|link| (MemberId(link.from), MemberId(link.to))).collect(),
             problems: node.problems,
+            allowed_unsafe: node.allowed_unsafe,
         }
     }
 }
@@ -292,6 +296,7 @@ mod tests {
             core_age: Duration::from_millis(5),
             closed_links: vec![(MemberId(1), MemberId(2))],
             problems: vec![wire::Problem { kind: "kind".into(), summary: "summary".into(), detail: "detail".into() }],
+            allowed_unsafe: vec!["open-peers".into()],
             version: "0.1.0".into(),
             cluster_id: 7,
             ready: true,

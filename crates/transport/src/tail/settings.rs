@@ -44,9 +44,10 @@ fn settings_in(answer: wire::DescribeResponse) -> wire::CellSettings {
         settings: None,
     };
     let members = answer.members.unwrap_or_default().members;
-    answer
-        .settings
-        .unwrap_or_else(|| wire::CellSettings { members: members.into_iter().map(without_settings).collect() })
+    answer.settings.unwrap_or_else(|| wire::CellSettings {
+        members: members.into_iter().map(without_settings).collect(),
+        ..Default::default()
+    })
 }
 
 #[cfg(test)]

@@ -59,8 +59,8 @@ impl Wishes {
         let request = wire::DescribeRequest {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: self.cluster_id,
-            settings_only: false,
             count_readers: true,
+            ..Default::default()
         };
         let answer = received.wait(self.answer_max, client(channel.clone()).describe(announcing_level(request))).await;
         let fitness = match answer {

@@ -1,0 +1,34 @@
+//! What `--allow-unsafe` can allow, and how a refusal names it.
+
+use std::fmt;
+
+use clap::ValueEnum;
+
+/// Something that a node refuses unless `--allow-unsafe` names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Unsafe {
+    /// Serve other machines without the client certificates that the members, or the mirrored etcd, ask for
+    OpenClients,
+    /// Let fanouts and gateways on other machines use the peer URLs without a certificate that is only for nodes
+    OpenPeers,
+    /// Begin an archive in a bucket without --archive-key-file
+    PlainArchive,
+}
+
+impl Unsafe {
+    /// Returns the text of a refusal. `safe_way` says what is wrong and how to mend it, and has no final period.
+    pub(crate) fn refusal(self, safe_way: impl fmt::Display) -> String {
+        let risk = match self {
+            Self::OpenClients => "If everyone who can connect may be a client",
+            Self::OpenPeers => "If everyone who can connect may read and change all keys",
+            Self::PlainArchive => "If everyone who can read the bucket may read all values",
+        };
+        format!("{safe_way}. {risk}, set --allow-unsafe={self}")
+    }
+}
+
+impl fmt::Display for Unsafe {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.to_possible_value().expect("no variant is skipped").get_name())
+    }
+}
