@@ -89,6 +89,10 @@ impl LatestFacts {
         self.places.iter().flatten().find_map(alarms).unwrap_or_default()
     }
 
+    pub(crate) fn has_auth(&self) -> bool {
+        self.places.iter().flatten().any(|fact| matches!(fact, Fact::Auth(auth) if auth.enabled))
+    }
+
     pub(crate) fn leader(&self) -> Option<Fact> {
         self.places.iter().flatten().find(|fact| matches!(fact, Fact::Leader(..))).cloned()
     }

@@ -17,6 +17,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{self, AtomicBool};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -72,6 +73,8 @@ struct Shared {
     /// Guards the frames in memory. Held while appending, or while cloning the frame references for one read.
     hot: Mutex<Hot>,
     grown: Condvar,
+    /// Follows `hot.facts`, for readers that can't afford the lock.
+    has_auth: AtomicBool,
 }
 
 struct Slot {
@@ -124,7 +127,8 @@ impl Tail {
             closed: false,
             waiting: Vec::new(),
         };
-        Self { shared: Arc::new(Shared { config, hot: Mutex::new(hot), grown: Condvar::new() }) }
+        let has_auth = AtomicBool::new(hot.facts.has_auth());
+        Self { shared: Arc::new(Shared { config, hot: Mutex::new(hot), grown: Condvar::new(), has_auth }) }
     }
 
     /// Sets the terms up to the tail's end. `begun` lists each term with its first position, in order.
@@ -222,6 +226,12 @@ impl Tail {
     pub fn snapshot_noticing(&self) -> (Cursor, Vec<Fact>, u64) {
         let hot = self.shared.hot.lock();
         (hot.end, hot.facts.to_vec(), hot.notices)
+    }
+
+    /// Whether auth is on at the end of the tail. This changes before any reader gets the frame that changes it.
+    #[must_use]
+    pub fn has_auth(&self) -> bool {
+        self.shared.has_auth.load(atomic::Ordering::Relaxed)
     }
 
     /// Returns the alarms that are raised at the end of the tail.
@@ -358,6 +368,7 @@ impl Tail {
     }
 
     fn wake_readers(&self, mut hot: MutexGuard<'_, Hot>) {
+        self.shared.has_auth.store(hot.facts.has_auth(), atomic::Ordering::Relaxed);
         let waiting = std::mem::take(&mut hot.waiting);
         drop(hot);
         self.shared.grown.notify_all();

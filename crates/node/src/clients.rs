@@ -6,6 +6,7 @@ mod advertised_tier;
 mod arrivals;
 pub(crate) mod connection;
 pub(crate) mod front;
+pub(crate) mod gate;
 pub(crate) mod listener;
 pub(crate) mod neighbors;
 pub(crate) mod rebalance;

@@ -162,6 +162,19 @@ impl ClusterStatus {
             .or_else(|| self.leader.is_empty().then(|| "the cluster has no leader".into()))
     }
 
+    /// Returns a line that says which nodes have which name in `--allow-unsafe`, if any has one.
+    pub(crate) fn allowed_unsafe(&self) -> Option<String> {
+        let mut nodes_by_name = BTreeMap::<&str, Vec<&str>>::new();
+        for node in self.nodes.iter().map(|it| &it.node) {
+            for name in &node.allowed_unsafe {
+                nodes_by_name.entry(name).or_default().push(&node.name);
+            }
+        }
+        let parts: Vec<_> =
+            nodes_by_name.iter().map(|(name, nodes)| format!("{name} at {}", nodes.join(", "))).collect();
+        (!parts.is_empty()).then(|| format!("allowed as unsafe: {}", parts.join("; ")))
+    }
+
     /// Lists the replicas that have no audit log when other nodes do.
     fn unaudited(&self) -> Option<String> {
         let nodes = self.nodes.iter().filter(|it| it.answered).map(|it| &it.node);

@@ -6,10 +6,12 @@ pub(crate) mod auth_flags;
 pub(crate) mod connections;
 mod follow;
 mod founding;
+mod guards;
 mod healing;
 pub(crate) mod ids;
 mod inherited;
 pub mod misleading;
+mod policy;
 pub(crate) mod roles;
 pub mod text_file;
 mod tls;
@@ -222,7 +224,7 @@ impl Config {
         let listens = (client_side.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
         let source = urls::first_routed_address(&peer_urls).filter(|_| flags.set_member_localaddr);
         let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens, source)?;
-        Ok(Self {
+        let config = Self {
             name: flags.name.clone(),
             roles,
             given: flags.given.clone(),
@@ -320,7 +322,9 @@ impl Config {
             json_gateway: flags.enable_grpc_gateway,
             extensive_metrics: flags.metrics == "extensive",
             auth: auth_flags::parse(flags)?,
-        })
+        };
+        config.check_guards()?;
+        Ok(config)
     }
 
     pub(crate) fn election_timeout(&self) -> Duration {

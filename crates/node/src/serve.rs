@@ -20,21 +20,23 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
     data_dir::keep_new_files_private();
     open_files::prepare()?;
     threads::prepare(&config)?;
+    let shared = Shared::new(&config)?;
     config.tls.prepare()?;
     config.warn();
-    let shared = Shared::new(&config);
     if !config.ignored_settings.is_empty() {
         let specifics = Specifics::default().detail(config.ignored_settings.join(". "));
         shared.health.report(Condition::IgnoredSetting, Some(specifics));
     }
-    let _audit = shared.audit.as_ref().map(|audit| audit.start(shared.health.clone())).transpose()?;
-    if config.roles.is_member() {
+    shared.audit.start(&shared.health)?;
+    let outcome = if config.roles.is_member() {
         serve_member(&config, &shared)
     } else if config.roles == Roles::Gateway {
         serve_gateway(&config, &shared)
     } else {
         serve_fanout(&config, &shared)
-    }
+    };
+    shared.audit.stop();
+    outcome
 }
 
 fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {

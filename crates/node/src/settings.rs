@@ -1,13 +1,16 @@
 //! Fanouts and gateways inherit the settings that a client can notice from the members of their cell.
 //!
 //! Every node keeps what it has heard of each member's settings (`heard`), and renews that once a second (`asking`).
-//! `rule` combines them with the node's own flags, and `differences` finds those that will fail calls. Members inherit
-//! nothing, but pass on what they know. See docs/internals/design/0032-inherited-settings.md.
+//! `rule` combines them with the node's own flags, and `differences` finds those that will fail calls. `policy`
+//! combines whom the members serve and what they audit. Members inherit only each other's revocation lists, but pass on
+//! all that they know. See docs/internals/design/0032-inherited-settings.md.
 
 mod asking;
 mod differences;
 mod flag;
 mod heard;
+mod policy;
+mod revocations;
 mod rule;
 
 use std::collections::BTreeSet;
@@ -15,25 +18,36 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tailwater_api::tail::{CellSettings, Settings};
+use tailwater_api::tail::{AuditPolicy, CellSettings, CertificateRules, Policy, Settings};
 use tailwater_model::MemberId;
+use tailwater_tls::Rules;
 use tailwater_transport::{Directory, Neighbors};
 use tokio::sync::watch;
 
 use self::asking::Asker;
-use self::heard::Heard;
+use self::heard::{Heard, Side};
+use self::revocations::OwnList;
+use crate::clients::gate::Gate;
 use crate::clients::neighbors;
-use crate::config::Config;
+use crate::config::roles::Roles;
+use crate::config::{Config, Unsafe};
 use crate::health::{Condition, Health, Specifics};
 use crate::peers::upstream::Found;
 use crate::rounds::next_round;
 
 /// The settings that a node uses.
 #[derive(Clone, Debug, PartialEq)]
-struct InUse {
+pub(crate) struct InUse {
     settings: Settings,
     /// Identifies the running members' keys if this node has them issue and verify JWTs.
-    member_keys: Option<BTreeSet<u64>>,
+    pub(crate) member_keys: Option<BTreeSet<u64>>,
+}
+
+impl InUse {
+    /// Returns what the members audit.
+    pub(crate) fn audit(&self) -> Option<&AuditPolicy> {
+        self.settings.policy.as_ref()?.audit.as_ref()
+    }
 }
 
 /// What a node knows about the members' settings, and which settings it uses as a result.
@@ -41,7 +55,10 @@ pub(crate) struct Inheritance {
     config: Config,
     /// The settings from this node's flags and their defaults.
     own: Settings,
+    client_list: OwnList,
+    peer_list: OwnList,
     health: Health,
+    gate: Arc<Gate>,
     heard: Mutex<Heard>,
     /// These travel with the questions for settings.
     pub(crate) neighbors: Neighbors,
@@ -50,15 +67,20 @@ pub(crate) struct Inheritance {
 }
 
 impl Inheritance {
-    pub(crate) fn new(config: &Config, health: Health) -> Arc<Self> {
-        Arc::new(Self {
+    /// # Errors
+    /// Fails if a revocation list can't be used.
+    pub(crate) fn new(config: &Config, health: Health, gate: Arc<Gate>) -> anyhow::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
             config: config.clone(),
             own: config.settings(),
+            client_list: OwnList::new(&config.tls.client, false)?,
+            peer_list: OwnList::new(&config.tls.peer, true)?,
             health,
+            gate,
             heard: Mutex::default(),
             neighbors: neighbors::neighbors_of(config),
             in_use: watch::Sender::default(),
-        })
+        }))
     }
 
     /// Reads from the settings that are in use.
@@ -76,24 +98,29 @@ impl Inheritance {
         self.in_use.subscribe().wait_for(Option::is_some).await.expect("this holds the sender");
     }
 
-    /// Returns what a relay tells the nodes that ask it.
-    pub(crate) fn report(&self) -> CellSettings {
-        self.heard.lock().report(Instant::now())
+    /// Returns what this node tells one that asks, and has the revocation lists with the IDs in `known`.
+    pub(crate) fn report(&self, known: &[u64]) -> CellSettings {
+        self.heard.lock().report(Instant::now(), known)
     }
 
-    /// Returns what the member `id` tells the nodes that ask it.
-    pub(crate) fn report_as_member(&self, id: MemberId, directory: &Directory) -> CellSettings {
-        self.heard.lock().set_own(id, &self.own, directory.members(), Instant::now());
-        self.report()
+    /// Records what the member `id` knows at first hand. `has_auth` is `None` if the caller doesn't know.
+    pub(crate) fn note_own(&self, id: MemberId, directory: &Directory, has_auth: Option<bool>) {
+        let lists = [self.client_list.current(), self.peer_list.current()];
+        let mut own = self.own.clone();
+        let policy = own.policy.get_or_insert_default();
+        policy.has_auth = has_auth;
+        policy.clients.get_or_insert_default().revocations_id = lists[0].0;
+        policy.peers.get_or_insert_default().revocations_id = lists[1].0;
+        self.heard.lock().set_own(id, own, lists, directory.members(), Instant::now());
     }
 
-    /// Makes a fanout or gateway follow the members' settings. `apply` gets each new configuration, and the IDs of the
-    /// members' keys if JWTs are to be delegated. `source` returns the URL of a fanout's source. Runs until dropped.
+    /// Makes a fanout or gateway follow the members' settings. `apply` gets each new configuration. `source` returns the
+    /// URL of a fanout's source. Runs until dropped.
     pub(crate) async fn keep(
         &self,
         found: &Found,
         source: impl Fn() -> Option<String>,
-        apply: impl Fn(&Config, Option<BTreeSet<u64>>),
+        apply: impl Fn(&Config, &InUse),
     ) {
         let asker = Asker::new(&self.config.link(), found.cluster_id, &self.heard, self.neighbors.clone());
         let mut upstream = found.urls.clone();
@@ -110,6 +137,8 @@ impl Inheritance {
             if asker.ask_upstream(&mut upstream, &found.local_urls).await {
                 self.inherit(&apply);
                 self.show_differences();
+            } else {
+                self.check_certificates(self.read(|settings| settings.policy.clone()).unwrap_or_default());
             }
             next_round(asking::PERIOD).await;
         }
@@ -122,24 +151,45 @@ impl Inheritance {
             let members = directory.members();
             let others = members.iter().filter(|member| member.id != id).flat_map(|member| member.peer_urls.clone());
             asker.ask_all(&others.collect::<Vec<_>>()).await;
-            self.heard.lock().set_own(id, &self.own, members, Instant::now());
+            self.note_own(id, &directory, None);
+            self.check_certificates(Policy::default());
             self.show_differences();
             next_round(asking::PERIOD).await;
         }
     }
 
-    fn inherit(&self, apply: impl Fn(&Config, Option<BTreeSet<u64>>)) {
+    fn inherit(&self, apply: impl Fn(&Config, &InUse)) {
         let members: Vec<_> = self.heard.lock().settings().into_iter().map(|(_, settings)| settings).collect();
         let next = rule::inherit(&self.own, &self.config.given, &members, self.heard.lock().running_keys());
+        let combined = next.settings.policy.clone().unwrap_or_default();
+        // A fanout has the state of auth itself, and sooner.
+        if let Some(has_auth) = self.heard.lock().has_auth().filter(|_| self.config.roles == Roles::Gateway) {
+            self.gate.set_auth(has_auth);
+        }
+        self.gate.set_needs(combined.needs(), policy::coming_needs(&members));
+        self.check_certificates(combined);
         if self.in_use.borrow().as_ref() == Some(&next) {
             return;
         }
-        apply(&self.config.with_settings(&next.settings), next.member_keys.clone());
+        apply(&self.config.with_settings(&next.settings), &next);
         let changed = self.read(|before| flag::changed(before, &next.settings));
         self.in_use.send_replace(Some(next));
         if !changed.is_empty() {
             tracing::info!(settings = changed.join(" "), "inherited settings from the members");
         }
+    }
+
+    /// Applies all revocation lists, and the names that `inherited` allows, to new and open connections.
+    fn check_certificates(&self, inherited: Policy) {
+        let rules = |own: &OwnList, side: Side, names: Option<CertificateRules>, allowed_by| {
+            let names = names.filter(|_| !self.config.allowed.contains(&allowed_by)).unwrap_or_default();
+            let mut revoked = vec![own.current().1];
+            revoked.extend(self.heard.lock().revoked(side));
+            Rules { revoked, allowed_cns: names.allowed_cns, allowed_hostnames: names.allowed_hostnames }
+        };
+        let tls = &self.config.tls;
+        tls.client.rules.set(rules(&self.client_list, heard::CLIENTS, inherited.clients, Unsafe::OpenClients));
+        tls.peer.rules.set(rules(&self.peer_list, heard::PEERS, inherited.peers, Unsafe::OpenPeers));
     }
 
     fn show_differences(&self) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::clients::gate::Gate;
 use crate::clients::watching::Watching;
 use crate::config::Config;
 use crate::health::{Condition, Health};
@@ -15,19 +16,24 @@ pub(crate) struct Shared {
     /// The connections that have watchers. Set only if watchers get a progress notification before their connection
     /// closes.
     pub(crate) watching: Option<Watching>,
-    pub(crate) audit: Option<Arc<AuditLog>>,
+    pub(crate) audit: Arc<AuditLog>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) inheritance: Arc<Inheritance>,
 }
 
 impl Shared {
-    pub(crate) fn new(config: &Config) -> Self {
+    /// # Errors
+    /// Fails if a revocation list can't be used.
+    pub(crate) fn new(config: &Config) -> anyhow::Result<Self> {
         let health = Health::default();
-        Self {
-            inheritance: Inheritance::new(config, health.clone()),
+        let gate = Arc::new(Gate::new(config, health.clone()));
+        Ok(Self {
+            inheritance: Inheritance::new(config, health.clone(), gate.clone())?,
+            gate,
             health,
             watching: config.progress_on_close.map(Watching::new),
-            audit: config.audit.clone().map(AuditLog::new).map(Arc::new),
-        }
+            audit: Arc::new(AuditLog::new(config.audit.clone(), &config.name)),
+        })
     }
 
     /// Says that the node is stopping, and sends a progress notification to the watchers before their connections close.

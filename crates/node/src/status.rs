@@ -133,6 +133,9 @@ pub struct Node {
     pub(crate) advertised_tier: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_audit_log: bool,
+    /// The names in the node's `--allow-unsafe`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) allowed_unsafe: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) store: Option<Store>,
     /// The age of the oldest event in the node's window, if the node has one and reports it.
@@ -432,6 +435,7 @@ impl From<NodeReport> for Node {
             tier: None,
             advertised_tier: None,
             has_audit_log: false,
+            allowed_unsafe: node.allowed_unsafe,
             store: None,
             window_seconds: None,
             problems: node.problems.into_iter().map(Problem::from).collect(),

@@ -147,6 +147,7 @@ fn output(text: &str, rotation: Option<&Settings>) -> Result<Output, String> {
 /// no effect.
 pub fn start_log(config: &LogConfig) {
     let mut filter = Targets::new().with_default(Level::WARN).with_target("tailwater", config.level);
+    filter = filter.with_target(audit::LOG_TARGET, Level::INFO);
     if config.is_for_a_person() && config.level == Level::WARN {
         filter = filter.with_target(tailwater_text::progress::LOG_TARGET, Level::INFO);
     }
@@ -285,6 +286,9 @@ impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             value.clone_into(&mut self.message);
+        } else if field.name() == "fields" {
+            // These are known only at run time, and come as a JSON object.
+            self.others.extend(serde_json::from_str::<Map<_, _>>(value).unwrap_or_default());
         } else {
             self.set(field, value.into());
         }

@@ -48,6 +48,12 @@ impl PeerCertificate {
         Some(parsed.public_key().raw.to_vec())
     }
 
+    /// Whether the certificate has one of these names, or no name is required.
+    pub(crate) fn is_allowed(&self, cns: &[String], hostnames: &[String]) -> bool {
+        let is_named = cns.contains(&self.common_name) || hostnames.iter().any(|host| self.is_valid_for(host));
+        is_named || cns.is_empty() && hostnames.is_empty()
+    }
+
     /// Whether `host` matches one of the certificate's IP addresses, DNS names or wildcards.
     #[must_use]
     pub fn is_valid_for(&self, host: &str) -> bool {

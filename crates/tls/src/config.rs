@@ -49,6 +49,8 @@ pub struct TlsConfig {
     pub allowed_cns: Vec<String>,
     /// The other side's certificate must be valid for one of these host names; empty allows all.
     pub allowed_hostnames: Vec<String>,
+    /// Further rules for the certificates of incoming connections.
+    pub rules: crate::LiveRules,
     /// Whether a connection's source address must match its certificate. Off by default.
     pub check_remote_address: bool,
     /// Whether this process generated its own certificate. If so, other nodes are assumed to do the same, and their

@@ -9,7 +9,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
 use crate::rejection::{Cause, Refusal, Rejected};
-use crate::{PeerCertificate, ServerTls, Stream};
+use crate::{Closer, PeerCertificate, ServerTls, Stream};
 
 /// The handshake timeout. It keeps a stalled client from occupying a connection slot for long.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -31,6 +31,14 @@ pub struct Accepted {
     pub stream: Stream,
     /// The other side's verified certificate, or `None` if none was requested.
     pub peer: Option<PeerCertificate>,
+    /// The stream must be served through this, so that it can be closed when the rules change.
+    pub closer: Closer,
+}
+
+impl Accepted {
+    fn plain(stream: Stream) -> Self {
+        Self { stream, peer: None, closer: Closer::default() }
+    }
 }
 
 impl Door {
@@ -70,16 +78,17 @@ impl Door {
     /// Fails if the connection is rejected, in which case it is closed. [`Rejected::log_client`] and
     /// [`Rejected::log_peer`] log the reason as etcd does.
     pub async fn accept(&self, stream: TcpStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
-        let Some(tls) = &self.tls else { return Ok(Accepted { stream: Stream::Plain(stream), peer: None }) };
+        let Some(tls) = &self.tls else { return Ok(Accepted::plain(Stream::Plain(stream))) };
         // The handshake's time starts only now, because a busy server may get to the first bytes late.
         in_time(async { stream.readable().await.map_err(|error| Refusal::early(Cause::Io(error))) }, remote).await?;
         let entering = async {
             if self.is_plain && !begins_with_tls(&stream).await.map_err(|error| Refusal::early(Cause::Io(error)))? {
-                return Ok(Accepted { stream: Stream::Plain(stream), peer: None });
+                return Ok(Accepted::plain(Stream::Plain(stream)));
             }
+            let closer = Closer::default();
             // Boxed, because otherwise the handshake's state would take up memory for the lifetime of the connection.
-            let (stream, peer) = Box::pin(tls.accept(stream, Some(remote.ip()))).await?;
-            Ok(Accepted { stream: Stream::Tls(Box::new(TlsStream::Server(stream))), peer })
+            let (stream, peer) = Box::pin(tls.accept(stream, Some(remote.ip()), &closer)).await?;
+            Ok(Accepted { stream: Stream::Tls(Box::new(TlsStream::Server(stream))), peer, closer })
         };
         in_time(entering, remote).await
     }
@@ -87,11 +96,12 @@ impl Door {
     /// Like `accept`, for a Unix socket. A Unix socket serves either TLS or plaintext, never both.
     async fn accept_local(&self, stream: UnixStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
         let Some(tls) = &self.tls else {
-            return Ok(Accepted { stream: Stream::Local { stream: Box::new(stream), is_secure: false }, peer: None });
+            return Ok(Accepted::plain(Stream::Local { stream: Box::new(stream), is_secure: false }));
         };
         let entering = async {
-            let (stream, peer) = Box::pin(tls.accept(stream, None)).await?;
-            Ok(Accepted { stream: Stream::Local { stream: Box::new(stream), is_secure: true }, peer })
+            let closer = Closer::default();
+            let (stream, peer) = Box::pin(tls.accept(stream, None, &closer)).await?;
+            Ok(Accepted { stream: Stream::Local { stream: Box::new(stream), is_secure: true }, peer, closer })
         };
         in_time(entering, remote).await
     }

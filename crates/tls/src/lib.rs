@@ -13,12 +13,14 @@
 //! Invariants:
 //! - With a CA file or `client_cert_auth`, a [`Door`] accepts a TLS connection only if its certificate is verified, is
 //!   within its validity period, is not revoked, and has an allowed name.
+//! - A connection that is served through its [`Closer`] ends when new [`Rules`] refuse its certificate.
 //! - Every connection uses the same validator, which never accepts a chain that Go's `crypto/x509` rejects.
 //! - Sessions are never resumed, so each connection's certificate is checked against the current files.
 //! - A handshake begins within [`HANDSHAKE_MAX`], and takes at most that long.
 
 mod certificate;
 mod client;
+mod closing;
 mod config;
 mod connect;
 mod door;
@@ -36,6 +38,7 @@ mod probe;
 mod reading;
 mod rejection;
 mod reload;
+mod rules;
 mod self_signed;
 mod server;
 mod stream;
@@ -46,6 +49,7 @@ mod x509;
 
 pub use certificate::PeerCertificate;
 pub use client::{ClientTls, Protocol, dial, loopback};
+pub use closing::{Closable, Closer, OpenConnections};
 pub use config::{CipherSuites, TlsConfig, TlsVersions};
 pub use connect::LOOKUP_MAX;
 pub use door::{Accepted, Arrival, Door, HANDSHAKE_MAX};
@@ -58,6 +62,7 @@ pub use overlap::shared_authority;
 #[doc(hidden)]
 pub use presented::Presented;
 pub use rejection::Rejected;
+pub use rules::{LiveRules, RevocationFile, Rules, Serials};
 pub use self_signed::self_signed;
 pub use server::ServerTls;
 pub use stream::{Duplex, Stream};

@@ -38,6 +38,8 @@ pub(crate) enum Cause {
     Io(io::Error),
     /// The given certificate from the chain is on the revocation list.
     Revoked(PeerCertificate),
+    /// The certificate has none of these names, which the members allow.
+    Name(Vec<String>),
     /// The certificate is not valid for the source address. Holds the error message.
     Address(String),
     /// The handshake timed out.
@@ -113,6 +115,12 @@ impl fmt::Display for Rejected {
                 let issuer = quoted(&revoked.common_name);
                 write!(f, " revoked; it is the authority {issuer}, so {subject} needs a certificate from another one")
             }
+            Cause::Name(allowed) => write!(
+                f,
+                "{subject} has none of the names that the members allow ({}); allow its name there, or use another \
+                 certificate",
+                allowed.join(", ")
+            ),
             Cause::Address(reason) => write!(
                 f,
                 "{reason}; add that address to the certificate {subject}, or set --peer-skip-client-san-verification"

@@ -1,23 +1,22 @@
 //! The server side of a TLS handshake.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
 use rustls::server::{Acceptor, NoClientAuth, NoServerSessionStorage};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, server};
 
-use crate::files::{self, TlsError};
+use crate::files::TlsError;
 use crate::own::OwnCertificate;
 use crate::rejection::{Cause, Refusal};
 use crate::reload::Reloading;
+use crate::rules::check_revoked;
 use crate::trusted::Use;
 use crate::verify::{Clients, Names, explained};
-use crate::{PeerCertificate, TlsConfig, names};
+use crate::{Closer, LiveRules, PeerCertificate, RevocationFile, TlsConfig, names};
 
 /// Maximum number of unsent encrypted bytes per connection, not counting the kernel's buffer.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
@@ -27,7 +26,8 @@ const BUFFER_BYTES_MAX: usize = 32 << 10;
 pub struct ServerTls {
     /// Reloaded when the CA file changes.
     config: Arc<Reloading<ServerConfig>>,
-    revoked: Arc<Reloading<BTreeSet<Vec<u8>>>>,
+    revoked: Arc<RevocationFile>,
+    rules: LiveRules,
     check_remote_address: bool,
 }
 
@@ -48,12 +48,12 @@ impl ServerTls {
         }
         let own = OwnCertificate::new(config.cert_file.clone(), config.key_file.clone(), Use::Server)?;
         let kept = config.clone();
-        let list = config.crl_file.clone();
         let made = Reloading::new(Vec::from_iter(config.trusted_ca_file.clone()), move || load(&kept, own.clone()))?;
-        let revoked = Reloading::new(Vec::from_iter(list.clone()), move || files::revoked(list.as_ref()))?;
+        let revoked = RevocationFile::new(config.crl_file.clone())?;
         Ok(Self {
             config: Arc::new(made),
             revoked: Arc::new(revoked),
+            rules: config.rules.clone(),
             check_remote_address: config.check_remote_address,
         })
     }
@@ -63,6 +63,7 @@ impl ServerTls {
         &self,
         stream: S,
         remote: Option<IpAddr>,
+        closer: &Closer,
     ) -> Result<(server::TlsStream<S>, Option<PeerCertificate>), Box<Refusal>> {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
         let hello = hello.map_err(|error| Refusal::early(Cause::Hello(error)))?;
@@ -71,9 +72,12 @@ impl ServerTls {
         let bounded = |connection: &mut rustls::ServerConnection| connection.set_buffer_limit(Some(BUFFER_BYTES_MAX));
         let stream = explained(hello.into_stream_with(self.config.current(), bounded)).await;
         let stream = stream.map_err(|error| refusal(Cause::Io(error), None))?;
-        let peer = shown(&stream);
-        if let Some(revoked) = self.revoked_of(&stream) {
-            return Err(refusal(Cause::Revoked(revoked), peer));
+        let chain = shown(&stream);
+        let peer = chain.first().cloned();
+        if let Err(cause) =
+            check_revoked(&self.revoked.current(), &chain).and_then(|()| self.rules.admit(chain, closer))
+        {
+            return Err(refusal(cause, peer));
         }
         if self.check_remote_address
             && let (Some(certificate), Some(remote)) = (&peer, remote)
@@ -83,19 +87,12 @@ impl ServerTls {
         }
         Ok((stream, peer))
     }
-
-    /// Returns the first presented certificate that is revoked, if any.
-    fn revoked_of<S>(&self, stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
-        let revoked = Some(self.revoked.current()).filter(|revoked| !revoked.is_empty())?;
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        shown.iter().filter_map(|shown| PeerCertificate::read(shown)).find(|shown| revoked.contains(&shown.serial))
-    }
 }
 
-fn shown<S>(stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
-    let first: &CertificateDer<'_> = stream.get_ref().1.peer_certificates()?.first()?;
-    // The certificate was verified, so it can be parsed.
-    Some(PeerCertificate::read(first).unwrap_or_default())
+/// Returns the presented chain. Its first certificate was verified, so that one can be parsed.
+fn shown<S>(stream: &server::TlsStream<S>) -> Vec<PeerCertificate> {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    chain.iter().map(|shown| PeerCertificate::read(shown).unwrap_or_default()).collect()
 }
 
 fn load(config: &TlsConfig, own: Arc<OwnCertificate>) -> Result<ServerConfig, TlsError> {

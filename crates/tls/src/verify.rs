@@ -58,11 +58,10 @@ impl Names {
     }
 
     pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), Invalid> {
-        let read = PeerCertificate::of(certificate);
-        let allowed = if self.cns.is_empty() { &self.hostnames } else { &self.cns };
-        let is_named =
-            self.cns.contains(&read.common_name) || self.hostnames.iter().any(|host| read.is_valid_for(host));
-        if allowed.is_empty() || is_named { Ok(()) } else { Err(Invalid::not_allowed(certificate, allowed)) }
+        if PeerCertificate::of(certificate).is_allowed(&self.cns, &self.hostnames) {
+            return Ok(());
+        }
+        Err(Invalid::not_allowed(certificate, if self.cns.is_empty() { &self.hostnames } else { &self.cns }))
     }
 }
 

@@ -82,7 +82,7 @@ impl OwnNode for Slots {
         self.description.get().map(|report| report())
     }
 
-    fn settings(&self) -> Option<wire::CellSettings> {
+    fn settings(&self, _: &[u64]) -> Option<wire::CellSettings> {
         self.settings.get().map(|report| report())
     }
 

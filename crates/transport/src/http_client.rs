@@ -23,7 +23,7 @@ pub(crate) const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// Maximum response size. Large enough for a thousand members with the longest URLs.
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// An error repeats at most this much of a response's body.
-const REASON_CHARS_MAX: usize = 300;
+const REASON_CHARS_MAX: usize = 500;
 
 /// A member, in the JSON format that etcd serves on its peer URLs.
 #[derive(Serialize, Deserialize)]
@@ -215,7 +215,7 @@ impl Connection {
         while let Some(frame) = tokio::time::timeout(timeout, body.frame()).await.map_err(silent)? {
             bytes.extend_from_slice(&frame.map_err(|error| answer(error.to_string()))?.into_data().unwrap_or_default());
         }
-        if head.status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(head.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::FORBIDDEN) {
             // The body says why. A probe also lists the checks that have passed.
             let text = String::from_utf8_lossy(&bytes);
             let reason = text.lines().find(|line| !line.starts_with("[+]")).unwrap_or_default();

@@ -190,7 +190,7 @@ async fn connection(
         () = stopped(&mut stopping) => return,
     };
     let mut stream = match entered {
-        Ok(accepted) => Watched::new(buffered(accepted.stream), SILENCE_MAX),
+        Ok(accepted) => Watched::new(buffered(accepted.closer.wrap(accepted.stream)), SILENCE_MAX),
         Err(rejected) => return rejected.log_peer(),
     };
     stream.count_for(tasks.clone());

@@ -36,6 +36,7 @@ use self::gateway_watches::GatewayWatches;
 use self::unread::Unread;
 use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
+use crate::clients::gate::Reach;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::{Watches, Watching};
 use crate::config::connections::ConnectionLimits;
@@ -78,7 +79,7 @@ pub(crate) enum Draining {
 /// Serves a connection until it ends.
 pub(super) async fn serve(
     front: Front,
-    surface: Surface,
+    (surface, reach): (Surface, Reach),
     mut limits: ConnectionLimits,
     (mut draining, tracker): (watch::Receiver<Draining>, TaskTracker),
     arrived: Arrived,
@@ -90,16 +91,20 @@ pub(super) async fn serve(
         entered = stream.enter(&door, peer) => entered,
         _ = drained(&mut draining) => return,
     };
-    let (stream, certificate) = match entered {
-        Ok(Accepted { stream, peer }) => (stream, peer),
+    let Accepted { stream, peer: certificate, closer } = match entered {
+        Ok(accepted) => accepted,
         Err(rejected) => return rejected.log_client(),
     };
     let is_secure = stream.is_secure();
+    let lacks_certificate = certificate.is_none() && !reach.exempts(is_secure) && !matches!(surface, Surface::Metrics);
+    if lacks_certificate {
+        front.gate.note(&closer);
+    }
     let named = certificate.filter(|certificate| limits.has_named_users && !certificate.common_name.is_empty());
     let identity = PeerIdentity { common_name: named.map(|certificate| certificate.common_name.into()) };
     let chance = RandomState::new().hash_one(peer);
     let hello = tokio::select! {
-        hello = tokio::time::timeout(HELLO_MAX, hello(Tuned::new(stream, buffers))) => hello,
+        hello = tokio::time::timeout(HELLO_MAX, hello(closer.wrap(Tuned::new(stream, buffers)))) => hello,
         _ = drained(&mut draining) => return,
     };
     let (stream, protocol) = match hello {
@@ -133,6 +138,7 @@ pub(super) async fn serve(
         surface,
         peer,
         is_secure,
+        lacks_certificate,
         identity,
         arrived,
         watches,
@@ -185,6 +191,8 @@ struct Answering {
     surface: Surface,
     peer: SocketAddr,
     is_secure: bool,
+    /// Whether the members' rule for certificates applies to this connection, and it has shown none.
+    lacks_certificate: bool,
     identity: PeerIdentity,
     arrived: Arrived,
     /// See [`End::drain_turn`].
@@ -200,6 +208,9 @@ impl Answering {
     }
 
     fn dispatch(&self, mut request: Request<Body>) -> Call<Body> {
+        if let Some(answer) = self.front.gate.answer(&request, self.lacks_certificate) {
+            return Box::pin(std::future::ready(answer));
+        }
         // Only watches and plain HTTP need the client's address as a request extension. Adding it to KV calls would
         // cost three allocations per call.
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");

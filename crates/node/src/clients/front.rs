@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
@@ -25,6 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
 use crate::clients::advertised_tier::AdvertisedTier;
+use crate::clients::gate::Gate;
 use crate::clients::rebalance;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::Watching;
@@ -42,7 +43,7 @@ use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;
 use crate::ui::{self, StatusSource, Ui};
 
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
 
 /// Limits for the cluster status that `/ui` collects every second: the timeout per node, the total timeout, and the
@@ -83,7 +84,8 @@ pub(crate) struct Front {
     tier: Arc<str>,
     advertised_tier: Option<Arc<AdvertisedTier>>,
     pub(super) addresses: Addresses,
-    audit: Option<Arc<AuditLog>>,
+    audit: Arc<AuditLog>,
+    pub(super) gate: Arc<Gate>,
     /// Settings for connections to peer URLs.
     peers: Arc<LinkConfig>,
 }
@@ -136,6 +138,7 @@ impl Front {
         let front = Self {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),
+            gate: shared.gate.clone(),
             peers: Arc::new(config.link()),
             api_server,
             forwarder: Arc::default(),
@@ -242,8 +245,8 @@ impl Front {
 
     /// Starts routing requests to `api_server`.
     pub(crate) fn open(&self, api_server: ApiServer) {
-        if let Some(audit) = &self.audit {
-            api_server.audit_with(audit.clone());
+        if self.audit.is_on() {
+            api_server.audit_with(self.audit.clone());
         }
         *self.api_server.write() = Some(api_server);
     }
@@ -440,7 +443,7 @@ impl Front {
         let is_open = self.api_server.read().as_ref().is_some_and(ApiServer::is_open);
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
-        status.node.has_audit_log = self.audit.is_some();
+        status.node.has_audit_log = self.audit.is_on();
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         status.node.advertised_tier = self.advertised_tier.as_ref().map(|tier| tier.id.clone());
         let status = if admitted && is_open { status } else { status.without_keys() };
@@ -462,16 +465,20 @@ impl Front {
         }
     }
 
-    /// Rejects a gRPC call with a trailers-only response.
+    /// Rejects a gRPC call.
     fn refuse_call(&self) -> Response<Body> {
         let text =
             self.plain.unserved().map(str::to_owned).or_else(|| self.health.current().unready()).unwrap_or_default();
-        let mut response = Response::new(Body::empty());
-        let headers: HeaderMap = tailwater_api::grpc::trailers(Code::Unavailable as i32, &text);
-        *response.headers_mut() = headers;
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        response
+        refusal(Code::Unavailable, &text)
     }
+}
+
+/// Returns a gRPC response that has only trailers.
+pub(super) fn refusal(code: Code, text: &str) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.headers_mut() = tailwater_api::grpc::trailers(code as i32, text);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
 }
 
 pub(super) fn is_call<B>(request: &Request<B>) -> bool {
@@ -543,7 +550,7 @@ fn status_source(
     }
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
+pub(super) fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::clients::arrivals::{Arrivals, Arrived};
 use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
+use crate::clients::gate::Reach;
 use crate::config::connections::ConnectionLimits;
 use crate::config::{Listen, Place};
 
@@ -105,6 +106,7 @@ impl Surface {
 pub(crate) struct Connections {
     front: Front,
     surface: Surface,
+    reach: Reach,
     limits: ConnectionLimits,
     /// Set once, when the server drains.
     draining: watch::Receiver<Draining>,
@@ -118,12 +120,12 @@ impl Connections {
         draining: watch::Receiver<Draining>,
         tracker: TaskTracker,
     ) -> Self {
-        Self { front, surface: Surface::Client, limits, draining, tracker }
+        Self { front, surface: Surface::Client, reach: Reach::Network, limits, draining, tracker }
     }
 
-    /// Returns a copy that serves `surface`.
-    pub(crate) fn on(&self, surface: Surface) -> Self {
-        Self { surface, ..self.clone() }
+    /// Returns a copy that serves `surface` at a listener with this `reach`.
+    pub(crate) fn on(&self, surface: Surface, reach: Reach) -> Self {
+        Self { surface, reach, ..self.clone() }
     }
 
     /// Accepts connections until the server starts draining.
@@ -170,7 +172,7 @@ impl Connections {
     ) -> impl Future<Output = ()> + use<S> {
         serve(
             self.front.clone(),
-            surface,
+            (surface, self.reach),
             self.limits,
             (self.draining.clone(), self.tracker.clone()),
             arrived,

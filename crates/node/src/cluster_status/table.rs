@@ -61,6 +61,7 @@ pub(crate) fn render(cluster_status: &ClusterStatus) -> String {
     if !cluster_status.mirror.is_empty() {
         put_line(&mut out, &cluster_status.mirror);
     }
+    put_allowed(&mut out, cluster_status);
     out.push('\n');
     if !cluster_status.cells.is_empty() {
         out.push_str(&render_cells(&cluster_status.cells));
@@ -100,6 +101,7 @@ pub fn render_with_cells(cluster_status: &ClusterStatus, others: &[(String, Clus
     for (name, cell) in others {
         out.push('\n');
         put_line(&mut out, &format!("cell {name}"));
+        put_allowed(&mut out, cell);
         for finding in cell.findings(true) {
             put_finding(&mut out, &finding);
         }
@@ -110,6 +112,12 @@ pub fn render_with_cells(cluster_status: &ClusterStatus, others: &[(String, Clus
         put_errors(&mut out, cell);
     }
     out
+}
+
+fn put_allowed(out: &mut String, cluster_status: &ClusterStatus) {
+    if let Some(line) = cluster_status.allowed_unsafe() {
+        put_line(out, &line);
+    }
 }
 
 fn put_finding(out: &mut String, finding: &Finding) {

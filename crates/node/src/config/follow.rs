@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use tailwater_consensus::ROOT;
 use tailwater_mirror::{Login, Password};
-use tailwater_tls::{ClientTls, TlsConfig};
+use tailwater_tls::{ClientTls, Target, TlsConfig};
 
 use super::roles::Roles;
 use super::urls;
@@ -54,6 +54,12 @@ impl Follow {
             tls.check().map_err(|error| format!("can't use the TLS files for --follow-etcd: {error}"))?;
         }
         Ok(Self { urls, tls, tls_files: config, login: login(flags)? })
+    }
+
+    /// Whether the etcd admits this node by a certificate.
+    pub(super) fn shows_certificate(&self) -> bool {
+        self.tls_files.client_cert_file.is_some()
+            && self.urls.iter().flat_map(|url| Target::of(url)).any(|it| it.is_secure())
     }
 }
 

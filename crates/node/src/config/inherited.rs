@@ -32,7 +32,7 @@ impl Config {
             token_ttl_seconds: self.auth.simple_ttl().as_secs().try_into().unwrap_or(u32::MAX),
             bcrypt_cost: self.auth.cost(),
             serves_clients: self.roles != Roles::Consensus,
-            policy: None,
+            policy: Some(self.policy()),
             archive: None,
         }
     }

@@ -22,6 +22,8 @@ pub(crate) struct TlsSides {
     pub(crate) peer_dialer: ClientTls,
     /// Cipher suites that were requested but are not supported.
     unserved_suites: Vec<String>,
+    /// The flags for self-signed certificates that have no effect.
+    unused_auto_tls: Vec<&'static str>,
     validity_years: u32,
     /// Whether this node is known to connect to other nodes over TLS.
     dials_peers: bool,
@@ -84,6 +86,9 @@ impl TlsSides {
             plain.map(|listen| listen.url(false)).collect()
         };
         let ignoring = (plain_of(&client, clients), plain_of(&peer, peers));
+        let auto_tls = [(flags.auto_tls, &client, "--auto-tls"), (flags.peer_auto_tls, &peer, "--peer-auto-tls")];
+        let unused = auto_tls.into_iter().filter(|(is_auto, side, _)| *is_auto && side.has_certificate());
+        let unused_auto_tls = unused.map(|(.., flag)| flag).collect();
         for (is_auto, side, name, listens) in
             [(flags.auto_tls, &mut client, "client", clients), (flags.peer_auto_tls, &mut peer, "peer", peers)]
         {
@@ -112,6 +117,7 @@ impl TlsSides {
             client_dialer,
             peer_dialer,
             unserved_suites,
+            unused_auto_tls,
             validity_years,
             dials_peers,
             has_secure_peer_url,
@@ -131,14 +137,11 @@ impl TlsSides {
         }
         self.warn_of_plain_urls();
         self.warn_of_shared_authority();
-        for (side, flag) in [(&self.client, "--trusted-ca-file"), (&self.peer, "--peer-trusted-ca-file")] {
-            if side.client_cert_auth && side.trusted_ca_file.is_none() && side.has_certificate() {
-                tracing::warn!(
-                    flag,
-                    "no CA file is set, so client certificates signed by any of the system's CAs are accepted; \
-                     specify a CA file to restrict this"
-                );
-            }
+        for flag in &self.unused_auto_tls {
+            tracing::warn!(flag, "ignoring auto TLS, because a certificate is given");
+        }
+        if self.client.is_self_signed && self.client.wants_client_certificates() {
+            tracing::warn!("clients need certificates, although etcd would drop that check beside --auto-tls");
         }
         for (dir, hosts) in &self.made {
             self_signed(dir, hosts, self.validity_years)?;

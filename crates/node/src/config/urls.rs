@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use tailwater_text::list;
-use tailwater_tls::socket_path;
+use tailwater_tls::{TlsConfig, socket_path};
 
 use crate::config::roles::Roles;
 use crate::flags::Flags;
@@ -42,6 +42,16 @@ pub(crate) enum Place {
 }
 
 impl Listen {
+    /// Whether other machines can connect to this address.
+    pub(crate) fn is_reachable(&self) -> bool {
+        matches!(self.place, Place::Port(address) if !address.ip().to_canonical().is_loopback())
+    }
+
+    /// Whether they can do so without a certificate.
+    pub(crate) fn admits_strangers(&self, tls: &TlsConfig) -> bool {
+        self.is_reachable() && (self.is_plain || !tls.wants_client_certificates())
+    }
+
     /// Returns the URL of this address, with or without TLS.
     pub(crate) fn url(&self, is_secure: bool) -> String {
         let scheme = match (&self.place, is_secure) {

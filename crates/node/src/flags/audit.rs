@@ -8,7 +8,7 @@ use tailwater_text::list;
 /// Which calls are audited, and where their lines go.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AuditFlags {
-    /// File for a JSON line about each audited call, or "stdout"; set it on every member and fanout
+    /// File for a JSON line about each audited call, or "stdout"; set it on every member. A fanout without it writes such lines to its ordinary log
     #[arg(long, default_value = "")]
     pub(crate) audit_log: String,
     /// "admin": logins, denials and administration; "writes": also changes of keys and leases; "all": also reads [default: admin]

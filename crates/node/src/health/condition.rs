@@ -195,6 +195,14 @@ conditions! {
                  log has the error for each URL",
         section: "A fanout that is not ready",
     }
+    ClientsRefused {
+        kind: "clients-refused",
+        effect: Unready("tailwater: this node refuses its clients, because it can't check their certificates"),
+        logged: Error,
+        summary: "this node refuses its clients, because it can't check their certificates",
+        remedy: "serve https with --cert-file, --key-file and --trusted-ca-file",
+        section: "A node refuses its clients",
+    }
     AuditRefuses {
         kind: "audit-refuses",
         effect: Unready("tailwater: this node can't write its audit log"),
@@ -354,6 +362,14 @@ conditions! {
         summary: "the audit log can't be written",
         remedy: "check the directory of --audit-log, and its free space",
         section: "The audit log can't be written",
+    }
+    ClientsWillBeRefused {
+        kind: "clients-will-be-refused",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node will refuse its clients once all members require certificates, as some do already",
+        remedy: "serve https with --cert-file, --key-file and --trusted-ca-file",
+        section: "A node refuses its clients",
     }
     SettingsDiffer {
         kind: "settings-differ",

@@ -25,7 +25,7 @@ pub(super) fn observe_read_plane(shared: &Shared, fanout: Fanout) {
     let audit = shared.audit.clone();
     shared.health.observe(move |health| {
         health.report(Condition::Detached, fanout.peek().cells.as_deref().and_then(detached));
-        health.set(Condition::AuditRefuses, audit.as_ref().is_some_and(|audit| audit.refuses_calls()));
+        health.set(Condition::AuditRefuses, audit.refuses_calls());
     });
 }
 

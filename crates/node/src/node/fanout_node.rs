@@ -34,6 +34,7 @@ use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, donors, logins, maintenance, pacing, route_check, snapshots};
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
+use crate::settings::InUse;
 use crate::shared::Shared;
 use crate::telemetry;
 
@@ -184,7 +185,11 @@ impl FanoutNode {
             routes.directory.clone(),
             self.config.link(),
         );
-        let apply = |config: &Config, member_keys: Option<_>| {
+        let apply = |config: &Config, in_use: &InUse| {
+            self.shared.audit.inherit(in_use.audit(), &self.shared.health);
+            if self.shared.audit.is_on() {
+                started.api_server.audit_with(self.shared.audit.clone());
+            }
             config.set_up(&started.fanout);
             routes.router.set_request_timeout(config.request_timeout());
             routes.clients_router.set_request_timeout(config.request_timeout());
@@ -192,7 +197,7 @@ impl FanoutNode {
                 forwarder.message_limit().set(config.message_bytes_max());
                 forwarder.set_election_timeout(config.election_wait);
             }
-            let jwts = member_keys.map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
+            let jwts = in_use.member_keys.clone().map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
             started.api_server.config().update(&config.api_server(identity), jwts);
         };
         let source = || started.remote.followed().map(|source| source.url);
@@ -367,6 +372,7 @@ impl FanoutNode {
             fanout: started.fanout.clone(),
             api_server: started.api_server.clone(),
             is_ready: started.is_ready.clone(),
+            gate: self.shared.gate.clone(),
             loading,
             given_up: GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone()),
             election_timeout: self.config.election_timeout(),

@@ -149,7 +149,7 @@ impl GatewayNode {
             let members = cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default();
             OwnCluster { contact, led_ago, members }
         };
-        let apply = |config: &Config, _| {
+        let apply = |config: &Config, _: &_| {
             self.forwarder.message_limit().set(config.message_bytes_max());
             self.forwarder.set_election_timeout(config.election_wait);
         };

@@ -20,6 +20,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::clients::connection::Draining;
 use crate::clients::connection::Surface;
 use crate::clients::front::Front;
+use crate::clients::gate::Reach;
 use crate::clients::listener::{Connections, bind};
 use crate::config::connections::ConnectionLimits;
 use crate::config::{Config, Listen, PEER_FLAG, explain};
@@ -102,7 +103,7 @@ impl Host {
         }
         let (surface, traffic) =
             if self.http_listeners.is_empty() { (Surface::Client, "grpc+http") } else { (Surface::Grpc, "grpc") };
-        for Bound { listener, door } in &self.client_listeners {
+        for Bound { listener, door, .. } in &self.client_listeners {
             let address = listener.address()?;
             if door.is_secure() {
                 tracing::info!(traffic, address, "serving client traffic securely");
@@ -130,8 +131,8 @@ impl Host {
     fn accept(&self, front: &Front, listeners: &[Bound], surface: Surface, runtime: &Runtime) -> anyhow::Result<()> {
         let connections =
             Connections::new(front.clone(), self.limits, self.draining.subscribe(), self.connections.clone());
-        for Bound { listener, door } in listeners {
-            let accepting = connections.on(surface).accept(listener.try_clone()?, door.clone());
+        for Bound { listener, door, reach } in listeners {
+            let accepting = connections.on(surface, *reach).accept(listener.try_clone()?, door.clone());
             self.connections.spawn_on(report_end(accepting), runtime.handle());
         }
         Ok(())
@@ -202,6 +203,7 @@ impl Announcer {
 pub(crate) struct Bound {
     pub(crate) listener: Listener,
     pub(crate) door: Door,
+    reach: Reach,
 }
 
 /// Starts accepting connections from other nodes.
@@ -209,7 +211,7 @@ pub(crate) struct Bound {
 /// # Errors
 /// Fails if the system has no file descriptors left.
 pub(crate) fn serve_nodes(server: &PortServer, listeners: &[Bound], runtime: &Handle) -> std::io::Result<()> {
-    for Bound { listener, door } in listeners {
+    for Bound { listener, door, .. } in listeners {
         runtime.spawn(report_end(server.clone().serve(listener.try_clone()?, door.clone())));
     }
     Ok(())
@@ -232,7 +234,7 @@ pub(crate) fn bind_all(listens: &[Listen], tls: &TlsConfig) -> anyhow::Result<Ve
             (Some(server), true, false) => Door::secure(server.clone()),
             _ => Door::plain(),
         };
-        Ok(Bound { listener: bind(listen)?, door })
+        Ok(Bound { listener: bind(listen)?, door, reach: Reach::of(listen) })
     };
     listens.iter().map(bind_one).collect()
 }

@@ -128,8 +128,10 @@ impl OwnNode for OwnMember {
         Some(self.describe())
     }
 
-    fn settings(&self) -> Option<CellSettings> {
-        Some(self.inheritance.report_as_member(self.announced.id, self.peers.directory()))
+    fn settings(&self, known: &[u64]) -> Option<CellSettings> {
+        let has_auth = self.source.get().map(|source| source.tail.has_auth());
+        self.inheritance.note_own(self.announced.id, self.peers.directory(), has_auth);
+        Some(self.inheritance.report(known))
     }
 
     fn neighbors(&self) -> Option<&Neighbors> {

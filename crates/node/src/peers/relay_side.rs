@@ -100,8 +100,8 @@ impl OwnNode for OwnRelay {
         Some(self.describe())
     }
 
-    fn settings(&self) -> Option<CellSettings> {
-        Some(self.inheritance.report())
+    fn settings(&self, known: &[u64]) -> Option<CellSettings> {
+        Some(self.inheritance.report(known))
     }
 
     fn neighbors(&self) -> Option<&Neighbors> {

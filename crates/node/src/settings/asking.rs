@@ -31,7 +31,8 @@ impl<'a> Asker<'a> {
     }
 
     /// Asks the first upstream, so that relays spare the members these questions. If its report won't do, asks all
-    /// other upstreams and members, and moves the best upstream to the front. Returns whether any node has answered.
+    /// other upstreams and members, and moves the best upstream to the front. Returns whether a node has answered, and
+    /// knew of some member's settings. Otherwise there would be no policy to enforce.
     pub(super) async fn ask_upstream(&self, upstream: &mut [String], local_urls: &LocalUrls) -> bool {
         let is_first = self.heard.lock().members().is_empty();
         let mut reports = self.ask_all(&upstream[..1]).await;
@@ -52,7 +53,7 @@ impl<'a> Asker<'a> {
         if at < upstream.len() {
             upstream.swap(0, at);
         }
-        true
+        self.heard.lock().has_answers()
     }
 
     /// Returns the report from each URL, if it lists the members.
@@ -62,19 +63,20 @@ impl<'a> Asker<'a> {
 
     async fn ask(&self, url: &str) -> Option<CellSettings> {
         let asked = Instant::now();
-        let report = Box::pin(self.client.fetch(url, self.cluster_id, self.timeout)).await;
+        let known = self.heard.lock().list_ids();
+        let report = Box::pin(self.client.fetch(url, self.cluster_id, self.timeout, known)).await;
         let report =
             report.inspect_err(|error| tracing::debug!(url, %error, "can't fetch the members' settings")).ok()?;
-        self.heard.lock().merge(&report, asked);
+        self.heard.lock().merge(&report, url, asked);
         (!report.members.is_empty()).then_some(report)
     }
 }
 
-/// Whether the sender is in contact with most members. A node's first report must also cover every member, since the
+/// Whether the sender passes on policies, and is in contact with most members. A node's first report must also cover every member, since the
 /// sender may have just started.
 fn will_do(report: &CellSettings, is_first: bool) -> bool {
     let is_complete = report.members.iter().all(|member| member.age_ms.is_some());
-    2 * count_recent(report) > report.members.len() && (is_complete || !is_first)
+    report.has_policies && 2 * count_recent(report) > report.members.len() && (is_complete || !is_first)
 }
 
 fn count_recent(report: &CellSettings) -> usize {
@@ -91,7 +93,7 @@ mod tests {
     fn other_nodes_are_asked_if_the_upstream_is_cut_off_or_has_just_started() {
         let will_do = |ages: [Option<u64>; 3], is_first| {
             let members = ages.map(|age_ms| MemberSettings { age_ms, ..Default::default() }).to_vec();
-            will_do(&CellSettings { members, ..Default::default() }, is_first)
+            will_do(&CellSettings { members, has_policies: true, ..Default::default() }, is_first)
         };
         assert!(will_do([Some(0), Some(900), Some(RECENT_MS)], true));
         assert!(!will_do([Some(0), Some(RECENT_MS), Some(RECENT_MS)], false));

@@ -1,14 +1,25 @@
 //! What a node has heard of each member's settings. This does no IO.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tailwater_api::tail::settings::Tokens;
-use tailwater_api::tail::{self as wire, CellSettings, MemberSettings, Settings};
+use tailwater_api::tail::{
+    self as wire, CellSettings, CertificateRules, MemberSettings, Policy, Revocations, Settings,
+};
 use tailwater_model::{Member, MemberId};
+use tailwater_tls::Serials;
+
+use super::revocations::List;
 
 /// A member counts as down once its answer is this much older than another member's.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
+
+/// Selects the rules for clients or for peers.
+pub(super) type Side = fn(&Policy) -> Option<&CertificateRules>;
+pub(super) const CLIENTS: Side = |policy| policy.clients.as_ref();
+pub(super) const PEERS: Side = |policy| policy.peers.as_ref();
 
 /// The members, and the latest answer of each. An answer stays for as long as its member is listed, so a member that is
 /// down still counts, except for its JWT key.
@@ -16,6 +27,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Heard {
     members: Vec<Member>,
     answers: BTreeMap<MemberId, Answer>,
+    /// The revocation lists that the answers name, by their IDs.
+    lists: BTreeMap<u64, Arc<Serials>>,
 }
 
 #[derive(Debug)]
@@ -31,6 +44,10 @@ impl Heard {
         &self.members
     }
 
+    pub(super) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
     /// Returns the name and the settings of each member that has reported any.
     pub(super) fn settings(&self) -> Vec<(String, Settings)> {
         let named = |member: &Member| {
@@ -40,17 +57,35 @@ impl Heard {
         self.members.iter().filter_map(named).collect()
     }
 
-    /// Returns the IDs of the running members' JWT keys. Ages count from the newest answer, so the result stays the same
-    /// while no member is heard of.
+    /// Returns the IDs of the running members' JWT keys.
     pub(super) fn running_keys(&self) -> BTreeSet<u64> {
-        let answers = || self.members.iter().filter_map(|member| self.answers.get(&member.id));
-        let newest = answers().map(|answer| answer.given).max();
-        let running = answers().filter(|answer| Some(answer.given + DOWN_AFTER) > newest);
-        let with_jwts = running.filter_map(|answer| answer.settings.as_ref()).filter(|it| it.tokens() == Tokens::Jwt);
-        with_jwts.map(|settings| settings.jwt_key_id).collect()
+        self.running().filter(|it| it.tokens() == Tokens::Jwt).map(|settings| settings.jwt_key_id).collect()
     }
 
-    pub(super) fn report(&self, now: Instant) -> CellSettings {
+    /// Returns whether auth is on, if a running member knows.
+    pub(super) fn has_auth(&self) -> Option<bool> {
+        self.running().filter_map(|settings| settings.policy.as_ref()?.has_auth).max()
+    }
+
+    /// Ages count from the newest answer, so the result stays the same while no member is heard of.
+    fn running(&self) -> impl Iterator<Item = &Settings> {
+        let answers = || self.members.iter().filter_map(|member| self.answers.get(&member.id));
+        let newest = answers().map(|answer| answer.given).max();
+        answers().filter(move |answer| Some(answer.given + DOWN_AFTER) > newest).flat_map(|answer| &answer.settings)
+    }
+
+    /// Returns the revocation lists of all members for one side.
+    pub(super) fn revoked(&self, side: Side) -> Vec<Arc<Serials>> {
+        let ids: BTreeSet<_> = self.answers.values().filter_map(|answer| list_id(&answer.settings, side)).collect();
+        ids.iter().filter_map(|id| self.lists.get(id).cloned()).collect()
+    }
+
+    pub(super) fn list_ids(&self) -> Vec<u64> {
+        self.lists.keys().copied().collect()
+    }
+
+    /// Leaves out the revocation lists whose IDs are in `known`.
+    pub(super) fn report(&self, now: Instant, known: &[u64]) -> CellSettings {
         let report = |Member { id, name, peer_urls, .. }: Member| {
             let answer = self.answers.get(&id);
             MemberSettings {
@@ -59,17 +94,34 @@ impl Heard {
                 settings: answer.and_then(|it| it.settings.clone()),
             }
         };
-        CellSettings { members: self.members.iter().cloned().map(report).collect(), ..Default::default() }
+        let unknown = self.lists.iter().filter(|(id, _)| !known.contains(id));
+        let list = |(id, serials): (&u64, &Arc<Serials>)| Revocations {
+            id: *id,
+            serials: serials.iter().cloned().map(Into::into).collect(),
+        };
+        CellSettings {
+            members: self.members.iter().cloned().map(report).collect(),
+            revocations: unknown.map(list).collect(),
+            has_policies: true,
+        }
     }
 
-    /// Takes the newer answers from another node's report. Their ages count from when that node was `asked`, so a delay
-    /// never makes an answer look newer.
-    pub(super) fn merge(&mut self, report: &CellSettings, asked: Instant) {
+    /// Takes the newer answers from the report of the node at `url`. Their ages count from when that node was `asked`,
+    /// so a delay never makes an answer look newer.
+    pub(super) fn merge(&mut self, report: &CellSettings, url: &str, asked: Instant) {
+        for Revocations { id, serials } in &report.revocations {
+            self.lists.entry(*id).or_insert_with(|| Arc::new(serials.iter().map(|serial| serial.to_vec()).collect()));
+        }
         for MemberSettings { member, age_ms, settings } in &report.members {
             let given = age_ms.and_then(|age| asked.checked_sub(Duration::from_millis(age)));
-            let Some((id, given)) = member.as_ref().map(|member| MemberId(member.id)).zip(given) else { continue };
-            if self.answers.get(&id).is_none_or(|known| known.given < given) {
-                self.answers.insert(id, Answer { given, settings: settings.clone() });
+            let Some((member, given)) = member.as_ref().zip(given) else { continue };
+            // A node of 0.6.0 drops the policies of others, which must not look like a laxer member.
+            let is_whole = report.has_policies || member.peer_urls.iter().any(|own| own == url);
+            let replaces = |known: &Answer| known.given < given && (is_whole || policy(&known.settings).is_none());
+            // A list may have been dropped here after the question called it known.
+            let has_lists = list_ids(settings).all(|id| self.lists.contains_key(&id));
+            if has_lists && self.answers.get(&MemberId(member.id)).is_none_or(replaces) {
+                self.answers.insert(MemberId(member.id), Answer { given, settings: settings.clone() });
             }
         }
     }
@@ -86,15 +138,37 @@ impl Heard {
     }
 
     /// Records what the member `id` knows at first hand.
-    pub(super) fn set_own(&mut self, id: MemberId, settings: &Settings, members: Vec<Member>, now: Instant) {
-        self.answers.insert(id, Answer { given: now, settings: Some(settings.clone()) });
+    pub(super) fn set_own(
+        &mut self,
+        id: MemberId,
+        own: Settings,
+        lists: [List; 2],
+        members: Vec<Member>,
+        now: Instant,
+    ) {
+        self.lists.extend(lists);
+        self.answers.insert(id, Answer { given: now, settings: Some(own) });
         self.set_members(members);
     }
 
     fn set_members(&mut self, members: Vec<Member>) {
         self.answers.retain(|id, _| members.iter().any(|member| member.id == *id));
         self.members = members;
+        let named: BTreeSet<_> = self.answers.values().flat_map(|answer| list_ids(&answer.settings)).collect();
+        self.lists.retain(|id, _| named.contains(id));
     }
+}
+
+fn policy(settings: &Option<Settings>) -> Option<&Policy> {
+    settings.as_ref()?.policy.as_ref()
+}
+
+fn list_id(settings: &Option<Settings>, side: Side) -> Option<u64> {
+    Some(side(policy(settings)?)?.revocations_id).filter(|id| *id != 0)
+}
+
+fn list_ids(settings: &Option<Settings>) -> impl Iterator<Item = u64> {
+    [CLIENTS, PEERS].into_iter().filter_map(|side| list_id(settings, side))
 }
 
 #[cfg(test)]
@@ -108,12 +182,18 @@ mod tests {
     /// Returns the report of a member that has heard no other.
     fn report_of(id: u64, txn_ops_max: u32, ids: &[u64], now: Instant) -> CellSettings {
         let mut heard = Heard::default();
-        heard.set_own(MemberId(id), &Settings { txn_ops_max, ..Default::default() }, members(ids), now);
-        heard.report(now)
+        heard.set_own(
+            MemberId(id),
+            Settings { txn_ops_max, ..Default::default() },
+            Default::default(),
+            members(ids),
+            now,
+        );
+        heard.report(now, &[])
     }
 
     fn hear(heard: &mut Heard, report: CellSettings, asked: Instant) -> Vec<u32> {
-        heard.merge(&report, asked);
+        heard.merge(&report, "", asked);
         heard.take_members(report);
         heard.settings().iter().map(|(_, settings)| settings.txn_ops_max).collect()
     }
@@ -124,7 +204,7 @@ mod tests {
         let a_day_later = now + Duration::from_secs(86_400);
         assert_eq!(hear(&mut heard, report_of(1, 10, &[1, 2], now), now), [10]);
         assert_eq!(hear(&mut heard, report_of(2, 20, &[1, 2], a_day_later), a_day_later), [10, 20]);
-        assert_eq!(hear(&mut Heard::default(), heard.report(a_day_later), a_day_later), [10, 20]);
+        assert_eq!(hear(&mut Heard::default(), heard.report(a_day_later, &[]), a_day_later), [10, 20]);
         assert_eq!(hear(&mut heard, report_of(2, 20, &[2], a_day_later), a_day_later), [20]);
     }
 
@@ -133,7 +213,13 @@ mod tests {
         let (mut heard, start) = (Heard::default(), Instant::now());
         let mut keys_after = |id, jwt_key_id, seconds| {
             let settings = Settings { tokens: Tokens::Jwt.into(), jwt_key_id, ..Default::default() };
-            heard.set_own(MemberId(id), &settings, members(&[1, 2]), start + Duration::from_secs(seconds));
+            heard.set_own(
+                MemberId(id),
+                settings,
+                Default::default(),
+                members(&[1, 2]),
+                start + Duration::from_secs(seconds),
+            );
             Vec::from_iter(heard.running_keys())
         };
         assert_eq!(keys_after(1, 10, 0), [10]);
@@ -148,8 +234,8 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         hear(&mut relay, report_of(1, 10, &[1], at(0)), at(0));
         assert_eq!(hear(&mut fanout, report_of(1, 20, &[1], at(5)), at(5)), [20]);
-        assert_eq!(hear(&mut fanout, relay.report(at(9)), at(9)), [20]);
-        assert_eq!(hear(&mut relay, fanout.report(at(10)), at(10)), [20]);
+        assert_eq!(hear(&mut fanout, relay.report(at(9), &[]), at(9)), [20]);
+        assert_eq!(hear(&mut relay, fanout.report(at(10), &[]), at(10)), [20]);
     }
 
     #[test]
@@ -159,5 +245,53 @@ mod tests {
         assert_eq!(hear(&mut heard, report.clone(), now), [10]);
         report.members[0].settings = None;
         assert!(hear(&mut heard, report, now + Duration::from_secs(1)).is_empty());
+    }
+
+    /// Returns the member 1, which revokes one serial number for clients in the list with that ID.
+    fn revoking(serial: u8, now: Instant) -> Heard {
+        let clients = Some(CertificateRules { revocations_id: serial.into(), ..Default::default() });
+        let own = Settings { policy: Some(Policy { clients, ..Default::default() }), ..Default::default() };
+        let members = vec![Member { id: MemberId(1), peer_urls: vec!["m1".into()], ..Default::default() }];
+        let mut heard = Heard::default();
+        heard.set_own(
+            MemberId(1),
+            own,
+            [(serial.into(), Arc::new([vec![serial]].into())), List::default()],
+            members,
+            now,
+        );
+        heard
+    }
+
+    fn revoked(heard: &Heard) -> Vec<u8> {
+        heard.revoked(CLIENTS).iter().flat_map(|list| list.iter().flatten().copied()).collect()
+    }
+
+    #[test]
+    fn a_revocation_list_travels_once_and_ends_with_its_answer() {
+        let (mut fanout, start) = (Heard::default(), Instant::now());
+        for (seconds, serial, sent) in [(0, 7, 1), (1, 7, 0), (2, 8, 1)] {
+            let now = start + Duration::from_secs(seconds);
+            let report = revoking(serial, now).report(now, &fanout.list_ids());
+            assert_eq!(report.revocations.len(), sent);
+            hear(&mut fanout, report, now);
+            assert_eq!((revoked(&fanout), fanout.list_ids()), (vec![serial], vec![serial.into()]));
+            assert!(fanout.revoked(PEERS).is_empty());
+        }
+        let later = start + Duration::from_secs(3);
+        hear(&mut fanout, revoking(7, later).report(later, &[7]), later);
+        assert_eq!(revoked(&fanout), [8], "an answer without its list doesn't count");
+    }
+
+    #[test]
+    fn only_the_member_itself_can_say_that_it_has_no_policy() {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let mut heard = revoking(7, start);
+        let mut report = CellSettings { has_policies: false, ..heard.report(start, &[7]) };
+        report.members[0].settings = Some(Settings::default());
+        heard.merge(&report, "relay", start + second);
+        assert_eq!(revoked(&heard), [7]);
+        heard.merge(&report, "m1", start + second);
+        assert!(revoked(&heard).is_empty());
     }
 }

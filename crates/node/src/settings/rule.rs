@@ -5,24 +5,29 @@ use std::collections::BTreeSet;
 
 use tailwater_api::tail::Settings;
 use tailwater_api::tail::settings::Tokens;
+use tailwater_model::defaults;
 
-use super::InUse;
 use super::flag::{self, Flag};
+use super::{InUse, policy};
 use crate::flags::Given;
 
 /// Returns the settings for a node that has `own` from its flags and their defaults.
 pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings], running_keys: BTreeSet<u64>) -> InUse {
     // A flag that was given wins, so no member counts for it.
     let of = |flag: Flag| members.iter().filter(move |_| !given.has(flag.name));
-    let highest = |flag, limit: fn(&Settings) -> u32| of(flag).map(limit).fold(limit(own), u32::max);
+    let limit = |flag, default: usize, value: fn(&Settings) -> u32| {
+        // A limit below the default is meant to keep requests out, so no flag of this node raises it.
+        let cap = policy::counted(members).into_iter().map(value).max().filter(|cap| (*cap as usize) < default);
+        of(flag).map(value).fold(value(own), u32::max).min(cap.unwrap_or(u32::MAX))
+    };
     let election_timeout_ms = second_lowest(of(flag::ELECTION_TIMEOUT).map(|it| it.election_timeout_ms).collect());
     let oldest = of(flag::VERSION).min_by_key(|it| (numbers(&it.reported_version), &it.reported_version));
     let count = |kind: Tokens| of(flag::TOKENS).filter(|it| it.tokens() == kind).count();
     let tokens = of(flag::TOKENS).map(Settings::tokens).max_by_key(|kind| (count(*kind), *kind));
     let with_simple_tokens = of(flag::TOKEN_TTL).filter(|it| it.tokens() == Tokens::Simple);
     let settings = Settings {
-        request_bytes_max: highest(flag::REQUEST_BYTES, |it| it.request_bytes_max),
-        txn_ops_max: highest(flag::TXN_OPS, |it| it.txn_ops_max),
+        request_bytes_max: limit(flag::REQUEST_BYTES, defaults::REQUEST_BYTES_MAX, |it| it.request_bytes_max),
+        txn_ops_max: limit(flag::TXN_OPS, defaults::TXN_OPS_MAX as usize, |it| it.txn_ops_max),
         election_timeout_ms: election_timeout_ms.max(own.election_timeout_ms),
         pings_apart_ms: of(flag::PINGS_APART).map(|it| it.pings_apart_ms).fold(own.pings_apart_ms, u64::min),
         progress_interval_ms: of(flag::PROGRESS_INTERVAL)
@@ -37,7 +42,7 @@ pub(super) fn inherit(own: &Settings, given: &Given, members: &[Settings], runni
         bcrypt_cost: of(flag::BCRYPT_COST).map(|it| it.bcrypt_cost).max().unwrap_or(own.bcrypt_cost),
         jwt_key_id: own.jwt_key_id,
         serves_clients: own.serves_clients,
-        policy: None,
+        policy: Some(policy::combine(members)),
         archive: None,
     };
     InUse { settings, member_keys: (tokens == Some(Tokens::Jwt)).then_some(running_keys) }

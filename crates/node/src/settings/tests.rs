@@ -27,19 +27,22 @@ const OWN: &[&str] = &[
      max-connection-age-grace rebalance-tier progress-on-close drain-grace",
     // Who may reach it.
     "allow-unsafe enable-grpc-gateway cors host-whitelist public-quota-metrics cert-file key-file client-cert-file client-key-file
-     replica-server-names client-cert-auth trusted-ca-file client-crl-file client-cert-allowed-hostname auto-tls
-     peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file peer-client-cert-auth peer-trusted-ca-file
-     peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification peer-auto-tls
-     self-signed-cert-validity cipher-suites tls-min-version tls-max-version",
+     replica-server-names auto-tls peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file
+     peer-skip-client-san-verification peer-auto-tls self-signed-cert-validity cipher-suites tls-min-version
+     tls-max-version",
     // What it records, and where.
     "metrics log-level log-format log-outputs enable-log-rotation log-rotation-config-json
-     warning-unary-request-duration warning-apply-duration audit-log audit-level audit-prefix audit-on-failure
-     audit-rotation-config-json enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name
+     warning-unary-request-duration warning-apply-duration audit-rotation-config-json enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name
      distributed-tracing-instance-id distributed-tracing-sampling-rate distributed-tracing-keys
      distributed-tracing-ca-file archive archive-endpoint archive-ca-file archive-credentials archive-key-file
      archive-retention archive-retention-bytes archive-interval archive-queue-bytes unsafe-archive-heartbeat
      restore-from-archive",
 ];
+
+/// The flags from which a member derives its policy.
+const POLICY: &str = "client-cert-auth trusted-ca-file client-crl-file client-cert-allowed-hostname peer-client-cert-auth
+    peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname audit-log audit-level audit-prefix
+    audit-on-failure";
 
 /// Each inherited flag with its default, and with a value that is inherited.
 const INHERITED: [(&str, &str, &str); flag::ALL.len()] = [
@@ -59,7 +62,7 @@ const INHERITED: [(&str, &str, &str); flag::ALL.len()] = [
 const FANOUT: &str = "--roles=fanout --upstream=http://127.0.0.1:1";
 const GATEWAY: &str = "--roles=gateway --upstream=http://127.0.0.1:1";
 
-fn config(line: &str) -> Config {
+pub(super) fn config(line: &str) -> Config {
     let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
     Config::from_flags(&serve_flags(&arguments).expect("known flags")).expect("valid flags")
 }
@@ -94,7 +97,7 @@ fn jwt(secret: &str) -> (tempfile::NamedTempFile, String) {
 
 #[test]
 fn every_flag_is_either_the_nodes_own_or_inherited() {
-    let own = OWN.iter().flat_map(|flags| flags.split_whitespace());
+    let own = OWN.iter().chain([&POLICY]).flat_map(|flags| flags.split_whitespace());
     let mut classified: Vec<_> = own.chain(flag::ALL.map(|flag| flag.name)).collect();
     for name in names() {
         let at = classified.iter().position(|classified| *classified == name);
@@ -120,14 +123,20 @@ fn each_flag_is_inherited_unless_the_node_has_it_even_with_its_default() {
         assert_ne!(found, fanout.settings(), "--{name}");
         assert_eq!(found, config(&member).settings(), "--{name}");
         let explicit = config(&format!("{FANOUT} --{name}={default}"));
-        assert_eq!(in_use(&explicit, &[&member]).settings, fanout.settings(), "--{name}");
+        assert_eq!(flag::changed(&in_use(&explicit, &[&member]).settings, &fanout.settings()), [""; 0], "--{name}");
     }
 }
 
 #[test]
-fn limits_are_inherited_only_upwards() {
+fn limits_below_the_default_are_inherited_once_all_members_have_them() {
     let strict = "--max-request-bytes=1000 --max-txn-ops=5 --election-timeout=500ms --grpc-keepalive-min-time=1m";
-    assert_eq!(inherited(&[strict]), "");
+    assert_eq!(
+        inherited(&[strict, "--max-request-bytes=1KiB --max-txn-ops=4"]),
+        "--max-request-bytes=1KiB --max-txn-ops=5"
+    );
+    assert_eq!(inherited(&[strict, ""]), "");
+    let with_own = |limit| in_use(&config(&format!("{FANOUT} --max-txn-ops={limit}")), &[strict]).settings.txn_ops_max;
+    assert_eq!([with_own(3), with_own(900)], [3, 5]);
 }
 
 #[test]

@@ -1,22 +1,32 @@
 //! The audit log: one JSON line for each audited call. Calls only add their line to a queue, which a thread writes out.
+//!
+//! A fanout also audits what its members do. Without `--audit-log`, it writes those lines to its ordinary log.
 
 mod line;
+mod scope;
 mod share;
 mod writer;
 
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, RwLock};
 use serde_json::Value;
+use tailwater_api::tail::AuditPolicy;
+use tailwater_api::tail::audit_policy::Level;
 use tailwater_consensus::{EndedLease, LeaseEnd};
 use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Effect};
 use tailwater_model::KeyRange;
 
+use self::scope::Scope;
 use self::share::Share;
+pub(super) use self::writer::LOG_TARGET;
+use self::writer::Thread;
 use super::rotation::Settings;
 use super::timestamp;
 use crate::config::roles::Roles;
 use crate::flags::Flags;
+use crate::health::Health;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// The assumed total size of the rotated log files, if the rotation settings don't limit it.
@@ -29,16 +39,19 @@ const STDOUT: [&str; 3] = ["stdout", "/dev/stdout", "-"];
 pub(crate) struct AuditConfig {
     path: String,
     rotation: Settings,
-    /// This node's name.
-    node: Value,
-    level: AuditLevel,
-    prefixes: Vec<KeyRange>,
-    refuses: bool,
+    pub(crate) policy: AuditPolicy,
 }
 
 #[derive(Debug)]
 pub(crate) struct AuditLog {
-    config: AuditConfig,
+    /// `None` if lines go to the ordinary log.
+    config: Option<AuditConfig>,
+    /// This node's name.
+    node: Value,
+    /// A call is audited if any of them wants it.
+    scopes: RwLock<Vec<Scope>>,
+    /// It starts when there is first something to audit.
+    thread: Mutex<Option<Thread>>,
     /// The share of the log available to reads. `None` if new lines never push out old ones.
     reads: Option<Mutex<Share>>,
     /// The share of the log available to denied and failed calls, which anyone can cause.
@@ -60,20 +73,16 @@ struct Queue {
 impl AuditConfig {
     /// Returns the keys whose calls of `level` are logged.
     pub(crate) fn keys_at(&self, level: AuditLevel) -> Vec<KeyRange> {
-        match &self.prefixes[..] {
-            _ if self.level < level => Vec::new(),
-            [] => vec![KeyRange::all()],
-            prefixes => prefixes.to_vec(),
-        }
+        Scope::of(&self.policy).keys_at(level)
     }
 
     /// Checks the flags. Returns `None` if there is no audit log.
     pub(crate) fn from_flags(roles: Roles, flags: &Flags) -> Result<Option<Self>, String> {
         let audit = &flags.audit;
         let level = match audit.audit_level.as_deref() {
-            Some("all") => AuditLevel::All,
-            Some("writes") => AuditLevel::Writes,
-            _ => AuditLevel::Admin,
+            Some("all") => Level::All,
+            Some("writes") => Level::Writes,
+            _ => Level::Admin,
         };
         if audit.audit_log.is_empty() {
             let is_meant =
@@ -91,7 +100,7 @@ impl AuditConfig {
                     .into(),
             );
         }
-        if level == AuditLevel::Admin && !audit.audit_prefix.is_empty() {
+        if level == Level::Admin && !audit.audit_prefix.is_empty() {
             return Err("--audit-prefix requires --audit-level=writes or --audit-level=all".into());
         }
         let others = flags.log_outputs.split(',').chain(["stderr", "/dev/stderr", "default"]);
@@ -102,23 +111,25 @@ impl AuditConfig {
         }
         let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json)
             .map_err(|error| format!("--audit-rotation-config-json: {error}"))?;
-        Ok(Some(Self {
-            path: audit.audit_log.clone(),
-            rotation,
-            node: flags.name.as_str().into(),
-            level,
-            prefixes: audit.prefixes().into_iter().map(|prefix| KeyRange::prefixed(prefix.into())).collect(),
-            refuses: audit.audit_on_failure.as_deref() == Some("refuse"),
-        }))
+        let policy = AuditPolicy {
+            level: level.into(),
+            prefixes: audit.prefixes().into_iter().collect(),
+            refuses_on_failure: audit.audit_on_failure.as_deref() == Some("refuse"),
+        };
+        Ok(Some(Self { path: audit.audit_log.clone(), rotation, policy }))
     }
 }
 
 impl AuditLog {
-    /// Creates the queue. [`AuditLog::start`] opens the file.
-    pub(crate) fn new(config: AuditConfig) -> Self {
-        let kept_bytes = config.rotation.kept_bytes().filter(|_| !STDOUT.contains(&config.path.as_str()));
+    /// Creates the queue of the node `name`. [`AuditLog::start`] opens the file.
+    pub(crate) fn new(config: Option<AuditConfig>, name: &str) -> Self {
+        let file = config.as_ref().filter(|config| !STDOUT.contains(&config.path.as_str()));
+        let kept_bytes = file.and_then(|config| config.rotation.kept_bytes());
         Self {
+            node: name.into(),
+            scopes: RwLock::new(config.iter().map(|config| Scope::of(&config.policy)).collect()),
             config,
+            thread: Mutex::default(),
             reads: kept_bytes.map(|bytes| Share::new("reads", bytes / 4).into()),
             failures: Share::new("failures", kept_bytes.unwrap_or(KEPT_BYTES) / 8).into(),
             queue: Mutex::default(),
@@ -126,12 +137,28 @@ impl AuditLog {
         }
     }
 
+    /// Audits what the members audit, besides what this node's own flags ask for.
+    pub(crate) fn inherit(self: &Arc<Self>, of_members: Option<&AuditPolicy>, health: &Health) {
+        let own = self.config.as_ref().map(|config| &config.policy);
+        *self.scopes.write() = own.into_iter().chain(of_members).map(Scope::of).collect();
+        self.start(health).expect("without a file to open, only a lack of threads fails a start");
+    }
+
+    /// Whether any calls are audited.
+    pub(crate) fn is_on(&self) -> bool {
+        !self.scopes.read().is_empty()
+    }
+
     /// Whether calls that must be audited are currently rejected.
     pub(crate) fn refuses_calls(&self) -> bool {
-        self.config.refuses && {
+        self.refuses_on_failure() && {
             let queue = self.queue.lock();
             queue.is_failing || queue.lines.len() >= QUEUE_BYTES_MAX
         }
+    }
+
+    fn refuses_on_failure(&self) -> bool {
+        self.scopes.read().iter().any(|scope| scope.refuses)
     }
 
     /// Logs the keys that were deleted with a lease. A lease without keys is logged only if it expired, because a
@@ -142,7 +169,7 @@ impl AuditLog {
         } else {
             lease.keys.iter().any(|key| self.is_audited(&KeyRange::Key(key.clone())))
         };
-        if is_wanted && self.config.level >= AuditLevel::Writes {
+        if is_wanted && self.level() >= AuditLevel::Writes {
             let keys: Vec<_> = lease.keys.iter().collect();
             for line in line::of_lease_end(lease.id, &keys, lease.revision, cause) {
                 self.push(&line, false);
@@ -151,8 +178,7 @@ impl AuditLog {
     }
 
     fn is_audited(&self, keys: &KeyRange) -> bool {
-        self.config.prefixes.is_empty()
-            || self.config.prefixes.iter().any(|it| it.contains(keys.start()) || keys.contains(it.start()))
+        self.scopes.read().iter().any(|scope| scope.touches(keys))
     }
 
     /// Logs how many calls were omitted from the log, if a report is due or `is_last` is true.
@@ -178,8 +204,7 @@ impl AuditLog {
             self.changed.notify_one();
         }
         // The lock keeps the timestamps in the same order as the sequence numbers.
-        let head =
-            format!(r#"{{"time":"{}","node":{},"seq":{},"#, timestamp(SystemTime::now()), self.config.node, queue.seq);
+        let head = format!(r#"{{"time":"{}","node":{},"seq":{},"#, timestamp(SystemTime::now()), self.node, queue.seq);
         for part in [&head, &fields[1..], "\n"] {
             queue.lines.extend_from_slice(part.as_bytes());
         }
@@ -188,13 +213,11 @@ impl AuditLog {
 
 impl Auditor for AuditLog {
     fn level(&self) -> AuditLevel {
-        self.config.level
+        self.scopes.read().iter().map(|scope| scope.level).max().unwrap_or(AuditLevel::Admin)
     }
 
-    /// A call that names no keys is always wanted, because it may still delete keys by revoking their lease.
     fn wants(&self, call: &CallRecord) -> bool {
-        let read = call.compared.iter().filter(|_| self.config.level == AuditLevel::All);
-        call.keys.is_empty() || call.keys.iter().chain(read).any(|keys| self.is_audited(keys))
+        self.scopes.read().iter().any(|scope| scope.wants(call))
     }
 
     fn is_blocked(&self) -> bool {
@@ -202,6 +225,9 @@ impl Auditor for AuditLog {
     }
 
     fn write(&self, call: &CallRecord) {
+        if !self.is_on() {
+            return;
+        }
         let line = line::of_call(call, |keys| self.is_audited(keys));
         let share = match call.effect() {
             Effect::Change => None,
@@ -213,6 +239,6 @@ impl Auditor for AuditLog {
             return metrics::counter!(writer::OMITTED).increment(1);
         }
         // If the node rejects calls that it can't log, the line for an admitted call must not be dropped.
-        self.push(&line, self.config.refuses && !call.is_denied());
+        self.push(&line, self.refuses_on_failure() && !call.is_denied());
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Frame<'a> {
     term: u64,
     revision: i64,
     mirror: &'a str,
+    /// What `--allow-unsafe` allows at which nodes.
+    allowed: String,
     /// What is wrong. Empty if all is well.
     findings: Vec<FindingView>,
     /// The first findings, each as one line.
@@ -169,6 +171,7 @@ impl<'a> Frame<'a> {
             term: cluster_status.term,
             revision: cluster_status.revision,
             mirror: &cluster_status.mirror,
+            allowed: cluster_status.allowed_unsafe().unwrap_or_default(),
             problems: findings.iter().take(ERRORS_SHOWN_MAX).map(Finding::to_string).collect(),
             findings: findings.into_iter().map(FindingView::new).collect(),
             cells: cells.collect(),

@@ -113,6 +113,8 @@ function showFacts(frame) {
   text($('server'), frame.served_by);
   text($('mirror'), frame.mirror ?? '');
   $('mirror').hidden = !frame.mirror;
+  text($('allowed'), frame.allowed ?? '');
+  $('allowed').hidden = !frame.allowed;
   document.title = `${frame.findings.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
 }
 

@@ -50,7 +50,7 @@ pub async fn fetch_report(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<ClusterReport, DescribeFailed> {
-    DescribeClient { link: link.clone(), last: Arc::default(), neighbors: None }.report(url, cluster_id, timeout).await
+    DescribeClient { link: link.clone(), ..DescribeClient::new(link) }.report(url, cluster_id, timeout).await
 }
 
 /// If a request failed because the node at `url` rejected our certificate, returns an error that explains this.
@@ -80,6 +80,8 @@ pub struct DescribeClient {
     last: Arc<Mutex<HashMap<String, (Last, Instant)>>>,
     /// Set if the client asks for the members' settings in place of the description.
     neighbors: Option<Arc<NeighborOffers>>,
+    /// The IDs of the revocation lists that an answer with settings may omit.
+    pub(super) known_revocations: Vec<u64>,
 }
 
 type Fetched = Result<wire::DescribeResponse, DescribeFailed>;
@@ -96,7 +98,7 @@ impl DescribeClient {
     pub fn new(link: &LinkConfig) -> Self {
         // Each request has a timeout, so pings would only add work.
         let link = LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() };
-        Self { link, last: Arc::default(), neighbors: None }
+        Self { link, last: Arc::default(), neighbors: None, known_revocations: Vec::new() }
     }
 
     pub(super) fn for_settings(link: &LinkConfig, neighbors: Neighbors) -> Self {
@@ -190,7 +192,8 @@ impl DescribeClient {
             protocol_version: PROTOCOL_VERSION,
             cluster_id,
             settings_only: self.neighbors.is_some(),
-            ..Default::default()
+            count_readers: false,
+            known_revocations: self.known_revocations.clone(),
         });
         put_offer(request.metadata_mut(), neighbors.unwrap_or_default());
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;

@@ -40,8 +40,9 @@ pub trait OwnNode: Any + Send + Sync {
     /// Describes this node and its cell. The service adds the list of readers.
     fn description(&self) -> Option<ClusterReport>;
 
-    /// Returns the members' settings. Without them, this node answers as releases up to 0.4.0 do.
-    fn settings(&self) -> Option<wire::CellSettings>;
+    /// Returns the members' settings, without the revocation lists whose IDs are `known`. Without settings, this node
+    /// answers as releases up to 0.4.0 do.
+    fn settings(&self, known: &[u64]) -> Option<wire::CellSettings>;
 
     /// Returns the neighbors that the service exchanges with nodes that ask for settings, and tells its readers of.
     fn neighbors(&self) -> Option<&Neighbors>;

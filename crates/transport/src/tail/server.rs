@@ -435,7 +435,7 @@ impl Tail for TailService {
         self.check(request.protocol_version, request.cluster_id)?;
         let node = self.node();
         if request.settings_only
-            && let Some(settings) = node.settings()
+            && let Some(settings) = node.settings(&request.known_revocations)
         {
             let neighbors = node.neighbors().map(|known| known.exchange(&offered, Instant::now()));
             let neighbors = neighbors.unwrap_or_default();

@@ -20,7 +20,8 @@ impl SettingsClient {
         Self(DescribeClient::for_settings(link, neighbors))
     }
 
-    /// Asks the node at a peer URL. `timeout` limits how long the node may be silent.
+    /// Asks the node at a peer URL. `timeout` limits how long the node may be silent. The answer omits the revocation
+    /// lists whose IDs are in `known_revocations`.
     ///
     /// # Errors
     /// See [`DescribeFailed`].
@@ -29,8 +30,11 @@ impl SettingsClient {
         url: &str,
         cluster_id: u64,
         timeout: Duration,
+        known_revocations: Vec<u64>,
     ) -> Result<wire::CellSettings, DescribeFailed> {
-        self.0.fetch(url, cluster_id, timeout).await.map(settings_in)
+        let mut client = self.0.clone();
+        client.known_revocations = known_revocations;
+        client.fetch(url, cluster_id, timeout).await.map(settings_in)
     }
 }
 

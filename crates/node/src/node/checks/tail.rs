@@ -11,6 +11,7 @@ use tailwater_transport::RemoteSource;
 
 use super::loading::Loading;
 use super::{USUAL_PERIOD, report_alarms};
+use crate::clients::gate::Gate;
 use crate::health::Condition::{self, NoTail, Stuck, Transfer};
 use crate::health::{Health, Specifics};
 use crate::node::freshness;
@@ -27,6 +28,7 @@ pub(in crate::node) struct Tail {
     pub(in crate::node) fanout: Fanout,
     pub(in crate::node) api_server: ApiServer,
     pub(in crate::node) is_ready: Arc<AtomicBool>,
+    pub(in crate::node) gate: Arc<Gate>,
     pub(in crate::node) loading: Loading,
     pub(in crate::node) given_up: GivenUp,
     pub(in crate::node) election_timeout: Duration,
@@ -67,6 +69,8 @@ impl Tail {
             }
             if seen.unready.is_none() {
                 seen.history = Some(snapshot.cursor.history);
+                // `snapshot` may be from before the end of a transfer.
+                self.gate.set_auth(self.fanout.snapshot().auth.enabled);
             }
             let refusal = health.last_seen().refusal();
             if std::mem::replace(&mut seen.refusal, refusal) != refusal {

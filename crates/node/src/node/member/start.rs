@@ -70,7 +70,8 @@ impl MemberNode {
         //    being checked.
         let peer = PeerSide::new(config, &data_dir, shared)?;
         let Some((consensus, source)) = start_replica(config, &host, &data_dir, &peer)? else { return Ok(None) };
-        if let Some(audit) = shared.audit.clone() {
+        if shared.audit.is_on() {
+            let audit = shared.audit.clone();
             consensus.on_lease_end(move |lease, cause| audit.write_lease_end(lease, cause));
         }
         if config.disarms_nospace {

@@ -10,10 +10,12 @@ use anyhow::{Context as _, ensure};
 use metrics::{counter, gauge};
 use serde_json::json;
 
-use super::{AuditLog, STDOUT};
+use super::{AuditConfig, AuditLog, STDOUT};
 use crate::health::{Condition, Health, Specifics};
 use crate::telemetry::rotation::{Rotated, open_log};
 
+/// The target of the lines that go to the ordinary log. No log level hides them.
+pub(in crate::telemetry) const LOG_TARGET: &str = "audit";
 /// Lines that were dropped because the queue was full.
 pub(super) const LOST: &str = "tailwater_audit_lost_lines_total";
 /// Reads and failed calls that weren't logged, because their share of the log was used up.
@@ -27,11 +29,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Maximum time to spend flushing the remaining lines before the process exits.
 const STOP_MAX: Duration = Duration::from_secs(3);
 
-/// Flushes the remaining lines when dropped.
-pub(crate) struct Writing(Arc<AuditLog>, mpsc::Receiver<()>);
+/// Tells when the thread has ended.
+pub(super) type Thread = mpsc::Receiver<()>;
 
+#[derive(Default)]
 struct Writer {
-    /// `None` when logging to standard output.
+    /// `None` when writing to the ordinary log.
+    path: Option<String>,
+    /// `None` unless `path` names a file.
     file: Option<Arc<Rotated>>,
     /// A second handle to the file, which holds a lock so that no other node uses it.
     locked: Option<File>,
@@ -41,58 +46,68 @@ struct Writer {
 }
 
 impl AuditLog {
-    /// Opens the file, and starts the thread.
+    /// Opens the file and starts the thread, unless it runs already or nothing is audited.
     ///
     /// # Errors
     /// Fails if the file can't be opened.
-    pub(crate) fn start(self: &Arc<Self>, health: Health) -> anyhow::Result<Writing> {
-        let mut writer = Writer::open(self).with_context(|| format!("--audit-log={}", self.config.path))?;
-        if self.config.rotation.keeps_all() && !STDOUT.contains(&&*self.config.path) {
-            tracing::warn!(
-                "old audit files are never deleted: add \"maxbackups\" or \"maxage\" to \
-                 --audit-rotation-config-json, or delete them yourself"
-            );
+    pub(crate) fn start(self: &Arc<Self>, health: &Health) -> anyhow::Result<()> {
+        let mut thread = self.thread.lock();
+        if thread.is_some() || !self.is_on() {
+            return Ok(());
         }
-        let start = json!({ "method": "Audit/Start", "level": format!("{:?}", self.config.level).to_lowercase() });
-        self.push(&start.to_string(), true);
-        let log = self.clone();
+        let mut writer = Writer::default();
+        if let Some(config) = &self.config {
+            writer = Writer::open(config).with_context(|| format!("--audit-log={}", config.path))?;
+            if config.rotation.keeps_all() && !STDOUT.contains(&&*config.path) {
+                tracing::warn!(
+                    "old audit files are never deleted: add \"maxbackups\" or \"maxage\" to \
+                     --audit-rotation-config-json, or delete them yourself"
+                );
+            }
+            let level = config.policy.level().as_str_name().to_lowercase();
+            self.push(&json!({ "method": "Audit/Start", "level": level }).to_string(), true);
+        }
+        let (log, health) = (self.clone(), health.clone());
         let (ended, end) = mpsc::sync_channel(0);
         std::thread::Builder::new().name("audit".into()).spawn(move || {
             while writer.step(&log, &health) {}
             drop(ended);
         })?;
-        Ok(Writing(self.clone(), end))
+        *thread = Some(end);
+        Ok(())
     }
-}
 
-impl Drop for Writing {
-    fn drop(&mut self) {
-        self.0.report_omitted(true);
-        self.0.push(r#"{"method":"Audit/Stop"}"#, true);
-        self.0.queue.lock().is_stopping = true;
-        self.0.changed.notify_one();
-        if self.1.recv_timeout(STOP_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
+    /// Writes the remaining lines.
+    pub(crate) fn stop(&self) {
+        let Some(end) = self.thread.lock().take() else { return };
+        self.report_omitted(true);
+        if self.config.is_some() {
+            self.push(r#"{"method":"Audit/Stop"}"#, true);
+        }
+        self.queue.lock().is_stopping = true;
+        self.changed.notify_one();
+        if end.recv_timeout(STOP_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::error!("the last lines of the audit log were lost at shutdown");
         }
     }
 }
 
 impl Writer {
-    fn open(log: &AuditLog) -> anyhow::Result<Self> {
-        let mut writer = Self { file: None, locked: None, unwritten: Vec::new(), unsynced: None };
-        if STDOUT.contains(&&*log.config.path) {
+    fn open(config: &AuditConfig) -> anyhow::Result<Self> {
+        let mut writer = Self { path: Some(config.path.clone()), ..Self::default() };
+        if STDOUT.contains(&&*config.path) {
             return Ok(writer);
         }
         // Accept only a regular file, because rotation would rename a symlink or a device.
-        let is_other = fs::symlink_metadata(&log.config.path).is_ok_and(|found| !found.is_file());
+        let is_other = fs::symlink_metadata(&config.path).is_ok_and(|found| !found.is_file());
         ensure!(!is_other, "this is not a regular file; specify a regular file, or \"stdout\"");
         ensure!(
-            writer.lock(&log.config.path)?,
+            writer.lock(&config.path)?,
             "another node is already writing to this file; specify a separate file for each node"
         );
-        writer.file = Some(Rotated::open(log.config.path.as_ref(), log.config.rotation.clone())?);
+        writer.file = Some(Rotated::open(config.path.as_ref(), config.rotation.clone())?);
         // A crash may have left a partial line.
-        let file = File::open(&log.config.path)?;
+        let file = File::open(&config.path)?;
         let mut last = *b"\n";
         file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
         writer.unwritten.extend((last != *b"\n").then_some(b'\n'));
@@ -126,11 +141,12 @@ impl Writer {
         let is_last = queue.is_stopping && queue.lines.is_empty();
         let lost = queue.lost;
         drop(queue);
-        let error = self.write(is_last).err().map(|error| format!("{}: {error}", log.config.path));
+        let path = self.path.clone().unwrap_or_default();
+        let error = self.write(is_last).err().map(|error| format!("{path}: {error}"));
         let is_failing = error.is_some();
         if self.file.is_some() && !is_failing {
             // The file may have been replaced. Keep writing even if it can't be locked.
-            self.lock(&log.config.path).ok();
+            self.lock(&path).ok();
         }
         let was_failing = std::mem::replace(&mut log.queue.lock().is_failing, is_failing);
         if was_failing && !is_failing {
@@ -147,6 +163,12 @@ impl Writer {
     }
 
     fn write(&mut self, is_last: bool) -> io::Result<()> {
+        if self.path.is_none() {
+            for line in String::from_utf8_lossy(&std::mem::take(&mut self.unwritten)).lines() {
+                tracing::info!(target: LOG_TARGET, fields = line, "audit");
+            }
+            return Ok(());
+        }
         let Some(file) = &self.file else {
             return io::stdout().write_all(&self.unwritten).map(|()| self.unwritten.clear());
         };

@@ -72,6 +72,8 @@ const FIXED: &[&str] = &[
     "--initial-advertise-peer-urls=unix://none",
     // The upstream etcd enforces its own limit.
     "--max-txn-ops=1048576",
+    // As in etcd, the proxy lends its certificate to everyone who can connect.
+    "--allow-unsafe=open-clients",
 ];
 
 /// The flags of etcd's gRPC proxy.

@@ -108,14 +108,10 @@ async fn a_log_that_cannot_be_written_keeps_its_lines_or_refuses_calls() {
 }
 
 #[tokio::test]
-async fn compared_keys_leases_and_rights_are_named_and_so_is_a_node_without_a_log() {
+async fn compared_keys_leases_and_rights_are_named() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let flag = format!("--audit-log={}", file.path().display());
     let mut member = Server::start(&[&flag, "--audit-level=all", "--audit-prefix=/s/"]);
-    assert!(!member.command("status").unwrap().contains("no audit log"));
-    let upstream = member.arguments[4].replace("listen-peer-urls", "upstream");
-    let _fanout = Server::start_bare(&["--roles=fanout,gateway", "--name=f", &upstream]);
-    until("status names it", async || member.command("status").unwrap().contains("f: no audit log")).await;
     let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("/n", ""))) }];
     let compare = vec![pb::Compare { key: "/s/1".into(), ..Default::default() }];
     member.kv().await.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await.unwrap();
@@ -234,4 +230,35 @@ fn slips_in_the_flags_are_refused() {
         let (_, errors) = crate::support::outcome(serve);
         assert!(errors.contains(cause), "{flags}: {errors}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fanout_audits_what_its_members_do_besides_what_its_flags_ask_for() {
+    let member = Server::start(&["--audit-log=stdout", "--audit-level=all", "--audit-prefix=/s/"]);
+    let upstream = member.arguments[4].replace("listen-peer-urls", "upstream");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let flag = format!("--audit-log={}", file.path().display());
+    let mut bare = Server::start_bare(&["--roles=fanout", &upstream]);
+    let mut with_log = Server::start_bare(&["--roles=fanout", &upstream, &flag, "--audit-level=writes"]);
+    assert!(!member.command("status").unwrap().contains("no audit log"));
+    for fanout in [&mut bare, &mut with_log] {
+        run_all(fanout, "put /s/1 v; get /s/1; put /other v; get /other");
+        fanout.signal("TERM");
+        fanout.wait();
+    }
+    let calls = |text: String| -> Vec<String> {
+        let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let call = |line: Value| Some(format!("{} {}", line["method"].as_str()?, line["keys"][0]["key"].as_str()?));
+        lines.filter_map(call).collect()
+    };
+    assert_eq!(calls(bare.log()), ["KV/Put /s/1", "KV/Range /s/1"]);
+    assert_eq!(calls(fs::read_to_string(&file).unwrap()), ["KV/Put /s/1", "KV/Range /s/1", "KV/Put /other"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_names_a_member_without_a_log() {
+    let member = Server::start(&["--name=m"]);
+    let upstream = member.arguments[4].replace("listen-peer-urls", "upstream");
+    let _fanout = Server::start_bare(&["--roles=fanout", &upstream, "--audit-log=stdout"]);
+    until("status names it", async || member.command("status").unwrap().contains("m: no audit log")).await;
 }

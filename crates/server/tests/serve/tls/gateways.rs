@@ -221,12 +221,12 @@ async fn a_gateway_whose_certificate_is_refused_is_unready_and_says_why() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_gateway_notices_that_a_restarted_replica_refuses_it() {
     let site = Site::start();
-    let (gateway, alice, list) = (site.add(&["--roles=gateway"]), site.user("alice"), site.home.path().join("crl"));
+    let (gateway, list) = (site.add(&["--roles=gateway"]), site.home.path().join("crl"));
     std::fs::write(&list, site.authority.revoke(NODE.serial)).unwrap();
     let (port, more) = (site.member.port, [flag("client-crl-file", &list)]);
     drop(site.member);
     let _member = start_at((port, &site.peer), site.home.path(), &site.authority, &site.node, &more);
-    let says_why = async || http(gateway.port, &alice, "GET /readyz", "", "").await.unwrap().contains("revoked");
+    let says_why = async || crate::support::get(gateway.metrics_port, "/readyz").body.contains("revoked");
     until("the gateway is unready", says_why).await;
 }
 
@@ -286,6 +286,7 @@ async fn a_gateway_without_a_ca_file_passes_on_no_user() {
         flag("cert-file", &site.node.cert),
         flag("key-file", &site.node.key),
         "--client-cert-auth".to_owned(),
+        "--allow-unsafe=open-clients".to_owned(),
     ];
     let variable = format!("export SSL_CERT_FILE='{}'", system.display());
     let mut gateway = Server::spawn_limited(&variable, port, site.home.path().join("gateway"), &arguments);
@@ -293,7 +294,8 @@ async fn a_gateway_without_a_ca_file_passes_on_no_user() {
     let stranger = site.authority.client(Some(&public.sign("stranger", &CLIENT)));
     let error = put(port, &stranger, "a").await.unwrap_err();
     assert!(error.contains("user name is empty"), "{error}");
-    assert!(gateway.log().contains("no CA file is set"), "{}", gateway.log());
+    let status = crate::support::command(&format!("status --endpoints=http://127.0.0.1:{}", gateway.metrics_port));
+    assert!(status.as_ref().unwrap().contains("\nallowed as unsafe: open-clients at default\n"), "{status:?}");
 }
 
 #[test]
