@@ -91,8 +91,11 @@ impl Access {
         if endpoint.contains("://") {
             return endpoint.to_owned();
         }
-        let is_secure = self.cacert.is_some() || self.cert.is_some();
-        format!("{}://{endpoint}", if is_secure { "https" } else { "http" })
+        format!("{}://{endpoint}", if self.has_files() { "https" } else { "http" })
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some()
     }
 }
 

@@ -79,6 +79,17 @@ impl Arguments {
     pub fn has_endpoints(&self) -> bool {
         !self.common.endpoints.is_empty()
     }
+
+    /// Adds to `--endpoints`.
+    pub fn add_endpoint(&mut self, endpoint: String) {
+        self.common.endpoints.push(endpoint);
+    }
+
+    /// Whether an endpoint gets plain text only because it has no scheme, and no flag names a TLS file.
+    #[must_use]
+    pub fn defaults_to_plain_text(&self) -> bool {
+        !self.common.access.has_files() && self.common.endpoints.iter().any(|endpoint| !endpoint.contains("://"))
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -121,7 +132,7 @@ enum Workload {
 /// prints the report and then returns an error.
 pub async fn run(mut arguments: Arguments) -> anyhow::Result<()> {
     if !arguments.has_endpoints() {
-        arguments.common.endpoints.push("http://127.0.0.1:2379".to_owned());
+        arguments.add_endpoint("127.0.0.1:2379".to_owned());
     }
     let json = arguments.common.json;
     let report = measure(arguments).await?;

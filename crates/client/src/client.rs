@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Error;
 use crate::auth::Auth;
-use crate::config::Builder;
+use crate::config::{Builder, TlsFiles};
 use crate::connections::{Backoff, Connections, Node};
 use crate::informer::InformerBuilder;
 use crate::object::BoxError;
@@ -60,7 +60,7 @@ impl Client {
 
     pub(crate) fn new(config: Builder) -> Result<Self, Error> {
         let is_self_signed = config.is_any_certificate_accepted;
-        let tls = config.tls.clone();
+        let tls = config.tls.clone().or_else(|| is_self_signed.then(TlsFiles::default));
         let tls = tls.map(|files| ClientTls::new(TlsConfig { is_self_signed, ..TlsConfig::from(files) }));
         if let Some(tls) = &tls {
             tls.check()?;

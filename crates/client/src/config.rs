@@ -158,7 +158,8 @@ impl Builder {
         self
     }
 
-    /// Accepts any server certificate. For tests only: anyone on the network path can then read and modify the traffic.
+    /// Turns on [TLS](Self::tls), and accepts any server certificate. For tests only: anyone on the network path can
+    /// then read and modify the traffic.
     #[must_use]
     pub fn accept_any_certificate(mut self) -> Self {
         self.is_any_certificate_accepted = true;

@@ -8,7 +8,7 @@ use tailwater_tls::TlsConfig;
 
 use crate::failure;
 use crate::flags::Flags;
-use crate::settings::{FLAGS, Settings, is_overridden, variable};
+use crate::settings::{FLAGS, Settings, asks_for_tls, is_overridden, variable};
 
 /// A cluster's endpoints and credentials.
 #[doc(hidden)]
@@ -27,13 +27,7 @@ impl Connection {
     pub fn new(arguments: &[String], takes_variables: bool) -> Result<Self, String> {
         let arguments: Vec<_> = arguments.iter().map(|argument| argument.clone().into_bytes()).collect();
         let (given, _) = Flags::read(&FLAGS.iter().collect::<Vec<_>>(), &arguments)?;
-        let mut flags = given.clone();
-        for flag in FLAGS.iter().filter(|flag| takes_variables && !is_overridden(flag, &given)) {
-            let applies = flag.name != "write-out";
-            if let Some(value) = std::env::var_os(variable(flag)).filter(|value| applies && !value.is_empty()) {
-                flags.set(flag, value.as_bytes());
-            }
-        }
+        let flags = if takes_variables { with_variables(&given) } else { given };
         let settings = Settings::of(&flags).map_err(|failure| failure.text().to_owned())?;
         Ok(Self { settings, has_command_timeout: flags.is_given("command-timeout") })
     }
@@ -85,6 +79,23 @@ impl Connection {
         // Disable the client-side size limit, so that only the server limits value sizes.
         builder.unseen_retry(Duration::ZERO).request_bytes_max(usize::MAX)
     }
+}
+
+/// Whether the `ETCDCTL_*` variables name a TLS file, or ask for TLS otherwise.
+#[must_use]
+pub fn variables_ask_for_tls() -> bool {
+    let (none, _) = Flags::read(&FLAGS.iter().collect::<Vec<_>>(), &[]).expect("no argument can be wrong");
+    asks_for_tls(&with_variables(&none))
+}
+
+fn with_variables(given: &Flags) -> Flags {
+    let mut flags = given.clone();
+    for flag in FLAGS.iter().filter(|flag| flag.name != "write-out" && !is_overridden(flag, given)) {
+        if let Some(value) = std::env::var_os(variable(flag)).filter(|value| !value.is_empty()) {
+            flags.set(flag, value.as_bytes());
+        }
+    }
+    flags
 }
 
 /// Returns the endpoints and a client, configured from etcdctl's global flags in `arguments` and the `ETCDCTL_*`

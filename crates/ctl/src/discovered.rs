@@ -5,18 +5,29 @@ use tailwater_dns::{LookupError, Resolver, Server, with_suffix};
 use crate::complain;
 use crate::failure::{self, Failure};
 use crate::flags::Flags;
+use crate::settings::asks_for_tls;
 
 /// The SRV service names and their URL schemes.
 const SERVICES: [(&str, &str); 2] = [("etcd-client-ssl", "https"), ("etcd-client", "http")];
 
 /// Looks up the endpoints. Returns an empty list if no domain is set.
 ///
+/// Anyone on the path can forge a record. So if the flags ask for TLS, records without it count only if
+/// `--insecure-discovery` was given.
+///
 /// # Errors
-/// Fails if the domain has no SRV records for either service.
+/// Fails if the domain has no SRV records for either service, or none with the TLS that the flags ask for.
 pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
-    let found =
-        discover(&flags.text("discovery-srv"), &flags.text("discovery-srv-name"), flags.bool("insecure-discovery"));
-    found.map_err(|reason| Failure::new(failure::ERROR, reason))
+    let domain = flags.text("discovery-srv");
+    let needs_tls = asks_for_tls(flags) && !flags.is_given("insecure-discovery");
+    let found = discover(&domain, &flags.text("discovery-srv-name"), flags.bool("insecure-discovery") && !needs_tls);
+    let found = found.map_err(|reason| Failure::new(failure::ERROR, reason))?;
+    if needs_tls && found.is_empty() && !domain.is_empty() {
+        let reason =
+            format!("{domain} has no SRV record with TLS; add one, or use plain text with --insecure-discovery");
+        return Err(Failure::new(failure::ERROR, reason));
+    }
+    Ok(found)
 }
 
 /// Looks up a domain's client URLs the way etcd's tools do. Returns an empty list if `domain` is empty. Non-TLS URLs

@@ -39,7 +39,7 @@ use crate::command::{Call, HELP};
 use crate::commands::ETCDCTL;
 pub use crate::commands::OWN_NAMES;
 pub use crate::commands::completion::{Known, completion};
-pub use crate::connection::{Connection, connect};
+pub use crate::connection::{Connection, connect, variables_ask_for_tls};
 pub use crate::discovered::discover;
 use crate::failure::Failure;
 pub use crate::terminal::help_width;

@@ -106,9 +106,6 @@ impl Settings {
             path => Ok(Some(path).filter(|path| !path.is_empty()).map(PathBuf::from)),
         };
         let files = TlsFiles { cert_file: file("cert")?, key_file: file("key")?, ca_file: file("cacert")? };
-        let is_any_certificate_accepted = flags.bool("insecure-skip-tls-verify");
-        let is_secure = files.cert_file.is_some() || files.key_file.is_some() || files.ca_file.is_some();
-        let is_secure = is_secure || is_any_certificate_accepted || !flags.bool("insecure-transport");
         let user = user(&flags.text("user"), &flags.text("password"), "Password: ")?;
         let unsupported = || Failure::new(failure::BAD_FEATURE, "unsupported output format");
         let format = Format::of(&flags.text("write-out")).ok_or_else(unsupported)?;
@@ -120,8 +117,8 @@ impl Settings {
             dial_timeout: flags.duration("dial-timeout"),
             keepalive: (flags.duration("keepalive-time").max(KEEPALIVE_TIME_MIN), flags.duration("keepalive-timeout")),
             request_bytes_max: if request_bytes_max == 0 { REQUEST_BYTES_MAX } else { request_bytes_max },
-            tls: is_secure.then_some(files),
-            is_any_certificate_accepted,
+            tls: asks_for_tls(flags).then_some(files),
+            is_any_certificate_accepted: flags.bool("insecure-skip-tls-verify"),
             user,
         })
     }
@@ -200,7 +197,8 @@ impl Settings {
         builder
     }
 
-    /// Returns the settings for the destination cluster of `make-mirror`.
+    /// Returns the settings for the destination cluster of `make-mirror`. If the source's settings ask for TLS, a
+    /// destination without a scheme uses it too.
     ///
     /// # Errors
     /// See [`Settings::read`].
@@ -211,7 +209,7 @@ impl Settings {
         let is_secure = files.cert_file.is_some() || files.key_file.is_some() || files.ca_file.is_some();
         Ok(Self {
             endpoints: vec![endpoint],
-            tls: (is_secure || !flags.bool("dest-insecure-transport")).then_some(files),
+            tls: (is_secure || self.tls.is_some() || !flags.bool("dest-insecure-transport")).then_some(files),
             is_any_certificate_accepted: false,
             user: user(&flags.text("dest-user"), &flags.text("dest-password"), "Destination Password: ")?,
             ..self.clone()
@@ -250,6 +248,13 @@ async fn within<A>(time: Duration, answer: impl Future<Output = Result<A, Error>
         Ok(answer) => Ok(answer?),
         Err(_) => Err(Failure::new(failure::ERROR, failure::DEADLINE)),
     }
+}
+
+/// Whether these flags name a TLS file or ask for TLS otherwise. Plain text then needs an endpoint with `http://`.
+pub(crate) fn asks_for_tls(flags: &Flags) -> bool {
+    ["cacert", "cert", "key"].iter().any(|name| !flags.text(name).is_empty())
+        || flags.bool("insecure-skip-tls-verify")
+        || !flags.bool("insecure-transport")
 }
 
 /// Returns the name of the environment variable that sets a flag.

@@ -29,7 +29,7 @@ pub(crate) struct DiscoveryFlags {
     /// Timeout for a keepalive ping to the discovery service
     #[arg(long, default_value = "6s")]
     pub(crate) discovery_keepalive_timeout: String,
-    /// Connect without TLS to discovery endpoints that have no scheme
+    /// Connect without TLS to discovery endpoints that have no scheme, unless TLS files are given
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) discovery_insecure_transport: bool,
     /// Accept any certificate from the discovery service; for tests only

@@ -16,10 +16,17 @@ pub(crate) struct BenchFlags {
 }
 
 #[cfg(feature = "bench")]
-async fn load(flags: BenchFlags) -> anyhow::Result<()> {
+async fn load(mut flags: BenchFlags) -> anyhow::Result<()> {
+    use super::connection::{default_endpoint, variable};
+
     if !flags.has_endpoints() {
-        super::connection::check_variables_name_default()?;
+        flags.add_endpoint(default_endpoint(variable)?);
     }
+    anyhow::ensure!(
+        !(flags.defaults_to_plain_text() && tailwater_ctl::variables_ask_for_tls()),
+        "the ETCDCTL_* variables ask for TLS, but bench doesn't take them; give --cacert, --cert and --key, or write \
+         http:// in --endpoints"
+    );
     tailwater_bench::run_load(flags).await
 }
 

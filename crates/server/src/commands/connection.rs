@@ -1,7 +1,8 @@
 //! Chooses the cluster that a command connects to, and the credentials. Flags override the `ETCDCTL_*` variables.
 //!
-//! Earlier releases ignored these variables, and a script may have set them for another cluster. They are therefore
-//! never allowed to redirect a write to a different address, or to break a command line that works without them.
+//! A script may have set these variables for another cluster. They are therefore never allowed to redirect a write to a
+//! different address, and apply only where the flags alone get less far. But if they ask for TLS, only an endpoint that
+//! says `http://` gets plain text.
 
 pub(crate) mod flags;
 
@@ -13,6 +14,7 @@ use futures_util::future::join_all;
 use tailwater_api::errors::USER_EMPTY;
 use tailwater_client::{Error, api};
 pub(crate) use tailwater_ctl::Connection;
+use tailwater_ctl::variables_ask_for_tls;
 use tailwater_text::list;
 use tailwater_tls::{Target, with_scheme};
 use tokio::time::timeout;
@@ -59,10 +61,19 @@ pub(crate) async fn open(flags: &ClusterFlags, purpose: Purpose) -> anyhow::Resu
         );
         flags.connect.password = password;
     }
-    if !is_named(&flags) && default_endpoint(variable).is_err() {
-        return with_variables(&flags, purpose);
+    let mut own_flags = flags.clone();
+    if !is_named(&flags) {
+        let Ok(endpoint) = default_endpoint(variable) else { return with_variables(&flags, purpose) };
+        own_flags.endpoints = Some(endpoint);
     }
-    let alone = Connection::new(&flags.arguments(), false).map_err(anyhow::Error::msg)?;
+    if variables_ask_for_tls() {
+        if !flags.connect.configures_tls() && !has_schemes(&own_flags) {
+            return with_variables(&flags, purpose);
+        }
+        // A command may have further endpoints, such as `--cell`.
+        own_flags.connect.insecure_transport = Some("false".to_owned());
+    }
+    let alone = Connection::new(&own_flags.arguments(), false).map_err(anyhow::Error::msg)?;
     ensure!(alone.endpoints().iter().any(|endpoint| !endpoint.is_empty()), "--endpoints is empty");
     if !has_variables() {
         return Ok(alone);
@@ -102,12 +113,6 @@ pub(crate) fn with_variables(flags: &ClusterFlags, purpose: Purpose) -> anyhow::
         flags.endpoints = Some(default_endpoint(variable)?);
     }
     Connection::new(&flags.arguments(), true).map_err(anyhow::Error::msg)
-}
-
-/// Fails if a variable names a cluster other than the one at the default endpoint.
-#[cfg(feature = "bench")]
-pub(super) fn check_variables_name_default() -> anyhow::Result<()> {
-    default_endpoint(variable).map(drop)
 }
 
 /// Fails if the responding endpoints belong to different clusters, since a client might use any of them.
@@ -151,7 +156,16 @@ fn is_named(flags: &ClusterFlags) -> bool {
     flags.endpoints.is_some() || flags.discovery_srv.is_some()
 }
 
-fn variable(name: &str) -> Option<String> {
+fn has_scheme(endpoint: &str) -> bool {
+    with_scheme(endpoint, true) == endpoint
+}
+
+/// Whether the flags list the endpoints, each with its scheme.
+fn has_schemes(flags: &ClusterFlags) -> bool {
+    flags.endpoints.as_ref().is_some_and(|endpoints| list::items(endpoints).all(|it| it.is_empty() || has_scheme(it)))
+}
+
+pub(super) fn variable(name: &str) -> Option<String> {
     Some(std::env::var_os(name)?.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
 }
 
@@ -177,11 +191,11 @@ async fn rights(connection: &Connection) -> anyhow::Result<Rights> {
     Ok(if users.is_err_and(|error| is_denied(&error)) { Rights::User } else { Rights::Root })
 }
 
-/// Returns the default endpoint, with https if `ETCDCTL_ENDPOINTS` uses it. Fails if a variable specifies a different
-/// address.
-fn default_endpoint(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<String> {
+/// Returns the default endpoint, with the scheme that `ETCDCTL_ENDPOINTS` gives it. Fails if a variable specifies a
+/// different address.
+pub(super) fn default_endpoint(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<String> {
     let is_default = |target: &Target| [DEFAULT_ENDPOINT, "localhost:2379"].contains(&target.authority().as_str());
-    let mut is_secure = false;
+    let mut is_secure = None;
     for name in ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS"] {
         let value = variable(name).unwrap_or_default();
         for endpoint in list::items(&value).filter(|endpoint| !endpoint.is_empty()) {
@@ -191,10 +205,12 @@ fn default_endpoint(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result
                      with --endpoints"
                 );
             };
-            is_secure |= target.is_secure();
+            if has_scheme(endpoint) {
+                is_secure = is_secure.max(Some(target.is_secure()));
+            }
         }
     }
-    Ok(if is_secure { with_scheme(DEFAULT_ENDPOINT, true) } else { DEFAULT_ENDPOINT.to_owned() })
+    Ok(is_secure.map_or_else(|| DEFAULT_ENDPOINT.to_owned(), |is_secure| with_scheme(DEFAULT_ENDPOINT, is_secure)))
 }
 
 #[cfg(test)]
@@ -204,10 +220,13 @@ mod tests {
     #[test]
     fn a_variable_never_leads_a_change_to_another_address() {
         let with = |set: &str, value: &str| default_endpoint(|name| (name == set).then(|| value.to_owned())).ok();
-        for same in ["", "127.0.0.1:2379", "http://127.0.0.1:2379/, localhost:2379"] {
+        for same in ["", "127.0.0.1:2379", "127.0.0.1:2379, localhost:2379"] {
             assert_eq!(with("ETCDCTL_ENDPOINTS", same).as_deref(), Some(DEFAULT_ENDPOINT), "{same}");
         }
-        assert_eq!(with("ETCDCTL_ENDPOINTS", "https://localhost:2379").as_deref(), Some("https://127.0.0.1:2379"));
+        for scheme in ["http", "https"] {
+            let found = with("ETCDCTL_ENDPOINTS", &format!("{scheme}://localhost:2379/, http://127.0.0.1:2379"));
+            assert_eq!(found, Some(format!("{scheme}://{DEFAULT_ENDPOINT}")));
+        }
         for other in ["127.0.0.1:2479", "127.0.0.1:2379,other:2379", "unix://localhost:2379", "\u{fffd}"] {
             assert_eq!(with("ETCDCTL_ENDPOINTS", other), None, "{other}");
         }

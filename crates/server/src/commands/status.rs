@@ -10,7 +10,7 @@ use tailwater_model::KeyRange;
 use tailwater_node::cluster_status::{Asking, ClusterStatus, Door, ListedNode, NOSPACE, ask_all, cells, table};
 use tailwater_node::flags::host_names;
 use tailwater_node::status::{self, CellStatus};
-use tailwater_tls::{ClientTls, with_scheme};
+use tailwater_tls::ClientTls;
 use tailwater_transport::{FetchError, LinkConfig, fetch_text};
 use tokio::time::Instant;
 
@@ -105,15 +105,7 @@ fn asking(server_names: &[String], connection: &Connection) -> Asking {
 /// # Errors
 /// Fails if none of the endpoints responds.
 async fn cluster_status(connection: &Connection, asking: &Asking) -> anyhow::Result<ClusterStatus> {
-    let doors = |(url, endpoint): (String, &String)| {
-        // If an endpoint has no scheme, try plaintext first. As in earlier releases, the TLS flags may be meant only
-        // for the other nodes.
-        let mut doors = vec![Door::Client(with_scheme(endpoint, false)), Door::Client(url)];
-        doors.dedup();
-        doors
-    };
-    let cluster_status =
-        ask(connection.urls().into_iter().zip(connection.endpoints()).map(doors).collect(), asking).await;
+    let cluster_status = ask(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), asking).await;
     if cluster_status.nodes.iter().any(|listed_node| listed_node.answered) {
         return Ok(cluster_status);
     }

@@ -66,7 +66,7 @@ fn variables_give_a_script_a_login_but_never_another_cluster() {
     let (code, errors) = run("--cacert=/missing", &[]);
     assert!(code == Some(1) && errors.contains("specify the cluster with --endpoints"), "{errors}");
 
-    let own = format!("--endpoints={}", address(&server));
+    let own = format!("--endpoints=http://{}", address(&server));
     assert_eq!(run(&own, &[("ETCDCTL_CACERT", "/missing"), ("ETCDCTL_USER", "nobody")]), (Some(0), String::new()));
     assert_eq!(ask(&server, "get /b") + &ask(&other, "get /a"), "");
 

@@ -4,6 +4,7 @@ mod authorities;
 mod commands;
 mod gateways;
 pub(crate) mod pki;
+mod plain_text;
 
 use std::path::Path;
 use std::sync::Arc;

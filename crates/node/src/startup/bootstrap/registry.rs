@@ -73,7 +73,8 @@ fn client(flags: &DiscoveryFlags) -> Result<Client, String> {
         key_file: file(&flags.discovery_key),
     };
     let endpoints = list::items(&flags.discovery_endpoints);
-    let is_secure = !flags.discovery_insecure_transport || flags.discovery_endpoints.contains("https://");
+    let has_files = tls.ca_file.is_some() || tls.cert_file.is_some() || tls.key_file.is_some();
+    let is_secure = has_files || !flags.discovery_insecure_transport || flags.discovery_endpoints.contains("https://");
     let mut builder = Client::builder(endpoints)
         .connect_timeout(time("discovery-dial-timeout", &flags.discovery_dial_timeout)?)
         .request_timeout(time("discovery-request-timeout", &flags.discovery_request_timeout)?)

@@ -15,7 +15,7 @@ pub(crate) struct ClusterFlags {
     /// Suffix of those records' service name
     #[arg(long, value_name = "NAME")]
     discovery_srv_name: Option<String>,
-    /// Accept SRV records of URLs without TLS [default: true]
+    /// Accept SRV records of URLs without TLS [default: true, unless TLS files are given]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_discovery: Option<String>,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(crate) struct ConnectFlags {
     insecure_skip_tls_verify: bool,
     /// With false, endpoints without a scheme use TLS [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    insecure_transport: Option<String>,
+    pub(super) insecure_transport: Option<String>,
     /// User, as NAME:PASSWORD, or as NAME with --password
     #[arg(long)]
     pub(crate) user: Option<String>,
@@ -58,6 +58,13 @@ pub(crate) struct ConnectFlags {
     /// Timeout for a ping
     #[arg(long, value_name = "DURATION")]
     keepalive_timeout: Option<String>,
+}
+
+impl ConnectFlags {
+    /// Whether these flags say whom to trust, or which certificate to show.
+    pub(super) fn configures_tls(&self) -> bool {
+        self.insecure_skip_tls_verify || self.cacert.iter().chain(&self.cert).any(|path| !path.is_empty())
+    }
 }
 
 impl ClusterFlags {
