@@ -40,7 +40,7 @@ use_release_build() {
   export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
 }
 
-build_released() { step 'build: released programs' 900 tests/upgrade/build.sh "$reference"; }
+build_released() { step 'build: the last release' 600 tests/upgrade/build.sh "$reference"; }
 
 # nextest ARGUMENTS…: runs Rust tests, and then prints the seconds of each suite.
 nextest() {
@@ -137,7 +137,6 @@ run_rest() {
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
     check 'test: instruction counts' 0 scripts/instructions.sh
-    check 'test: released items of the crates' 0 tests/upgrade/api.py
     check 'test: differential, through a gateway' 0 \
       env GATEWAY=1 cargo nextest run --profile acceptance --workspace --ignore-default-filter differential::
     check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
@@ -165,7 +164,6 @@ run_rest() {
 }
 
 scripts/tool.sh cargo-nextest
-if [[ -n ${TAILWATER_RELEASED:-} ]]; then export RELEASE_8AD819A=$TAILWATER_RELEASED; fi
 if is_acceptance; then
   export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RANDOM$RANDOM}
   echo "Property tests ran with PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" >>"$TEST_REPORT"

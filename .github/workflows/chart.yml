@@ -18,7 +18,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The test upgrades from released programs and charts, which it builds from the history.
+          # The test upgrades from the last release's program and chart, which it builds from the history.
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:

@@ -14,7 +14,7 @@ jobs:
       matrix:
         target: [lint, test, test-rest]
     runs-on: ubuntu-24.04
-    # Without a cache, test-rest also builds every released program.
+    # Without a cache, test-rest also builds the last release.
     timeout-minutes: 150
     container:
       image: rust:1.100.1-bookworm
@@ -30,7 +30,7 @@ jobs:
           git config --global --add safe.directory "$PWD"
       - uses: actions/checkout@v5
         with:
-          # The upgrade tests build the released programs from the history.
+          # The upgrade tests build the last release from the history.
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
@@ -41,7 +41,7 @@ jobs:
       - uses: actions/cache/restore@v5
         id: cache
         with:
-          # RocksDB and the tools, Go's modules and builds, and Rust's, with etcd and the released programs.
+          # RocksDB and the tools, Go's modules and builds, and Rust's, with etcd and the last release.
           path: &cached |
             ~/.cache/tailwater
             ~/.cache/go-build

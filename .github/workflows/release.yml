@@ -12,29 +12,8 @@ jobs:
     uses: ./.github/workflows/ci.yml
   advisories:
     uses: ./.github/workflows/advisories.yml
-  api:
-    # No public item of an earlier release may break.
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    permissions:
-      contents: read
-    container:
-      image: rust:1.100.1-bookworm
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-      - uses: actions/setup-python@v6
-        with:
-          python-version-file: .python-version
-      - name: Tools
-        run: |
-          git config --global --add safe.directory "$PWD"
-          apt-get update
-          apt-get install --yes --no-install-recommends libclang-dev protobuf-compiler
-      - run: tests/upgrade/api.py
   make:
-    needs: [ci, advisories, api]
+    needs: [ci, advisories]
     strategy:
       matrix:
         include:

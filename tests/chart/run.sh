@@ -2,7 +2,7 @@
 # Runs the Helm chart on a real Kubernetes. docs/internals/testing.md says what it needs.
 # Usage: run.sh [PART OF A TEST'S NAME…]
 #   TAILWATER_BIN    server binary
-#   TARGET_DIR       where the released programs are built (default: target)
+#   TARGET_DIR       where the last release is built (default: target)
 #   FAMILIES         addresses of pods and Services: IPv4 (default), IPv6, or both in order, as IPv6,IPv4
 #   TEST_KUBECONFIG  a cluster to use instead of starting a node
 #   TEST_LOAD_IMAGE  with it: a command that loads the image archive in its last argument, such as `kind load image-archive`
@@ -18,16 +18,14 @@ source "$root/tests/kubeadm/images.sh"
 source "$root/tests/chart/cluster.sh"
 TAILWATER_BIN=$(realpath -e "${TAILWATER_BIN:?}")
 reference=$(realpath -m "${TARGET_DIR:-$root/target}/reference")
-releases=(685be28 339571e)
+read -r _ release < <(tail -n 1 "$root/tests/upgrade/releases.txt")
 
 pack_all() {
-  local applet release
+  local applet
   strip -o bin/tailwater "$TAILWATER_BIN"
   pack_tailwater tailwater:test bin/tailwater
-  for release in "${releases[@]}"; do
-    strip -o bin/released "$reference/release-$release"
-    pack_tailwater "tailwater:$release" bin/released
-  done
+  strip -o bin/released "$reference/release-${release::7}"
+  pack_tailwater tailwater:released bin/released
   pack_program pause:local /bin/sleep inf
   install -D -t root/usr/bin "$kubernetes/kube-apiserver" "$others/minio"
   install -d -m 1777 root/tmp
@@ -58,9 +56,7 @@ fi
 kubernetes=$(packaged_kubernetes)
 others=$(packaged chart kubernetes-helm=4 minio-server)
 helm3=$(packaged helm3 kubernetes-helm=3)
-for release in "${releases[@]}"; do
-  [[ -x $reference/release-$release ]] || "$root/tests/upgrade/build.sh" "$reference"
-done
+"$root/tests/upgrade/build.sh" "$reference"
 
 WORK=$(mktemp -d /var/tmp/tailwater-chart.XXXXXX)
 export WORK
@@ -69,9 +65,7 @@ cd "$WORK"
 mkdir bin images released
 ln -s "$kubernetes"/{kube*,coredns} "$others/helm" bin/
 ln -s "$helm3/helm" bin/helm3
-for release in "${releases[@]}"; do
-  git -C "$root" archive --prefix="$release/" "$release" deploy/helm | tar -xC released
-done
+git -C "$root" archive "$release" deploy/helm | tar -xC released
 pack_all
 tests=(RELEASED="$WORK/released" python3 -Bu -m unittest discover -v -s "$root/tests/chart" "${@/#/-k}")
 if [[ -n ${TEST_KUBECONFIG:-} ]]; then

@@ -57,25 +57,19 @@ class ApiServer(Case):
         self.assertFalse(any(faults.values()), faults)
 
     def test_one_cell(self):
-        flags = "--set image.tag=339571e"
-        if ":" in self.kubectl("get nodes -o jsonpath={.items[0].status.addresses[0].address}"):
-            # The manual's way to run that release on IPv6.
-            flags += ",'fanout.extraArgs={--advertise-client-urls=https://[$(POD_IP)]:2379}'"
-        self.install(flags, tree=RELEASED / "339571e")
+        self.install("--set image.tag=released", tree=RELEASED)
         with self.api_server("tailwater-fanout"):
             self.upgrade("image.tag=test")
             self.scale(4)
         self.helm_test()
 
     def test_two_cells(self):
-        # This release's chart allows no Deployment here.
-        tree = RELEASED / "685be28"
-        flags = "--set image.tag=685be28,fanout.kind=StatefulSet,fanout.replicas=1,'cell.releases={main,events}'"
-        self.install(f"{flags},gateway.enabled=true", "main", tree)
+        flags = "--set image.tag=released,fanout.kind=StatefulSet,fanout.replicas=1,'cell.releases={main,events}'"
+        self.install(f"{flags},gateway.enabled=true", "main", RELEASED)
         home = self.url("main-tailwater-gateway")
         # About half of the witness's objects.
         prefixes = ",".join(f"/registry/configmaps/default/{self.namespace}-{digit}" for digit in "1357")
-        self.install(f"{flags},cell.home={home},'cell.prefixes={{/registry/events,{prefixes}}}'", "events", tree)
+        self.install(f"{flags},cell.home={home},'cell.prefixes={{/registry/events,{prefixes}}}'", "events", RELEASED)
         with self.api_server("main-tailwater-gateway"):
             self.upgrade("image.tag=test", "main")
             self.upgrade("image.tag=test,fanout.kind=Deployment", "events")

@@ -14,7 +14,7 @@ class Upgrade(Case):
         return self.kubectl(f"get pod tailwater-{number} -o jsonpath={{{path}}}")
 
     def test_a_member_is_down(self):
-        self.install("--set image.tag=339571e,fanout.enabled=false", tree=RELEASED / "339571e")
+        self.install("--set image.tag=released,fanout.enabled=false", tree=RELEASED)
         serving = [self.member(number, ".metadata.uid") for number in (1, 2)]
         self.kubectl("set image pod/tailwater-0 tailwater=tailwater:missing")
         self.kubectl("wait pod/tailwater-0 --for=condition=Ready=false --timeout=2m")

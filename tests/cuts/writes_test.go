@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,25 +23,28 @@ const (
 	// A fanout needs about 2 s and three election timeouts to give up a route. Some cuts end sooner, and most later.
 	cutMin, cutMax = 500 * time.Millisecond, 8 * time.Second
 	gapMin, gapMax = 500 * time.Millisecond, 4 * time.Second
-	// About every second cut makes a fanout move, and about every ninth beside the older release.
-	cutsPerMoveMax, cutsPerMoveMixedMax = 10, 50
-	// olderRelease is 0.5.0, whose fanouts never leave a source because of its route.
-	olderRelease = "release-3746b0b"
+	// About every second cut makes a fanout move.
+	cutsPerMoveMax = 10
 )
 
 // Two clusters share the cuts of each test.
 func TestWritesHappenOnce(t *testing.T) {
 	needsRandomCuts(t)
-	cutAtRandom(t, cutsPerMoveMax, nil, nil)
+	cutAtRandom(t, nil, nil)
 }
 
-func TestWritesHappenOnceBesideAnOlderRelease(t *testing.T) {
+func TestWritesHappenOnceBesideTheLastRelease(t *testing.T) {
 	needsRandomCuts(t)
-	older := filepath.Join(os.Getenv("TARGET_DIR"), "reference", olderRelease)
+	releases, err := os.ReadFile("../upgrade/releases.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	words := strings.Fields(string(releases))
+	older := filepath.Join(os.Getenv("TARGET_DIR"), "reference", "release-"+words[len(words)-1][:7])
 	if _, err := os.Stat(older); err != nil {
 		testkit.LeftOut(t, "tests/upgrade/build.sh hasn't built %s", older)
 	}
-	cutAtRandom(t, cutsPerMoveMixedMax,
+	cutAtRandom(t,
 		map[string]string{"member1": older, "member2": older, "member3": older, "relay2": older},
 		map[string]string{"member1": older, "relay1": older, "fanout2": older, "gateway": older})
 }
@@ -54,7 +58,7 @@ func needsRandomCuts(t *testing.T) {
 }
 
 // cutAtRandom runs a cluster for each of these choices of programs, side by side.
-func cutAtRandom(t *testing.T, cutsPerMove int, choices ...map[string]string) {
+func cutAtRandom(t *testing.T, choices ...map[string]string) {
 	seed, cuts := drawSeed(t), option(t, "CUTS", cutsByDefault)
 	var clusters sync.WaitGroup
 	var moves atomic.Int32
@@ -73,7 +77,7 @@ func cutAtRandom(t *testing.T, cutsPerMove int, choices ...map[string]string) {
 	}
 	clusters.Wait()
 	t.Logf("fanouts moved %d times in %d cuts", moves.Load(), cuts)
-	if int(moves.Load()) <= cuts/cutsPerMove {
+	if int(moves.Load()) <= cuts/cutsPerMoveMax {
 		t.Error("that is too few to test writes during a move")
 	}
 }

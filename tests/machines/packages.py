@@ -1,4 +1,7 @@
-"""Packs a program with the units and scripts of this checkout, or of a release."""
+"""Packs a program with the units and scripts of this checkout, or of a release.
+
+Every release's package has the program of the last one. Its units decide where the data lies, and who owns it.
+"""
 
 import os
 import subprocess
@@ -9,6 +12,9 @@ ROOT = Path(__file__).resolve().parents[2]
 WORK = Path(os.environ["WORK"])
 # The version of the checkout's package, which must be above every release.
 NEW = "99"
+RELEASES = (ROOT / "tests/upgrade/releases.txt").read_text().splitlines()
+COMMITS = dict(line.split() for line in RELEASES if not line.startswith("#"))
+LAST = list(COMMITS)[-1]
 
 # This runs with the release's own modules, in the release's own tree.
 PACK = """
@@ -29,11 +35,9 @@ def package(version):
         return file
     tree, program = ROOT, os.environ["TAILWATER_BIN"]
     if version != NEW:
-        lines = (ROOT / "tests/upgrade/releases.txt").read_text().splitlines()
-        commit = next(line.split()[1] for line in lines if line.startswith(f"{version} "))
-        tree, program = WORK / version, f"{os.environ['RELEASED']}/release-{commit[:7]}"
+        tree, program = WORK / version, f"{os.environ['RELEASED']}/release-{COMMITS[LAST][:7]}"
         tree.mkdir()
-        sources = subprocess.check_output(["git", "-C", ROOT, "archive", commit, "deploy", "scripts/dist"])
+        sources = subprocess.check_output(["git", "-C", ROOT, "archive", COMMITS[version], "deploy", "scripts/dist"])
         subprocess.run(["tar", "-x", "-C", tree], input=sources, check=True)
     stripped = WORK / "stripped"
     subprocess.run(["strip", "-o", stripped, program], check=True)

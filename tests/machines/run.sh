@@ -2,7 +2,7 @@
 # Follows the manual on Debian machines with a real systemd. See docs/internals/testing.md.
 # Usage: run.sh [TEST…], with the names of classes or methods in test_manual.py
 #   TAILWATER_BIN   the program to pack
-#   TARGET_DIR      where the released programs are built (default: target)
+#   TARGET_DIR      where the last release is built (default: target)
 #   SUITES          the releases of Debian (default: bookworm trixie)
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

@@ -5,7 +5,7 @@ import textwrap
 import unittest
 
 from machines import Machine, prepare
-from packages import NEW, ROOT, package
+from packages import LAST, NEW, ROOT, package
 
 WORKSTATION = 9
 CLIENT = "source cluster/client.env\n"
@@ -169,9 +169,9 @@ class Upgrades(Network):
             self.check()
             self.assertEqual(self.member.sh(OPEN_FILES), "0", version)
 
-    def test_from_0_3_0_and_back_to_0_4_0(self):
+    def test_data_in_the_place_of_0_3_0_is_found(self):
         self.begin_with("0.3.0")
-        self.go_through(NEW, "0.4.0", NEW)
+        self.go_through(NEW)
 
     def test_data_that_0_4_0_has_left_to_nobody_is_repaired_behind_a_copied_unit(self):
         self.begin_with("0.3.0")
@@ -183,18 +183,18 @@ class Upgrades(Network):
         self.go_through(NEW)
 
     def test_moved_directory_outlasts_a_rollback(self):
-        self.begin_with("0.4.0")
+        self.begin_with(LAST)
         self.go_through(NEW)
         self.member.sh(blocks("installing.md", "Move the data directory")[0])
-        self.go_through("0.4.0", NEW)
+        self.go_through(LAST, NEW)
         self.member.sh("sudo test -e /mnt/data/IDENTITY; sudo test ! -e /var/lib/tailwater/IDENTITY")
         self.assertNotIn("ignores", self.member.sh("tailwater status"))
 
-    def test_member_that_has_ignored_the_variable_never_starts_from_the_old_copy(self):
+    def test_member_that_has_stayed_in_its_directory_never_starts_from_the_old_copy(self):
         self.begin_with("0.4.0")
         self.member.sh(blocks("installing.md", "Move the data directory")[0].replace("mv -t", "cp -at"))
         self.check()
-        self.go_through(NEW, "0.4.0", NEW)
+        self.go_through(NEW)
         self.assertIn("TAILWATER_DATA_DIR asks for /mnt/data", self.member.sh("tailwater status"))
         self.member.refused(blocks("installing.md", "Empty a data directory")[0] + "sudo systemctl start tailwater")
         self.assertIn("holds an old copy", self.member.log())

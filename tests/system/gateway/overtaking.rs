@@ -12,7 +12,7 @@ use tailwater_tests::{Kind, program};
 use super::support::client::{Client, create, key, range};
 use super::support::node::Node;
 use super::support::watcher::revision_of;
-use crate::upgrade::released;
+use crate::upgrade::last_release;
 
 const DISTANCE: Duration = Duration::from_millis(50);
 /// The later ones of these equal watchers find a shared watch.
@@ -71,9 +71,8 @@ async fn a_watch_at_a_gateway_gets_the_puts_that_follow_it() {
 
 #[tokio::test]
 async fn a_watch_at_a_released_fanout_gets_the_puts_that_follow_it() {
-    for released in ["037f824", "5db797d"].into_iter().filter_map(released) {
-        watch_at_a_gateway(&released).await;
-    }
+    let Some(released) = last_release() else { return };
+    watch_at_a_gateway(&released).await;
 }
 
 #[tokio::test]

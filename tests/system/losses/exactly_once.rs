@@ -17,9 +17,8 @@ use super::ledger::{Ledger, WriteKind};
 use super::until_it_uses;
 use crate::gateway::support::client::{Client, commit};
 use crate::gateway::support::proxy::{ErrorPage, Proxy, Settings};
-use crate::upgrade::released;
+use crate::upgrade::last_release;
 
-const RELEASE: &str = "5db797d";
 const MEMBERS: usize = 3;
 const FANOUT: usize = MEMBERS;
 const REPLICAS: usize = MEMBERS + 1;
@@ -31,7 +30,7 @@ const DISTANCE: Link = Link::Delayed(Duration::from_millis(20));
 
 struct Shape {
     name: &'static str,
-    /// The slots that run the release. The two gateways follow the replicas.
+    /// The slots that run the last release. The two gateways follow the replicas.
     released: &'static [usize],
     /// Set if each replica is behind an HTTP/2 proxy.
     proxy: Option<ErrorPage>,
@@ -209,7 +208,7 @@ async fn run(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_write_through_a_gateway_is_applied_once() {
-    let release = released(RELEASE);
+    let release = last_release();
     let each = scaled(FAULTS.len(), 300) / SHAPES.len();
     let shapes = SHAPES.iter().enumerate().filter(|(_, shape)| release.is_some() || shape.released.is_empty());
     let faults = |at: usize| FAULTS.into_iter().cycle().skip(at * each).take(each);

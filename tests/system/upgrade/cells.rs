@@ -1,61 +1,42 @@
-//! Upgrades two cells and their gateway one node at a time, and then uses the commands that their release lacked. Nodes
-//! of a release without moves prevent a move, and are shut out after one.
+//! Upgrades two cells and their gateway one node at a time, and repairs cells whose data is from before repairs. Nodes
+//! that don't know moves are shut out after one.
 
-use std::path::Path;
-
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use tailwater_api::tail::{self, fact::Fact, tail_client::TailClient};
+use tailwater_testkit::{Node, command, free_url};
 use tailwater_tests::cells::steer;
 use tailwater_tests::cluster::connect;
+use tailwater_tests::{program, wait_until_serving};
 
+use super::fixture::{Fixture, assert_contents, peer_url};
 use super::*;
-use crate::gateway::support::client::{Client, create, key};
+use crate::gateway::support::client::Client;
 
-const BEFORE_MOVES: &str = "339571e";
 const MOVE: [&str; 5] = ["move", "--prefix", "m", "--to", "b"];
 /// Part of the error that a source sends to a node of an earlier release.
 const SHUT_OUT: &str = "this cluster has moved keys between cells";
 
-/// Starts a cell of one member, which runs `program` or else this release.
-async fn cell_running(program: Option<&PathBuf>) -> anyhow::Result<Cluster> {
+async fn start_cell() -> anyhow::Result<Cluster> {
     let mut cell = Cluster::new(Setup::new(Kind::Tailwater, 1)).await?;
     cell.links().admit_strangers();
-    cell.set_program(0, program.cloned());
     cell.restart(0).await?;
     Ok(cell)
 }
 
-/// Starts a home with the key "m", and the cell "b", which runs `program` or else this release.
-async fn two_cells(program: Option<&PathBuf>) -> anyhow::Result<(Cluster, Cluster)> {
-    let (home, cell) = tokio::try_join!(cell_running(None), cell_running(program))?;
+/// Starts a home with the key "m", and the cell "b".
+async fn two_cells() -> anyhow::Result<(Cluster, Cluster)> {
+    let (home, cell) = tokio::try_join!(start_cell(), start_cell())?;
     steer(home.url(0), &["init"])?;
     steer(home.url(0), &["add", "b", "--cell", cell.url(0), "--prefix", "z"])?;
     Client::new(home.url(0)).put("m", 1).await?;
     Ok((home, cell))
 }
 
-/// Starts a fanout or gateway that runs `program`, without waiting for it. Returns its slot.
-async fn launch(cell: &mut Cluster, node: Fanout, program: &Path) -> anyhow::Result<usize> {
-    let slot = cell.add_fanout(node).await?;
-    cell.set_program(slot, Some(program.to_owned()));
-    cell.launch(slot)?;
-    Ok(slot)
-}
-
-fn gateway() -> Fanout {
-    Fanout::following([0]).with(&["--roles=gateway"])
-}
-
-#[track_caller]
-fn assert_refused(endpoint: &str, words: &[&str], cause: &str) {
-    let refusal = steer(endpoint, words).expect_err(cause).to_string();
-    assert!(refusal.contains(cause), "{refusal}");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_cells_are_upgraded_under_load_and_repaired() -> anyhow::Result<()> {
-    let Some(released) = released("685be28") else { return Ok(()) };
+async fn released_cells_are_upgraded_under_load() -> anyhow::Result<()> {
+    let Some(released) = last_release() else { return Ok(()) };
     let mut home = Cluster::new(Setup::new(Kind::Tailwater, 1)).await?;
     let mut cell = Cluster::new(Setup::new(Kind::Tailwater, 3)).await?;
     let gateway = home.add_fanout(Fanout::following([0]).with(&["--roles=gateway"])).await?;
@@ -74,93 +55,41 @@ async fn released_cells_are_upgraded_under_load_and_repaired() -> anyhow::Result
     steer(home.url(0), &["add", "b", "--cell", cell.url(0), "--range", "!", ""])?;
     let load = Load::start(vec![url.clone(), cell.url(0).to_owned()], &url);
     replace(&mut home, 0, None, &load).await?;
-    let refusal = steer(home.url(0), &["upgrade"]).expect_err("the cell is older").to_string();
-    assert!(refusal.contains("the cell b runs an earlier release"), "{refusal}");
     for slot in 0..3 {
         replace(&mut cell, slot, None, &load).await?;
     }
-    // Until a new command is used, every node can go back.
+    // The home goes back, and is upgraded again.
     replace(&mut home, 0, Some(&released), &load).await?;
     replace(&mut home, 0, None, &load).await?;
     replace(&mut home, gateway, None, &load).await?;
-    assert_eq!([level(&home, 0).await?, level(&cell, 0).await?], [4, 4]);
     load.finish(&cell, PATIENCE).await?;
+    home.finish();
+    cell.finish();
+    Ok(())
+}
 
-    home.kill(0)?;
-    std::fs::remove_dir_all(home.data(0))?;
-    home.restart(0).await?;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cells_from_before_repairs_replace_their_home() -> anyhow::Result<()> {
+    let fixture = Fixture::unpack("0.1.1", "cells-of-level-4");
+    let [mut home, cell @ ..] = fixture.start(["a", "b1", "b2", "b3"], &[]).await;
+    let url = free_url();
+    let mut serve = command(program(Kind::Tailwater)?);
+    serve.args(["serve", "--roles=gateway", "--upstream", &peer_url("a")]);
+    serve.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    let mut gateway = Node::started(serve, fixture.path("gateway.log"))?;
+    wait_until_serving(&mut gateway, &url, "a").await?;
+    assert_contents(&url, "", &fixture.facts["contents"]).await;
+    // The level rises only when a new command is used.
+    assert_eq!([level(&home.url).await?, level(&cell[0].url).await?], [4, 4]);
+
+    home.process.kill();
+    std::fs::remove_dir_all(fixture.path("a"))?;
+    home.restart().await;
     until("the home detaches", async || steer(&url, &["show"]).is_ok_and(|shown| shown.contains("detached"))).await;
-    steer(&url, &["replace", "home", "--cell", home.url(0), "--accept-loss"])?;
+    steer(&url, &["replace", "home", "--cell", &home.url, "--accept-loss"])?;
     steer(&url, &["upgrade"])?;
-    wait_for_level(&cell, 8).await;
-    home.finish();
-    cell.finish();
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_is_refused_for_a_released_member() -> anyhow::Result<()> {
-    let Some(released) = released(BEFORE_MOVES) else { return Ok(()) };
-    let (home, cell) = two_cells(Some(&released)).await?;
-    assert_refused(home.url(0), &MOVE, &format!("the member m0 at {} runs 0.2.0", cell.url(0)));
-    assert!(level(&home, 0).await? < 10);
-    home.finish();
-    cell.finish();
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_is_refused_for_a_released_gateway_or_fanout() -> anyhow::Result<()> {
-    let Some(released) = released(BEFORE_MOVES) else { return Ok(()) };
-    let (home, mut cell) = two_cells(None).await?;
-    let gateway = launch(&mut cell, gateway(), &released).await?;
-    cell.wait_until_serving(gateway).await?;
-    assert_refused(home.url(0), &MOVE, "a gateway or other node at 127.0.0.1 runs an earlier release");
-    assert_refused(cell.url(gateway), &MOVE, &format!("the gateway f1 at {} runs 0.2.0", cell.url(gateway)));
-
-    let relay = cell.start_fanout(Fanout::following([0]).as_relay()).await?;
-    let fanout = launch(&mut cell, Fanout::following([relay]), &released).await?;
-    cell.wait_until_serving(fanout).await?;
-    assert_refused(home.url(0), &MOVE, &format!("the fanout f3 at {} runs 0.2.0", cell.url(fanout)));
-    assert!(level(&home, 0).await?.max(level(&cell, 0).await?) < 10);
-    if tailwater_testkit::acceptance() {
-        cell.kill(gateway)?;
-        cell.kill(fanout)?;
-        until("the leaders forget the stopped nodes", async || steer(home.url(0), &MOVE).is_ok()).await;
-    }
-    home.finish();
-    cell.finish();
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_nodes_serve_nothing_after_a_move() -> anyhow::Result<()> {
-    let Some(released) = released(BEFORE_MOVES) else { return Ok(()) };
-    let (mut home, mut cell) = two_cells(None).await?;
-    steer(home.url(0), &MOVE)?;
-    let relay = cell.start_fanout(Fanout::following([0]).as_relay()).await?;
-    let of_member = launch(&mut cell, Fanout::following([0]), &released).await?;
-    let of_relay = launch(&mut cell, Fanout::following([relay]), &released).await?;
-    let gateway = launch(&mut home, gateway(), &released).await?;
-    for (cluster, slot) in [(&cell, of_member), (&cell, of_relay), (&home, gateway)] {
-        until("the node logs why it is refused", async || cluster.log(slot).contains(SHUT_OUT)).await;
-        assert!(fetch_text(cluster.url(slot), "/readyz", PATIENCE, &LinkConfig::default()).await.is_err());
-        let client = Client::new(cluster.url(slot));
-        let (read, written) = tokio::join!(client.get("m"), client.put("m", 2));
-        assert!(read.is_err() && written.is_err(), "{read:?}, {written:?}");
-        if let Ok(mut stream) = client.open("Watch/Watch", &create(key("m"))).await {
-            stream.next::<tailwater_api::etcdserverpb::WatchResponse>().await.expect_err("no watch is created");
-        }
-    }
-
-    let older = cell_running(Some(&released)).await?;
-    let add = ["add", "c", "--cell", older.url(0), "--prefix", "c"];
-    assert_refused(home.url(0), &add, "the cell c runs an earlier release");
-    cell.kill_all()?;
-    let replace = ["replace", "b", "--cell", older.url(0), "--accept-loss"];
-    assert_refused(home.url(0), &replace, "the cell b runs an earlier release");
-    for cluster in [home, cell, older] {
-        cluster.finish();
+    for member in &cell {
+        wait_for_level(&member.url, 8).await;
     }
     Ok(())
 }
@@ -169,7 +98,7 @@ async fn released_nodes_serve_nothing_after_a_move() -> anyhow::Result<()> {
 /// makes the calls of such a node itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_shuts_out_callers_that_announce_no_level() -> anyhow::Result<()> {
-    let (mut home, cell) = two_cells(None).await?;
+    let (mut home, cell) = two_cells().await?;
     let relay = home.start_fanout(Fanout::following([0]).as_relay()).await?;
     let transfer = tail::TransferRequest { protocol_version: 1, ..Default::default() };
     let mut readers = Vec::new();

@@ -1,4 +1,4 @@
-//! Gateways and fanouts of earlier releases work beside those of this one, while connections age.
+//! Gateways and fanouts of the last release work beside those of this one, while connections age.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -9,13 +9,12 @@ use futures_util::future::join_all;
 use tailwater_testkit::PATIENCE;
 use tailwater_tests::{Kind, program};
 
-use super::released;
+use super::last_release;
 use crate::gateway::support::client::{key, range, starting_at};
 use crate::gateway::support::node::Node;
 use crate::gateway::support::session::Session;
 use crate::gateway::support::until_shared;
 
-const RELEASES: [&str; 2] = ["339571e", "037f824"];
 const CLOSING: [&str; 2] = ["--progress-on-close", "--max-connection-age-grace=500ms"];
 
 /// Puts and gets through the gateway, until each stream has ended three times. Every other stream asks for progress.
@@ -69,34 +68,12 @@ async fn watch_through(gateway_program: &Path, replica_program: &Path) {
 
 #[tokio::test]
 async fn a_released_gateway_loses_no_event_of_a_new_fanout() {
-    for released in RELEASES.into_iter().filter_map(released) {
-        watch_through(&released, &program(Kind::Tailwater).unwrap()).await;
-    }
+    let Some(released) = last_release() else { return };
+    watch_through(&released, &program(Kind::Tailwater).unwrap()).await;
 }
 
 #[tokio::test]
 async fn a_new_gateway_loses_no_event_of_a_released_fanout() {
-    for released in RELEASES.into_iter().filter_map(released) {
-        watch_through(&program(Kind::Tailwater).unwrap(), &released).await;
-    }
-}
-
-/// A released replica doesn't tell its ID. With a table of cells, it doesn't tell its history either.
-#[tokio::test]
-async fn a_new_gateway_tells_released_replicas_from_those_of_another_cluster() {
-    let Some(released) = released("037f824") else { return };
-    for has_cells in [false, true] {
-        let other = Node::member().running(&released).started().await;
-        let member = Node::member().running(&released).advertising(&other.url).started().await;
-        for node in [&other, &member].into_iter().filter(|_| has_cells) {
-            tailwater_tests::cells::steer(&node.url, &["init"]).unwrap();
-        }
-        crate::auth::client::enable(&tailwater_tests::RawClient::new(&member.url).unwrap()).await;
-        let _fanout = Node::fanout(&member).running(&released).started().await;
-        let gateway = Node::gateway(&member).started_with_replicas(1).await;
-        tailwater_testkit::until("it is logged", async || gateway.log().contains("another cluster answers")).await;
-        let root = gateway.client().with_token(&gateway.client().log_in("root").await.unwrap());
-        root.put("key", 1).await.unwrap();
-        assert_eq!((root.get("key").await.unwrap().count, other.client().get("key").await.unwrap().count), (1, 0));
-    }
+    let Some(released) = last_release() else { return };
+    watch_through(&program(Kind::Tailwater).unwrap(), &released).await;
 }

@@ -6,13 +6,10 @@ use tailwater_testkit::{eventually, scaled};
 use tailwater_tests::cluster::{Cluster, Fanout, Link, Setup};
 use tailwater_tests::{Kind, RawClient, metric};
 
-use super::released;
+use super::last_release;
 use crate::gateway::support::client::Client;
 use crate::gateway::support::proxy::{Proxy, Settings};
 use crate::losses::writers::Writers;
-
-/// The last release without request IDs.
-const RELEASE: &str = "037f824";
 
 async fn leader_among(cluster: &Cluster, slots: &[usize]) -> usize {
     let find = async || {
@@ -28,7 +25,7 @@ async fn leader_among(cluster: &Cluster, slots: &[usize]) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_put_runs_twice_while_leaders_of_two_releases_are_lost() {
-    let Some(old) = released(RELEASE) else { return };
+    let Some(old) = last_release() else { return };
     let flags = ["--heartbeat-interval=50", "--election-timeout=500", "--auth-token-ttl=86400"];
     let setup = Setup { tailwater_flags: flags.map(String::from).into(), ..Setup::new(Kind::Tailwater, 3) };
     let mut cluster = Cluster::start(setup).await.unwrap();

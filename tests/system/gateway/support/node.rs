@@ -102,7 +102,7 @@ impl Node {
     pub(crate) async fn start(&mut self) {
         let mut command = tailwater_testkit::command(&self.program);
         command.arg("serve").args(&self.flags);
-        // No test's store has a predecessor. This is a variable, because older releases would refuse the flag.
+        // No test's store has a predecessor.
         if !self.flags.iter().any(|flag| flag.starts_with("--resume-quiet-watches")) {
             command.env("TAILWATER_RESUME_QUIET_WATCHES", "true");
         }
