@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose};
 use tailwater_testkit::free_port;
 
 use crate::support::{Server, command, limited, tailwater};
@@ -170,16 +171,49 @@ fn a_cluster_may_have_more_nodes_than_the_command_may_have_open_files() {
 }
 
 #[test]
-fn a_server_with_a_bundles_files_accepts_the_client_only_on_its_client_port() {
+fn new_authorities_use_p384() {
     let home = tempfile::tempdir().unwrap();
-    let path = |name: &str| home.path().join(name).display().to_string();
     create(home.path(), "m1=127.0.0.1").unwrap();
-    for section in files(home.path())["m1.bundle"].split("==> ").skip(1) {
+    for name in ["ca.key", "peer-ca.key"] {
+        assert_eq!(KeyPair::from_pem(&files(home.path())[name]).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P384_SHA384);
+    }
+    assert_m1_accepts_the_client_only_on_its_client_port(home.path());
+}
+
+#[test]
+fn authorities_with_p256_still_renew_and_add_nodes() {
+    let home = tempfile::tempdir().unwrap();
+    create(home.path(), "m1=127.0.0.1").unwrap();
+    // As 0.6.0 made them.
+    for (file, side) in [("ca", "clients"), ("peer-ca", "peers")] {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, format!("tailwater-0123 {side}"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        fs::write(home.path().join(format!("{file}.crt")), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(home.path().join(format!("{file}.key")), key.serialize_pem()).unwrap();
+    }
+    fs::remove_file(home.path().join("m1.bundle")).unwrap();
+    let before = files(home.path());
+    command(&format!("bundle renew {}", home.path().display())).unwrap();
+    assert_m1_accepts_the_client_only_on_its_client_port(home.path());
+    create(home.path(), "m1=192.0.2.1 --fanout f1=192.0.2.5").unwrap();
+    assert!(!changed(&before, home.path()).iter().any(|name| name.contains("ca.")));
+    // An install checks the signatures before the address.
+    let error = command(&format!("bundle install {}/f1.bundle", home.path().display())).unwrap_err();
+    assert!(error.contains("doesn't have that address"), "{error}");
+}
+
+fn assert_m1_accepts_the_client_only_on_its_client_port(home: &Path) {
+    let path = |name: &str| home.join(name).display().to_string();
+    for section in files(home)["m1.bundle"].split("==> ").skip(1) {
         let (name, text) = section.split_once(" <==\n").unwrap();
         fs::write(path(name), text).unwrap();
     }
     let port = free_port();
-    let mut flags = crate::support::serve_flags(port, &home.path().join("data"));
+    let mut flags = crate::support::serve_flags(port, &home.join("data"));
     flags = flags.iter().map(|flag| flag.replace("http:", "https:")).collect();
     let peer = flags.last().unwrap().split_once('=').unwrap().1.to_owned();
     for (side, own, authority) in [("", "server", "ca.crt"), ("peer-", "peer", "peer-ca.crt")] {
@@ -187,7 +221,7 @@ fn a_server_with_a_bundles_files_accepts_the_client_only_on_its_client_port() {
         flags.push(format!("--{side}key-file={}.key", path(own)));
         flags.extend([format!("--{side}trusted-ca-file={}", path(authority)), format!("--{side}client-cert-auth")]);
     }
-    let mut server = Server::spawn(port, home.path().join("log"), &flags);
+    let mut server = Server::spawn(port, home.join("log"), &flags);
     server.wait_ready();
     let put = |url: &str, authority: &str| {
         let (authority, root) = (path(authority), path("root"));

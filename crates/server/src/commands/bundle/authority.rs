@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context as _, ensure};
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P384_SHA384_ASN1, UnparsedPublicKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
@@ -58,7 +58,7 @@ impl Pair {
 impl Authority {
     /// `cluster` tells clusters apart, and `side` the two authorities of one.
     pub(super) fn generate(cluster: &str, side: &str) -> anyhow::Result<Self> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::generate()?;
         let mut params = params(&format!("{cluster} {side}"), &[], OffsetDateTime::now_utc() + AUTHORITY_LIFE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -86,6 +86,7 @@ impl Authority {
 
     /// Signs a new key. Without hosts, the certificate is only for a client.
     pub(super) fn sign(&self, name: &str, hosts: &[String]) -> anyhow::Result<Pair> {
+        // This key signs in every handshake, which is several times faster with P-256 than with P-384.
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(name, hosts, self.next_end())?;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -114,10 +115,11 @@ impl Facts {
         self.start + CLOCK_SKEW
     }
 
+    /// Authorities use P-384, or P-256 if 0.6.0 or an earlier release has made them.
     pub(super) fn has_signed(&self, other: &Self) -> bool {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &self.point)
-            .verify(&other.signed_part, &other.signature)
-            .is_ok()
+        [&ECDSA_P384_SHA384_ASN1, &ECDSA_P256_SHA256_ASN1].into_iter().any(|algorithm| {
+            UnparsedPublicKey::new(algorithm, &self.point).verify(&other.signed_part, &other.signature).is_ok()
+        })
     }
 
     fn of(block: &Pem) -> Option<Self> {
