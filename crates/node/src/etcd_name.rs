@@ -3,6 +3,7 @@
 
 pub mod config_file;
 mod doubts;
+pub mod dropped;
 mod misspelt_key;
 pub mod table;
 mod value;
@@ -14,6 +15,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use self::dropped::Dropped;
 pub use self::misspelt_key::check_founding;
 use self::table::{Kind, Meaning, Row};
 pub use self::value::boolean;
@@ -63,6 +65,7 @@ pub enum Note {
     Renamed { flag: String, to: &'static str },
     File { path: String },
     Doubtful { line: usize, why: String },
+    Dropped(Dropped),
 }
 
 impl Note {
@@ -93,6 +96,8 @@ impl Note {
                 "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided"
             ),
+            // The node has this guard anyway, or it wouldn't have started.
+            Self::Dropped(_) => {}
         }
     }
 }
@@ -133,6 +138,11 @@ fn flag_of(variable: &str) -> Option<String> {
     Some(variable.strip_prefix(PREFIX)?.to_lowercase().replace('_', "-"))
 }
 
+/// Like [`flag_of`], but also for a `TAILWATER_*` variable.
+fn any_flag_of(variable: &str) -> Option<String> {
+    flag_of(&variable.replacen("TAILWATER_", PREFIX, 1))
+}
+
 /// Whether this `ETCD_*` variable corresponds to a known flag.
 pub fn sets_flag(variable: &str) -> bool {
     flag_of(variable).is_some_and(|name| table::find(&name).is_some() || is_ours(&name))
@@ -153,12 +163,19 @@ pub fn read(
     }
     let variable = |name: &str| environment.iter().find(|(set, _)| set == name).map(|(_, value)| value.clone());
     let file = given.get("config-file").cloned().filter(|path| !path.is_empty());
-    let outcome = match file.or_else(|| variable("ETCD_CONFIG_FILE").filter(|path| !path.is_empty())) {
-        Some(path) => from_file(&path, load),
+    let file = file.or_else(|| variable("ETCD_CONFIG_FILE").filter(|path| !path.is_empty()));
+    let outcome = match &file {
+        Some(path) => from_file(path, load).map(|(flags, mut notes)| {
+            notes.extend(replaced_by_file(path, &given, environment));
+            (flags, notes)
+        }),
         None => from_line(&given, environment),
     };
     match outcome.and_then(|(flags, notes)| translate(&flags, notes)) {
-        Ok((line, notes)) => Asked::Serve(line, notes),
+        Ok((line, mut notes)) => {
+            notes.extend(dropped::unread_variables(environment, file.as_deref()));
+            Asked::Serve(line, notes)
+        }
         Err(refused) => Asked::Refused(refused),
     }
 }
@@ -279,6 +296,7 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
     let mut notes = vec![Note::File { path: path.to_owned() }];
     notes.extend(read.unknown.into_iter().map(misspelt_key::note));
     notes.extend(doubts::find(&file));
+    notes.extend(config_file::guards(&file).into_iter().map(Note::Dropped));
     for (name, text) in &read.flags {
         // Check only the values of known flags that aren't plain text. etcd's own sample configuration sets fallback
         // options that etcd no longer has.
@@ -297,6 +315,18 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
         flags.entry("advertise-client-urls".into()).or_insert_with(|| CLIENT_URL_DEFAULT.into());
     }
     Ok((flags, notes))
+}
+
+/// Returns a note for each guard among the flags and variables that the configuration file at `path` replaces.
+fn replaced_by_file(path: &str, given: &BTreeMap<String, String>, environment: &[(String, String)]) -> Vec<Note> {
+    let flags = given.iter().map(|(name, text)| (format!("--{name}"), name.clone(), text));
+    let variables =
+        environment.iter().filter_map(|(variable, text)| Some((variable.clone(), flag_of(variable)?, text)));
+    let replaced = flags.chain(variables).filter(|(_, _, text)| *text != path);
+    let dropped = replaced.filter_map(|(setting, name, text)| {
+        Dropped::new(&name, text, &format!("{path} replaces all flags and variables. Move {setting} into that file"))
+    });
+    dropped.map(Note::Dropped).collect()
 }
 
 /// Translates etcd's flags into our own command line.

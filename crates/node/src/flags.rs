@@ -5,6 +5,7 @@ mod audit;
 mod discovery;
 mod follow;
 mod given;
+pub(crate) mod guards;
 mod serve;
 mod tls;
 mod traces;

@@ -221,14 +221,12 @@ fn read(
     Ok(Cli::from_arg_matches(&matches)?.command)
 }
 
-/// Checks that `tailwater serve` can parse these variables, and returns what it would log about them.
-pub(crate) fn check_variables<'a>(
-    variables: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> Result<Vec<Note>, String> {
+/// Checks that `tailwater serve` can parse these variables, and returns what it makes of them.
+pub(crate) fn check_variables<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Parsed, String> {
     let variables = variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let parsed = parse_as_tailwater(&["serve".into()], &Environment { variables, unreadable: Vec::new() });
     let first_line = |text: String| text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-    parsed.map(|parsed| parsed.notes).map_err(|error| first_line(error.to_string()))
+    parsed.map_err(|error| first_line(error.to_string()))
 }
 
 /// Returns the parser for the whole command line.
@@ -410,7 +408,8 @@ mod tests {
             ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "50ms"),
         ] {
             let (flags, notes) = serve_with(&[(name, value)]);
-            assert!(matches!(&notes[..], [Note::Ignored { variable, .. }] if variable == name), "{name}: {notes:?}");
+            assert!(matches!(&notes[..], [Note::Ignored { variable, .. }, ..] if variable == name), "{notes:?}");
+            etcd_name::dropped::check(&flags, &notes).expect("no guard is lost");
             config::Config::from_flags(&flags).expect("valid");
         }
     }

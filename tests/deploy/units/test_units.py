@@ -207,13 +207,13 @@ class NewInstall(Machine):
         self.assert_has_the_key()
         self.assertIn("has run in /var/data", self.sh("tailwater status"))
 
-    def test_daemon_args_stop_a_new_move_but_not_a_member_that_has_run(self):
+    def test_daemon_args_without_guards_stop_a_new_move_but_not_a_member_that_has_run(self):
         self.install("new")
         self.start_with_a_key()
         self.sh("""tailwater snapshot save /tmp/saved.db
-            echo 'DAEMON_ARGS="--client-cert-auth"' >>/etc/tailwater/tailwater.env
+            echo 'DAEMON_ARGS="--max-txn-ops=500"' >>/etc/tailwater/tailwater.env
             systemctl restart tailwater""")
-        self.assertIn("ETCD_CLIENT_CERT_AUTH for --client-cert-auth", self.sh("tailwater status"))
+        self.assertIn("ETCD_MAX_TXN_OPS for --max-txn-ops", self.sh("tailwater status"))
         self.sh(manual("installing.md", "tailwater.old"))
         self.sh("tailwater snapshot restore /tmp/saved.db --data-dir=/var/lib/tailwater; : >/run/units.log")
         self.sh("systemctl start --no-block tailwater")
@@ -222,6 +222,16 @@ class NewInstall(Machine):
             "sed -i /^DAEMON_ARGS/d /etc/tailwater/tailwater.env; systemctl reset-failed; systemctl start tailwater"
         )
         self.assert_has_the_key()
+
+    def test_no_unit_starts_without_a_guard_that_its_file_asks_for(self):
+        self.install("new")
+        self.start_with_a_key()
+        for unit, file in (MEMBER, "tailwater.env"), (FANOUT, "fanout.env"):
+            for line in "DAEMON_ARGS=--client-cert-auth", "export ETCD_CLIENT_CERT_AUTH=true":
+                self.sh(f"echo '{line}' >/etc/tailwater/{file}; : >/run/units.log")
+                self.assertNotEqual(self.attempt(f"systemctl restart {unit}").returncode, 0)
+                self.wait_for("grep 'error: a setting for .* has no effect' /run/units.log")
+                self.sh(f"systemctl stop {unit}; systemctl reset-failed")
 
     def test_root_may_not_write_into_the_archive_of_a_node(self):
         self.sh("install -d -o nobody /var/backup/lives")
@@ -324,6 +334,13 @@ END
             tailwater bundle renew /var/cluster
             tailwater bundle install /var/cluster/m1.bundle 2>&1""")
         self.assertRegex(printed, "(?s)warning: .*line 7: AUDIT_LOG.*needs no restart")
+
+    def test_guard_that_the_node_does_not_take_fails_the_install(self):
+        self.sh("""tailwater bundle install /var/cluster/m1.bundle
+            sed -i '/^TAILWATER_NAME=/a TAILWATER_PEER_CERT_ALLOWED_CN=m1' /var/cluster/m1.bundle""")
+        done = self.attempt("tailwater bundle install /var/cluster/m1.bundle")
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("Add TAILWATER_PEER_CERT_ALLOWED_CN to /etc/tailwater/tailwater.env", done.stderr)
 
 
 class BundleBesideOtherMembers(Machine):

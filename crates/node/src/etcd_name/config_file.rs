@@ -1,7 +1,13 @@
 //! `--config-file`: a YAML or JSON file that maps flag names to values and has sections for TLS and discovery.
 
+use tailwater_text::spelling;
+
+use super::dropped::Dropped;
 use super::table::{self, Kind};
 use super::yaml::{self, Value};
+
+const CLIENT_SECTION: &str = "client-transport-security";
+const PEER_SECTION: &str = "peer-transport-security";
 
 /// Each key of a TLS section, with the matching client flag and peer flag.
 const SECURITY: &[(&str, &str, &str)] = &[
@@ -56,13 +62,50 @@ pub fn read(file: &[u8]) -> Result<FileFlags, String> {
     };
     for (key, value) in entries {
         match key.to_ascii_lowercase().as_str() {
-            "client-transport-security" => security(&key, value, |row| row.1, &mut found)?,
-            "peer-transport-security" => security(&key, value, |row| row.2, &mut found)?,
+            CLIENT_SECTION => security(&key, value, |row| row.1, &mut found)?,
+            PEER_SECTION => security(&key, value, |row| row.2, &mut found)?,
             "discovery-config" => discovery(&key, value, &mut found)?,
             flag => add(&key, flag, &value, &mut found)?,
         }
     }
     Ok(found)
+}
+
+/// Returns every guard that a person would find in the file, also under a misspelt or repeated key, and in a second
+/// document.
+pub(super) fn guards(file: &[u8]) -> Vec<Dropped> {
+    let mut found = Vec::new();
+    for (key, value) in yaml::entries_as_written(file) {
+        let name = key.to_ascii_lowercase();
+        match (spelling::nearest(&name, [CLIENT_SECTION, PEER_SECTION].into_iter()), &value) {
+            (Some(section), Value::Map(entries)) => found.extend(entries.iter().filter_map(|(inner, value)| {
+                let names = flags_in_section(&inner.to_ascii_lowercase(), section == PEER_SECTION);
+                names.iter().find_map(|name| guard(&format!("{key}.{inner}"), name, value))
+            })),
+            _ => found.extend(guard(&key, &name, &value)),
+        }
+    }
+    found
+}
+
+fn guard(key: &str, name: &str, value: &Value) -> Option<Dropped> {
+    let advice = format!("in the configuration file, {key} is misspelt, misplaced or overridden. Correct or remove it");
+    // As in etcd, a file can't name another one.
+    Dropped::new(name, &text_of(value, None)?, &advice).filter(|guard| !guard.is_file())
+}
+
+/// Returns the flags that a key of a TLS section may stand for, the most likely one first.
+fn flags_in_section(key: &str, is_peer: bool) -> Vec<String> {
+    let flag_of = |key: &str| {
+        let (_, client, peer) = SECURITY.iter().find(|row| row.0 == key)?;
+        Some((*if is_peer { peer } else { client }).to_owned())
+    };
+    if let Some(flag) = flag_of(key) {
+        return vec![flag];
+    }
+    let whole = if is_peer { format!("peer-{key}") } else { key.to_owned() };
+    let nearest = spelling::nearest(key, SECURITY.iter().map(|row| row.0)).and_then(flag_of);
+    [Some(whole), nearest, Some(key.to_owned())].into_iter().flatten().collect()
 }
 
 /// Sorts lower-case keys last, so that `name` overrides `Name`.

@@ -1,6 +1,7 @@
 //! Finds the lines of a configuration file that YAML reads otherwise than a person does.
 //!
-//! They only cause warnings, because etcd accepts them, and so have earlier releases.
+//! They only cause warnings, because etcd accepts them, and so have earlier releases. But a line that asks for a
+//! guard [must take effect](super::dropped).
 
 use std::collections::BTreeMap;
 

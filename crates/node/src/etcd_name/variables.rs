@@ -1,9 +1,8 @@
 //! Handles `ETCD_*` variables that match no flag of `tailwater serve`. Variables of renamed flags are translated, and
-//! the others produce a warning. None of them prevents startup, because earlier releases ignored them and started
-//! normally.
+//! the others produce a warning. They prevent startup only if the node would [lack a guard](super::dropped).
 
 use super::table::{self, Kind, Meaning};
-use super::{Note, OTHER_VARIABLES, flag_of, gates, is_ours};
+use super::{Note, OTHER_VARIABLES, dropped, flag_of, gates, is_ours};
 
 /// Translates the variables into flags, and also returns notes to log. After each variable, `check` validates the flags
 /// collected so far. If the check fails, that variable is ignored.
@@ -29,6 +28,7 @@ pub fn translate(
             notes.push(Note::Ignored { variable: variable.clone(), why });
         }
     }
+    notes.extend(dropped::unread_variables(environment, None));
     (line, notes)
 }
 

@@ -2,7 +2,7 @@
 //! by Windows tools).
 
 use saphyr::{ScalarStyle, Yaml, YamlLoader};
-use saphyr_parser::Parser;
+use saphyr_parser::{Event, Parser};
 
 /// A YAML value.
 #[derive(Debug, PartialEq)]
@@ -31,6 +31,44 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
         return Err(format!("error converting YAML to JSON: {error}"));
     }
     loader.into_documents().first().map_or(Ok(Value::Nothing), value)
+}
+
+/// Returns the entries of all documents, with every repeated key. An alias becomes an empty mapping.
+pub(super) fn entries_as_written(file: &[u8]) -> Vec<(String, Value)> {
+    let text = decode(file).unwrap_or_default();
+    // The items of the innermost open collection, and those of the collections around it.
+    let (mut items, mut outer) = (Vec::new(), Vec::new());
+    for (event, _) in Parser::new_from_str(&text).map_while(Result::ok) {
+        let mut close = || std::mem::replace(&mut items, outer.pop().unwrap_or_default());
+        let item = match event {
+            Event::Scalar(text, ScalarStyle::Plain, _, None) => plain(&text),
+            Event::Scalar(text, ..) => Value::Text(text.into_owned()),
+            Event::Alias(_) => Value::Map(Vec::new()),
+            Event::SequenceEnd => Value::List(close()),
+            Event::MappingEnd => Value::Map(paired(close())),
+            Event::SequenceStart(..) | Event::MappingStart(..) => {
+                outer.push(std::mem::take(&mut items));
+                continue;
+            }
+            _ => continue,
+        };
+        items.push(item);
+    }
+    items
+        .into_iter()
+        .flat_map(|document| if let Value::Map(entries) = document { entries } else { Vec::new() })
+        .collect()
+}
+
+/// Makes entries of keys and values that alternate.
+fn paired(items: Vec<Value>) -> Vec<(String, Value)> {
+    let (mut items, mut entries) = (items.into_iter(), Vec::new());
+    while let (Some(key), Some(value)) = (items.next(), items.next()) {
+        if let Value::Text(key) = key {
+            entries.push((key, value));
+        }
+    }
+    entries
 }
 
 /// Decodes the file and strips any byte order mark.

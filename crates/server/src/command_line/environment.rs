@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tailwater_node::etcd_name::Note;
+use tailwater_node::etcd_name::dropped::Dropped;
 
 /// The `ETCD_*` and `TAILWATER_*` variables of this process.
 #[derive(Default)]
@@ -34,8 +35,10 @@ impl Environment {
 
     /// Returns a warning for each unreadable variable.
     pub(super) fn warnings(&self) -> impl Iterator<Item = Note> {
-        self.unreadable
-            .iter()
-            .map(|name| Note::Ignored { variable: name.clone(), why: "its value is not UTF-8".into() })
+        self.unreadable.iter().flat_map(|name| {
+            let guard = Dropped::variable(name, "\u{fffd}", &format!("the value of {name} is not UTF-8"));
+            let warning = Note::Ignored { variable: name.clone(), why: "its value is not UTF-8".into() };
+            std::iter::once(warning).chain(guard.map(Note::Dropped))
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use signal_hook::consts::SIGHUP;
 use tailwater_node::config::Config;
-use tailwater_node::etcd_name::{self, Note};
+use tailwater_node::etcd_name::{self, Note, dropped};
 use tailwater_node::flags::Flags;
 use tailwater_node::node::host::{self, Ending};
 use tailwater_node::startup::{bootstrap, prefixes, unit};
@@ -46,6 +46,7 @@ pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
 }
 
 fn configure(flags: &mut Flags, notes: &[Note], as_etcd: bool) -> Result<Config, String> {
+    dropped::check(flags, notes)?;
     // Under the name `etcd`, the unit is etcd's own.
     let ignored_settings = if as_etcd { Vec::new() } else { unit::apply(flags)? };
     etcd_name::check_founding(flags, notes)?;

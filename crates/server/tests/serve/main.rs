@@ -14,6 +14,7 @@ mod cluster;
 mod data_dir;
 mod dev;
 mod discovery;
+mod dropped_guards;
 mod etcd_habits;
 mod etcd_name;
 mod first_start;

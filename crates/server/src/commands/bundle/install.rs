@@ -76,11 +76,12 @@ pub(super) fn run(path: &Path) -> anyhow::Result<()> {
         return service.wait(&node.name, bundle.settings.founds());
     }
     let differing = Vec::from_iter(bundle.settings.differences(&installed.settings));
+    let file = format!("{ETC}/{}", node.role.settings_file());
     if !differing.is_empty() {
-        let (file, differing) = (node.role.settings_file(), differing.join(", "));
-        say(&format!("Kept the settings in {ETC}/{file}. The bundle differs in {differing}."))?;
+        say(&format!("Kept the settings in {file}. The bundle differs in {}.", differing.join(", ")))?;
     }
-    service.report(&node.name)
+    service.report(&node.name)?;
+    mistakes::check_kept(&bundle.settings, node, &installed.settings, &file)
 }
 
 /// Checks the bundle against this machine's clock and addresses.

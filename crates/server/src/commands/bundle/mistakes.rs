@@ -5,6 +5,7 @@ mod value;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_node::etcd_name::Note;
+use tailwater_node::etcd_name::dropped::Dropped;
 use tailwater_node::flags;
 use tailwater_text::spelling;
 
@@ -12,7 +13,7 @@ use super::data::DATA;
 use super::env_file::{self, Variable};
 use super::node::{Node, Role};
 use super::settings::{DATA_DIR, ETCD, OURS, STATE, Settings};
-use crate::command_line::check_variables;
+use crate::command_line::{Command, Parsed, check_variables};
 
 /// What `tailwater-fanout.service` passes as `--roles`.
 const FANOUT_ROLES: &str = "fanout,gateway";
@@ -47,6 +48,23 @@ pub(super) fn check(settings: &Settings, node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if an edit of the bundle asks for a guard that is missing in the settings that the node has kept.
+pub(super) fn check_kept(settings: &Settings, node: &Node, kept: &Settings, file: &str) -> anyhow::Result<()> {
+    // If the node can't read its settings, it doesn't start either.
+    let Ok(Parsed { command: Command::Serve(flags), .. }) = check_variables(kept.variables()) else { return Ok(()) };
+    let defaults = Settings::new(node);
+    for (name, value) in settings.variables().into_iter().filter(|(name, value)| defaults.get(name) != Some(value)) {
+        let advice = format!(
+            "a node that has served takes only the certificates of a bundle. Add {name} to {file}, and restart the unit"
+        );
+        // The operator may have changed the value on the machine since.
+        if let Some(guard) = Dropped::variable(name, value, &advice) {
+            guard.with_any_value().check(&flags).map_err(anyhow::Error::msg)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns what follows `TAILWATER_` or `ETCD_` in a flag's variable.
 fn suffix_of(flag: &str) -> String {
     flag.to_uppercase().replace('-', "_")
@@ -69,7 +87,7 @@ fn check_name(name: &str, known: &[String]) -> anyhow::Result<()> {
 
 /// Parses the variables as `tailwater serve` does, and returns what it would log about them.
 fn check_values(settings: &Settings) -> anyhow::Result<Vec<Note>> {
-    check_variables(settings.variables()).map_err(|reason| {
+    check_variables(settings.variables()).map(|parsed| parsed.notes).map_err(|reason| {
         let is_cause = |it: &Variable| check_variables([(&*it.name, &*it.value)]).is_err_and(|own| own == reason);
         match settings.assignments().find(|(_, variable)| is_cause(variable)) {
             Some((line, _)) => anyhow!("line {line}: {reason}"),

@@ -78,3 +78,14 @@ fn lines_without_an_effect_are_named() {
 fn a_member_must_say_whether_it_founds() {
     assert!(mistake("", &format!("{STATE}=")).is_some_and(|found| found.contains("must be set to existing")));
 }
+
+#[test]
+fn a_guard_that_only_the_bundle_has_is_a_mistake() {
+    let node = Node::parse(Role::Member, "m1=192.0.2.1").expect("valid");
+    let with = |line: &str| Settings::parse(&format!("{}{line}\n", Settings::new(&node).as_written()), 1);
+    let passes = |bundle: &str, machine: &str| check_kept(&with(bundle), &node, &with(machine), "file").is_ok();
+    assert!(!passes("TAILWATER_CLIENT_CRL_FILE=/a", ""));
+    assert!(!passes("ETCD_PEER_CERT_ALOWED_CN=m1", ""));
+    assert!(passes("TAILWATER_CLIENT_CRL_FILE=/a", "ETCD_CLIENT_CRL_FILE=/b"));
+    assert!(passes("TAILWATER_QUOTA_BACKEND_BYTES=1GiB", "TAILWATER_CLIENT_CERT_AUTH=false"));
+}
