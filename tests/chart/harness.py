@@ -5,6 +5,7 @@ import json
 import os
 import re
 import secrets
+import shlex
 import subprocess
 import tempfile
 import time
@@ -15,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("HELM_", "KUBE"))}
 ENVIRONMENT["KUBECONFIG"] = str(Path(os.environ["TEST_KUBECONFIG"]).resolve(strict=True))
 RELEASED = Path(os.environ["RELEASED"])
+VALUES = shlex.join(f"--set={value}" for value in os.environ.get("VALUES", "").split())
 TLS = "--cacert={0}/ca.crt --cert={0}/tls.crt --key={0}/tls.key"
 NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
 SECURITY = {
@@ -97,13 +99,15 @@ class Case(unittest.TestCase):
 
     def install(self, flags="", release="tailwater", tree=ROOT):
         """Returns the notes."""
+        if tree == ROOT:
+            flags = f"{VALUES} {flags}"
         return self.sh(
             f"{self.helm} install {release} {tree}/deploy/helm/tailwater -n {self.namespace} --wait -f {ROOT}/tests/chart/values.yaml {flags}"
         )
 
     def upgrade(self, values, release="tailwater"):
         self.sh(
-            f"{self.helm} upgrade {release} deploy/helm/tailwater -n {self.namespace} --wait --reuse-values --set {values}"
+            f"{self.helm} upgrade {release} deploy/helm/tailwater -n {self.namespace} --wait --reuse-values {VALUES} --set {values}"
         )
 
     def helm_test(self, release="tailwater"):
@@ -128,7 +132,8 @@ class Case(unittest.TestCase):
         parts = re.split(r"(?m)^#+ (.*)\n", (ROOT / "docs/operating" / page).read_text())
         sections = dict(zip(parts[1::2], parts[2::2], strict=True))
         blocks = [block for heading in headings for block in re.findall(r"(?s)```sh\n(.*?)```", sections[heading])]
-        return self.sh("".join(blocks).replace("-n etcd", f"-n {self.namespace}").replace("helm ", f"{self.helm} "))
+        script = "".join(blocks).replace("-n etcd", f"-n {self.namespace}").replace(".etcd.", f".{self.namespace}.")
+        return self.sh(script.replace("helm ", f"{self.helm} "))
 
     def start(self, name, command, port=None, image="tailwater-tools:test"):
         """Starts a pod with a certificate in /tls. With a port, it gets a Service."""

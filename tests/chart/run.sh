@@ -4,6 +4,7 @@
 #   TAILWATER_BIN    server binary
 #   TARGET_DIR       where the last release is built (default: target)
 #   FAMILIES         addresses of pods and Services: IPv4 (default), IPv6, or both in order, as IPv6,IPv4
+#   VALUES           more values for each install and upgrade of this tree's chart, as NAME=VALUE with spaces between them
 #   TEST_KUBECONFIG  a cluster to use instead of starting a node
 #   TEST_LOAD_IMAGE  with it: a command that loads the image archive in its last argument, such as `kind load image-archive`
 #   KEEP=1           leave the node running; end it with tests/kubeadm/node.sh
@@ -67,7 +68,7 @@ ln -s "$kubernetes"/{kube*,coredns} "$others/helm" bin/
 ln -s "$helm3/helm" bin/helm3
 git -C "$root" archive "$release" deploy/helm | tar -xC released
 pack_all
-tests=(RELEASED="$WORK/released" python3 -Bu -m unittest discover -v -s "$root/tests/chart" "${@/#/-k}")
+tests=(RELEASED="$WORK/released" VALUES="${VALUES:-}" python3 -Bu -m unittest discover -v -s "$root/tests/chart" "${@/#/-k}")
 if [[ -n ${TEST_KUBECONFIG:-} ]]; then
   load_images load_elsewhere
   env PATH="$WORK/bin:$PATH" "${tests[@]}"

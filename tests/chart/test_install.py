@@ -36,8 +36,29 @@ class Install(Case):
         self.assertRaises(AssertionError, self.helm_test)
         self.assertIn("no answer", self.kubectl("logs tailwater-test -c status"))
 
+    def test_auth_with_the_manuals_certificates(self):
+        self.follow("kubernetes.md", "Your own certificates")
+        self.enable_auth("--set=tls.secrets.{server=tailwater-server,peer=tailwater-peer,client=tailwater-client}")
+
+    def test_auth_with_one_authority(self):
+        self.enable_auth("--set tls.secrets.peer=server")
+
+    def test_auth_in_an_open_store(self):
+        self.enable_auth("--set tls.enabled=false,allowUnsafe.openStore=true")
+
+    def enable_auth(self, flags):
+        """New fanouts must still get the keys from a relay, and the relay from the member."""
+        notes = self.install(f"--set members.replicas=1,fanout.replicas=1,relay.enabled=true,relay.replicas=1 {flags}")
+        status = re.search(r"kubectl .* status .*", notes)[0]
+        for line in "user add root:secret", "user grant-role root root", "auth enable":
+            self.sh(status.replace(" status ", f" {line} "))
+        for tier in "statefulset/tailwater-relay", "deployment/tailwater-fanout":
+            self.kubectl(f"rollout restart {tier}")
+            self.kubectl(f"rollout status {tier} --timeout=2m")
+        until("a write passes", lambda: self.sh(status.replace(" status ", " put a b --user=root:secret ")), 30)
+
     def test_kustomize_founds_no_second_cluster(self):
-        manifests = self.sh("kubectl kustomize deploy/kustomize/base")
+        manifests = self.sh("kubectl kustomize deploy/kustomize/overlays/open")
         manifests = re.sub(r"image: .*", "image: tailwater:test", manifests)
         self.kubectl("apply -f -", manifests.replace('cpu: "1"', "cpu: 10m").replace("memory: 2Gi", "memory: 64Mi"))
         self.kubectl("rollout status deployment tailwater-fanout --timeout=5m")

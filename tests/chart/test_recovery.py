@@ -59,7 +59,8 @@ class Recovery(Case):
             "store", ["sh", "-c", "mkdir -p /tmp/data/backups; HOME=/tmp MINIO_UPDATE=off minio server /tmp/data"], 9000
         )
         self.kubectl("create secret generic store --from-literal=AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin")
-        self.install("--set=archive.{url=s3://backups/main,endpoint=http://store:9000,credentialsSecret=store}")
+        archive = "--set=archive.{url=s3://backups/main,endpoint=http://store:9000,credentialsSecret=store}"
+        self.install(f"{archive} --set allowUnsafe.plainArchive=true")
         revision = self.write("archived")
         check = "exec tailwater-0 -- tailwater archive check --archive=s3://backups/main --archive-endpoint=http://store:9000"
         until("the write is archived", lambda: f"revision {revision} " in self.kubectl(f"{check} 2>&1"))

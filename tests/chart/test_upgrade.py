@@ -2,13 +2,15 @@
 
 import re
 
-from harness import RELEASED, Case, until
+from harness import RELEASED, VALUES, Case, until
 
 
 class Upgrade(Case):
     def change(self, values):
         """Doesn't wait, because Helm 4 gives up as soon as it sees a pod that can't start."""
-        self.sh(f"helm upgrade tailwater deploy/helm/tailwater -n {self.namespace} --reuse-values --set {values}")
+        self.sh(
+            f"helm upgrade tailwater deploy/helm/tailwater -n {self.namespace} --reuse-values {VALUES} --set {values}"
+        )
 
     def member(self, number, path):
         return self.kubectl(f"get pod tailwater-{number} -o jsonpath={{{path}}}")

@@ -14,7 +14,7 @@ import (
 )
 
 // layout returns the objects of all releases of a layout in deploy/helm/cells. Each has one member, to save processes.
-func layout(t *testing.T, name string) []runtime.Object {
+func layout(t *testing.T, name, access string) []runtime.Object {
 	small, err := common.ReadValues([]byte(`{members: {replicas: 1}, fanout: {replicas: 1}, gateway: {replicas: 1},
 networkPolicy: {enabled: true, clients: [{podSelector: {}}]}, monitoring: {prometheusRule: {enabled: true}}}`))
 	check(t, err)
@@ -22,7 +22,7 @@ networkPolicy: {enabled: true, clients: [{podSelector: {}}]}, monitoring: {prome
 	for _, path := range glob(t, root+"/deploy/helm/cells/"+name+"/*.yaml") {
 		values, err := common.ReadValuesFile(path)
 		check(t, err)
-		manifests, _, err := renderAs(strings.TrimSuffix(filepath.Base(path), ".yaml"), loader.MergeMaps(values, small))
+		manifests, _, err := renderAs(strings.TrimSuffix(filepath.Base(path), ".yaml"), loader.MergeMaps(loader.MergeMaps(values, small), valuesOf(t, access)))
 		check(t, err)
 		more, err := decode(manifests)
 		check(t, err)
@@ -33,9 +33,9 @@ networkPolicy: {enabled: true, clients: [{podSelector: {}}]}, monitoring: {prome
 
 // The jobs of each layout must join its releases. The gateway must then serve events while the home is gone.
 func TestTheLayoutsOfCellsServe(t *testing.T) {
-	for _, name := range []string{"two", "four"} {
+	for name, access := range map[string]string{"two": "tls", "four": "open"} {
 		t.Run(name, func(t *testing.T) {
-			objects := layout(t, name)
+			objects := layout(t, name, access)
 			c := begin(t, objects)
 			checkVolumes(t, objects, c.pods)
 			text, err := yaml.Marshal(of[*monitoring.PrometheusRule](objects)[0].Spec)
@@ -72,8 +72,8 @@ func TestEachCellHasItsFolderInTheArchive(t *testing.T) {
 	for name, wanted := range map[string]string{"main": `"--archive=s3://b/p"`, "events": `"--archive=s3://b/p/cells/events"`} {
 		values, err := common.ReadValuesFile(root + "/deploy/helm/cells/two/" + name + ".yaml")
 		check(t, err)
-		values["archive"] = map[string]any{"url": "s3://b/p", "credentialsSecret": "s3"}
-		manifests, _, err := renderAs(name, values)
+		values["archive"] = map[string]any{"url": "s3://b/p", "credentialsSecret": "s3", "keySecret": "key"}
+		manifests, _, err := renderAs(name, loader.MergeMaps(values, valuesOf(t, "tls")))
 		check(t, err)
 		if count := strings.Count(manifests, wanted); count == 0 || count != strings.Count(manifests, "--archive=") {
 			t.Errorf("some nodes of %s lack %s", name, wanted)

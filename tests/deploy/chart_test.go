@@ -80,7 +80,10 @@ func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 		{"{members: {persistence: {enabled: false}}}", "vote twice"},
 		{"{members: {terminationGracePeriodSeconds: 12}}", "must be at least 13"},
 		{"{fanout: {drainGraceSeconds: 60}}", "must be at least 68"},
-		{"{tls: {enabled: true}}", "tls.secrets."},
+		{"tls: {enabled: true, secrets: {server: a, client: b}}", "tls.secrets.peer"},
+		{"archive: {url: \"s3://a\"}", "allowUnsafe.plainArchive"},
+		{"{tls: {enabled: true}, cell: {releases: [tailwater], home: \"a:2379\"}}", "the home's issuers"},
+		{"cell: {releases: [tailwater], home: \"https://a:2379\"}", "the same tls.enabled"},
 		{"recovery: {mode: survivor}", "recovery.survivor"},
 		{"recovery: {mode: survivor, survivor: 3}", "recovery.survivor"},
 		{"{recovery: {mode: stop}, members: {replicas: 1, persistence: {enabled: false}}}", "loses its data"},
@@ -93,7 +96,7 @@ func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 		{"cell: {home: \"http://a:2379\", prefixes: [/a]}", "cell.releases"},
 		{"{cells: [{resources: [events], servers: [\"http://a:2379\"]}]}", "resources"},
 	} {
-		_, _, err := render(valuesOf(t, "default", test.values))
+		_, _, err := render(valuesOf(t, "open", test.values))
 		if err == nil || !strings.Contains(err.Error(), test.reason) {
 			t.Errorf("%s: %v, and not about %q", test.values, err, test.reason)
 		}
@@ -375,7 +378,7 @@ func TestPodsAreRestrictedAndDrain(t *testing.T) {
 }
 
 func TestAnEmptyCompactionModeMeansTheDefault(t *testing.T) {
-	manifests, _, err := render(valuesOf(t, "default", `members: {autoCompaction: {mode: ""}}`))
+	manifests, _, err := render(valuesOf(t, "open", `members: {autoCompaction: {mode: ""}}`))
 	check(t, err)
 	if !strings.Contains(manifests, "--auto-compaction-mode=periodic") {
 		t.Error("the members don't get the default mode")

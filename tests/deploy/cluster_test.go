@@ -253,7 +253,7 @@ func (c *cluster) client(pods ...*pod) *clientv3.Client {
 	c.t.Helper()
 	config := clientv3.Config{DialTimeout: 5 * time.Second, Logger: zap.NewNop()}
 	scheme := "http"
-	if secrets, _ := filepath.Glob(filepath.Join(c.dir, "secrets", "*-client")); len(secrets) == 1 {
+	if secrets, _ := filepath.Glob(filepath.Join(c.dir, "secrets", "*-client")); len(secrets) > 0 {
 		scheme = "https"
 		pair, err := tls.LoadX509KeyPair(filepath.Join(secrets[0], "tls.crt"), filepath.Join(secrets[0], "tls.key"))
 		check(c.t, err)

@@ -16,7 +16,7 @@ import (
 )
 
 func TestAnUpgradeEndsTheFoundingAndRestartsNoMember(t *testing.T) {
-	first, later := installed(t, valuesOf(t, "default")), upgraded(t, valuesOf(t, "default", "members: {replicas: 5}"))
+	first, later := installed(t, valuesOf(t, "open")), upgraded(t, valuesOf(t, "open", "members: {replicas: 5}"))
 	if !reflect.DeepEqual(of[*apps.StatefulSet](first)[0].Spec.Template, of[*apps.StatefulSet](later)[0].Spec.Template) {
 		t.Error("the members' pods have changed")
 	}
@@ -24,7 +24,7 @@ func TestAnUpgradeEndsTheFoundingAndRestartsNoMember(t *testing.T) {
 		t.Error("the fanouts' pods have changed")
 	}
 	const state = "TAILWATER_INITIAL_CLUSTER_STATE"
-	volatile := upgraded(t, valuesOf(t, "default", "members: {replicas: 1, persistence: {enabled: false}}"))
+	volatile := upgraded(t, valuesOf(t, "open", "members: {replicas: 1, persistence: {enabled: false}}"))
 	got := []string{podsOf(first)[0].environment[state], podsOf(later)[0].environment[state], podsOf(volatile)[0].environment[state]}
 	if !slices.Equal(got, []string{"new", "existing", "new"}) {
 		t.Errorf("the states are %v", got)
@@ -43,7 +43,7 @@ func TestAnUpgradeLooksAtTheRunningRelease(t *testing.T) {
 		{"{replicas: 3}", "{replicas: 1}", "leaves no majority", 3},
 		{"{replicas: 3}", "{replicas: 1, heal: false}", "existing", 3},
 	} {
-		objects, live := installed(t, valuesOf(t, "default", "members: "+c.before)), map[string]map[string]any{}
+		objects, live := installed(t, valuesOf(t, "open", "members: "+c.before)), map[string]map[string]any{}
 		of[*apps.StatefulSet](objects)[0].Status.ReadyReplicas = c.ready
 		for _, object := range objects {
 			fields, err := runtime.DefaultUnstructuredConverter.ToUnstructured(object)
@@ -51,7 +51,7 @@ func TestAnUpgradeLooksAtTheRunningRelease(t *testing.T) {
 			named := unstructured.Unstructured{Object: fields}
 			live[named.GetKind()+"/"+namespace+"/"+named.GetName()] = fields
 		}
-		manifests, _, err := renderWith(upgrade, valuesOf(t, "default", "members: "+c.after), live)
+		manifests, _, err := renderWith(upgrade, valuesOf(t, "open", "members: "+c.after), live)
 		got := fmt.Sprint(err)
 		if err == nil {
 			objects, err = decode(manifests)
@@ -98,11 +98,11 @@ func (c *cluster) kill(pod *pod) {
 func TestTheMembershipFollowsThePods(t *testing.T) {
 	// A member that isn't wanted is removed after 120 election timeouts.
 	const quick = "{fanout: {enabled: false}, members: {extraArgs: [--heartbeat-interval=25, --election-timeout=250]}}"
-	c := begin(t, installed(t, valuesOf(t, "default", quick)))
+	c := begin(t, installed(t, valuesOf(t, "open", quick)))
 	c.start()
 	api := c.client(c.nodes()[0])
 
-	c.apply(upgraded(t, valuesOf(t, "default", quick, "members: {replicas: 5}")))
+	c.apply(upgraded(t, valuesOf(t, "open", quick, "members: {replicas: 5}")))
 	pods := c.nodes()
 	c.startPod(pods[3])
 	c.startPod(pods[4])
@@ -114,7 +114,7 @@ func TestTheMembershipFollowsThePods(t *testing.T) {
 	awaitVoters(t, api, 5, ids[pods[1].name])
 	c.awaitReady(pods[1])
 
-	c.apply(upgraded(t, valuesOf(t, "default", quick)))
+	c.apply(upgraded(t, valuesOf(t, "open", quick)))
 	c.kill(pods[3])
 	c.kill(pods[4])
 	awaitVoters(t, api, 3, 0)

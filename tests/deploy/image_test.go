@@ -102,7 +102,7 @@ func TestImagesAreOfThisVersion(t *testing.T) {
 	if chart.Metadata.AppVersion != version {
 		t.Errorf("the chart is of %s, this is %s", chart.Metadata.AppVersion, version)
 	}
-	for _, path := range glob(t, root+"/deploy/kustomize/*/kustomization.yaml", root+"/deploy/kustomize/overlays/*/kustomization.yaml") {
+	for _, path := range glob(t, root+"/deploy/kustomize/*/kustomization.yaml", root+"/deploy/kustomize/overlays/*-members/kustomization.yaml") {
 		if !strings.Contains(read(t, path), fmt.Sprintf("newTag: %s}", version)) {
 			t.Errorf("%s has another version than %s", path, version)
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"helm.sh/helm/v4/pkg/chart/common/util"
 	"helm.sh/helm/v4/pkg/chart/v2/loader"
 	"helm.sh/helm/v4/pkg/engine"
+	"helm.sh/helm/v4/pkg/strvals"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
@@ -117,6 +119,11 @@ func renderWith(options common.ReleaseOptions, values map[string]any, live map[s
 	if err != nil {
 		return "", "", err
 	}
+	for _, value := range strings.Fields(os.Getenv("VALUES")) {
+		if err := strvals.ParseInto(value, values); err != nil {
+			return "", "", err
+		}
+	}
 	all, err := util.ToRenderValues(chart, values, options, nil)
 	if err != nil {
 		return "", "", err
@@ -189,7 +196,7 @@ func every(t testing.TB) map[string][]runtime.Object {
 	for name, values := range valueSets(t) {
 		sets["chart with "+name] = installed(t, values)
 	}
-	for _, path := range glob(t, root+"/deploy/kustomize/base", root+"/deploy/kustomize/overlays/*") {
+	for _, path := range glob(t, root+"/deploy/kustomize/overlays/*") {
 		sets["kustomize "+filepath.Base(path)] = kustomized(t, path)
 	}
 	pod, err := decode(read(t, root+"/deploy/kubeadm/static-pod.yaml"))

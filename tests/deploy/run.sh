@@ -3,6 +3,7 @@
 # them, and what they start is started; the image's root filesystem is made and tried.
 #   TAILWATER_BIN   server binary to start
 #   TARGET_DIR      where the test is built (default: target)
+#   VALUES          more values for each rendering of the chart, as NAME=VALUE with spaces between them
 # What can't run here is named by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

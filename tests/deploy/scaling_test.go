@@ -22,11 +22,11 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 		{"recovery: {mode: stop}", "members: {directory: other}", "Only a recovery changes it"},
 		{"recovery: {mode: stop}", "{}", "7 pods, 0 hooks"},
 	} {
-		objects := installed(t, valuesOf(t, "default", c[0]))
+		objects := installed(t, valuesOf(t, "open", c[0]))
 		fanouts := of[*apps.Deployment](objects)[0]
 		fanouts.Spec.Replicas = new(int32(7))
 		fanouts.ManagedFields = []meta.ManagedFieldsEntry{{Manager: "kubectl", FieldsV1: meta.NewFieldsV1(`{"f:spec":{"f:replicas":{}}}`)}}
-		manifests, _, err := renderWith(upgrade, valuesOf(t, "default", c[1]), stored(t, objects))
+		manifests, _, err := renderWith(upgrade, valuesOf(t, "open", c[1]), stored(t, objects))
 		got := fmt.Sprint(err)
 		if err == nil {
 			objects, err = decode(manifests)
@@ -42,7 +42,7 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 // A pod lists its own URLs if the members serve no clients, and with --advertise-tier.
 func TestTheMemberListOutlivesAPod(t *testing.T) {
 	for _, roles := range []string{"all", "consensus"} {
-		values := valuesOf(t, "default", "gateway: {enabled: true}", "members: {roles: "+roles+"}")
+		values := valuesOf(t, "open", "gateway: {enabled: true}", "members: {roles: "+roles+"}")
 		for _, tier := range of[*apps.Deployment](installed(t, values)) {
 			args := strings.Join(tier.Spec.Template.Spec.Containers[0].Args, " ")
 			service := fmt.Sprintf("://%s.%s.svc.cluster.local:2379", tier.Name, namespace)
@@ -54,7 +54,7 @@ func TestTheMemberListOutlivesAPod(t *testing.T) {
 }
 
 func TestAnExtraVariableReplacesTheChartsOwn(t *testing.T) {
-	values := valuesOf(t, "default", "fanout: {extraEnv: [{name: TAILWATER_UPSTREAM_POLICY, value: strict}]}")
+	values := valuesOf(t, "open", "fanout: {extraEnv: [{name: TAILWATER_UPSTREAM_POLICY, value: strict}]}")
 	var got []string
 	for _, variable := range of[*apps.Deployment](installed(t, values))[0].Spec.Template.Spec.Containers[0].Env {
 		if variable.Name == "TAILWATER_UPSTREAM_POLICY" {
@@ -72,7 +72,7 @@ func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
 		"fanout: {progressOnClose: true}": "true",
 		"fanout: {rebalance: false}":      "",
 	} {
-		for _, tier := range of[*apps.Deployment](installed(t, valuesOf(t, "default", "gateway: {enabled: true}", change))) {
+		for _, tier := range of[*apps.Deployment](installed(t, valuesOf(t, "open", "gateway: {enabled: true}", change))) {
 			got := ""
 			for _, variable := range tier.Spec.Template.Spec.Containers[0].Env {
 				if variable.Name == "TAILWATER_PROGRESS_ON_CLOSE" {
@@ -89,7 +89,7 @@ func TestWatchersGetNoUnaskedProgressUnlessAValueSaysSo(t *testing.T) {
 func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
 
 func TestOnlyFanoutsAndRelaysAreToldThatTheirUpstreamsAreEqual(t *testing.T) {
-	manifests, _, err := render(valuesOf(t, "default", "gateway: {enabled: true}", "relay: {enabled: true}"))
+	manifests, _, err := render(valuesOf(t, "open", "gateway: {enabled: true}", "relay: {enabled: true}"))
 	check(t, err)
 	if count := strings.Count(oneLine(manifests), "TAILWATER_UPSTREAM_POLICY value: equal"); count != 2 {
 		t.Errorf("%d workloads have the policy", count)
@@ -104,7 +104,7 @@ func TestTheNotesAdviseRelaysFromSixteenFanouts(t *testing.T) {
 		"{fanout: {replicas: 100}, relay: {enabled: true}}":          "",
 		"{fanout: {replicas: 200}, relay: {enabled: true}}":          "relay.replicas=4",
 	} {
-		manifests, notes, err := render(valuesOf(t, "default", change))
+		manifests, notes, err := render(valuesOf(t, "open", change))
 		check(t, err)
 		if strings.Contains(notes, "relay.replicas") != (wanted != "") || !strings.Contains(notes, wanted) {
 			t.Errorf("%s: the notes are %s", change, notes)

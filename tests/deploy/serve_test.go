@@ -23,7 +23,8 @@ import (
 // handle writes, reads and watches. The snapshot job and the chart's own test must succeed.
 func TestPodsOfTheChartServe(t *testing.T) {
 	for _, test := range []struct{ name, set, change string }{
-		{"default", "default", "snapshot: {enabled: true}"},
+		{"open", "open", "snapshot: {enabled: true}"},
+		{"tls", "tls", ""},
 		{"minimal", "minimal", ""},
 		{"cert-manager", "cert-manager", ""},
 		{"cert-manager with a Deployment", "cert-manager", "{fanout: {kind: Deployment}, scopedFanouts: []}"},
@@ -49,16 +50,20 @@ func TestPodsOfTheChartServe(t *testing.T) {
 }
 
 func TestPodsOfKustomizeServe(t *testing.T) {
-	c := begin(t, kustomized(t, root+"/deploy/kustomize/base"))
-	c.start()
-	c.exercise()
+	for _, overlay := range []string{"tls", "open"} {
+		t.Run(overlay, func(t *testing.T) {
+			c := begin(t, kustomized(t, root+"/deploy/kustomize/overlays/"+overlay))
+			c.start()
+			c.exercise()
+		})
+	}
 }
 
 // Kubernetes fills in a pod's IPv6 address without brackets. The chart's own test asks the fanout at its advertised URL.
 func TestAFanoutWithAnIPv6AddressServes(t *testing.T) {
 	for name, objects := range map[string][]runtime.Object{
-		"chart":     installed(t, valuesOf(t, "default", "{members: {replicas: 1}, fanout: {replicas: 1}}")),
-		"kustomize": kustomized(t, root+"/deploy/kustomize/base"),
+		"chart":     installed(t, valuesOf(t, "open", "{members: {replicas: 1}, fanout: {replicas: 1}}")),
+		"kustomize": kustomized(t, root+"/deploy/kustomize/overlays/open"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := begin(t, objects)
@@ -77,7 +82,7 @@ func TestAFanoutWithAnIPv6AddressServes(t *testing.T) {
 
 // After SIGTERM, a fanout must exit within its grace period, and the watch must resume on another fanout.
 func TestAFanoutDrains(t *testing.T) {
-	c := begin(t, installed(t, valuesOf(t, "default", "fanout: {replicas: 2}")))
+	c := begin(t, installed(t, valuesOf(t, "open", "fanout: {replicas: 2}")))
 	c.start()
 	fanouts := c.only(release + "-fanout")
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -113,7 +118,7 @@ func TestAFanoutDrains(t *testing.T) {
 // and restart the other pods with those arguments.
 func TestAMemberIsAdded(t *testing.T) {
 	const alone = "{fanout: {enabled: false}, members: {heal: false}}"
-	c := begin(t, installed(t, valuesOf(t, "default", alone)))
+	c := begin(t, installed(t, valuesOf(t, "open", alone)))
 	c.start()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -125,7 +130,7 @@ func TestAMemberIsAdded(t *testing.T) {
 		added, err = api.MemberAddAsLearner(ctx, []string{url})
 		return err
 	}))
-	c.apply(upgraded(t, valuesOf(t, "default", alone, "members: {replicas: 4}")))
+	c.apply(upgraded(t, valuesOf(t, "open", alone, "members: {replicas: 4}")))
 	pods := c.nodes()
 	c.startPod(pods[3])
 	check(t, insist(ctx, func() error {

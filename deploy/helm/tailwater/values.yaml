@@ -1,4 +1,5 @@
 # docs/operating/kubernetes.md explains each part, and docs/operating/sizing.md its size. values.schema.json checks each value.
+# You must set either tls.enabled or allowUnsafe.openStore.
 
 nameOverride: ""
 # What all objects are called; at most 40 characters.
@@ -174,13 +175,14 @@ gateway:
 cell:
   # The releases of all cells, in this namespace. With TLS they must share their issuers. Give all the same archive.url.
   releases: []
-  # The client URL of the home. Leave it empty in the home.
+  # HOST:PORT of the home's clients, or that as a URL. Leave it empty in the home.
   home: ""
   # This cell's keys: prefixes, and ranges such as {from: /a, to: /b}. Later, only `tailwater cells move` changes them.
   prefixes: []
   ranges: []
 
 # TLS on every client and peer URL, with a certificate asked of everybody. /metrics and health stay plain.
+# Choose it at the install: running members can't change to it, because their URLs would change.
 tls:
   enabled: false
   # Secrets with tls.crt, tls.key and ca.crt. server: for clients of all nodes, valid for the names of all Services and pods,
@@ -193,8 +195,9 @@ tls:
   # Fanouts are verified by the name of their Service. Add the full names of those in other cells, if fullnameOverride or
   # scopedFanouts gives them other names than RELEASE-tailwater-fanout.
   extraServerNames: []
-  # Or let cert-manager make them.
+  # cert-manager makes the Secrets if none is named above.
   certManager:
+    # true: it makes them even so, under those names.
     enabled: false
     # Without names the chart makes two authorities of its own, one for clients and one for nodes.
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
@@ -204,6 +207,13 @@ tls:
     # More names and addresses that clients reach the nodes by.
     extraDNSNames: []
     extraIPAddresses: []
+
+allowUnsafe:
+  # Run without TLS. Every pod that reaches the store can read and change all keys, even with auth enabled.
+  # It has no effect with tls.enabled.
+  openStore: false
+  # Begin an archive in a bucket without archive.keySecret. Everyone who can read the bucket can read all values.
+  plainArchive: false
 
 networkPolicy:
   enabled: false
@@ -254,7 +264,7 @@ archive:
   noProxy: ""
   # How often changes are uploaded; "" means 400ms. A longer time costs fewer requests, and a disaster loses more.
   interval: ""
-  # A Secret whose entry `key` holds the keys that encrypt the archive. Keep a copy outside this cluster.
+  # A Secret whose entry `key` holds the keys that encrypt the archive. A bucket needs it. Keep a copy outside this cluster.
   keySecret: ""
   # Days, such as 7d, need an image of 0.3.0 or later.
   retention: 168h

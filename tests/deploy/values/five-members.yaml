@@ -1,4 +1,5 @@
 # Members that serve no clients, fanouts that scale by themselves, and everything that looks at them.
+allowUnsafe: {openStore: true}
 members:
   replicas: 5
   roles: consensus

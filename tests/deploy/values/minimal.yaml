@@ -1,4 +1,5 @@
 # One member, which keeps nothing.
+allowUnsafe: {openStore: true}
 members:
   replicas: 1
   persistence: {enabled: false}

@@ -1,4 +1,5 @@
 # All tiers, two cells behind the same API server, and everything that Prometheus and Grafana get.
+allowUnsafe: {openStore: true}
 members: {metrics: extensive}
 relay: {enabled: true, replicas: 1, podDisruptionBudget: {enabled: false}}
 fanout: {replicas: 1, metrics: extensive}

@@ -1,5 +1,10 @@
 cell:
   releases: [main, events, leases-a, leases-b]
-  home: http://main-tailwater-gateway:2379
+  home: main-tailwater-gateway:2379
   # "0" follows "/", so this range ends after the last lease.
   ranges: [{from: /registry/leases/kube-node-lease/node-5, to: /registry/leases0}]
+# With TLS, the authorities that the chart has made for the home sign for this cell too.
+tls:
+  certManager:
+    issuerRef: {name: main-tailwater-client-ca}
+    peerIssuerRef: {name: main-tailwater-peer-ca}

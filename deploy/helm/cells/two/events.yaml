@@ -1,6 +1,11 @@
 cell:
   releases: [main, events]
-  home: http://main-tailwater-gateway:2379
+  home: main-tailwater-gateway:2379
   prefixes: [/registry/events]
 # Events are rarely read, so the members serve them.
 fanout: {enabled: false}
+# With TLS, the authorities that the chart has made for the home sign for this cell too.
+tls:
+  certManager:
+    issuerRef: {name: main-tailwater-client-ca}
+    peerIssuerRef: {name: main-tailwater-peer-ca}

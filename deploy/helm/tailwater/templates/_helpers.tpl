@@ -115,13 +115,6 @@ $(MEMBER_URLS)
 {{- $count }}
 {{- end }}
 
-{{/* Takes root; the Secret of one side: server, peer or client. */}}
-{{- define "tailwater.tlsSecret" -}}
-{{- $own := get .root.Values.tls.secrets .side }}
-{{- if $own }}{{ $own }}{{ else if .root.Values.tls.certManager.enabled }}{{ include "tailwater.fullname" .root }}-{{ .side }}{{ else }}
-{{- fail (printf "tls.enabled needs tls.certManager.enabled or tls.secrets.%s" .side) }}{{ end }}
-{{- end }}
-
 {{/* --initial-cluster-state. A release that has run must never found a second cluster because its volumes are gone. */}}
 {{- define "tailwater.clusterState" -}}
 {{- $name := include "tailwater.fullname" . }}

@@ -57,7 +57,7 @@ spec:
     - configMapRef: {name: {{ $name }}-members}
     {{- include "tailwater.archiveEnvFrom" $of | nindent 4 }}
     env:
-    {{- $own := print (include "tailwater.env" .) "\n" (include "tailwater.archiveEnv" $of) }}
+    {{- $own := print (include "tailwater.env" .) "\n" (include "tailwater.archiveEnv" $of) (include "tailwater.accessEnv" $of) }}
     {{- include "tailwater.mergedEnv" (dict "own" $own "extra" $members.extraEnv) | nindent 4 }}
     ports:
     {{- if $serves }}

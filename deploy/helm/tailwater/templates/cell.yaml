@@ -4,6 +4,11 @@
 {{- if not (has .Release.Name $cell.releases) }}
 {{- fail "cell.home needs this release in cell.releases" }}
 {{- end }}
+{{- $scheme := printf "%s://" (include "tailwater.scheme" .) }}
+{{- $home := print $scheme (trimPrefix $scheme $cell.home) }}
+{{- if contains "://" (trimPrefix $scheme $home) }}
+{{- fail (printf "cell.home must begin with %s or have no scheme, because all cells need the same tls.enabled" $scheme) }}
+{{- end }}
 {{- $of := dict "root" . "component" "cell" }}
 # Adds this release to the home's table of cells. Both commands are safe to repeat.
 apiVersion: batch/v1
@@ -29,7 +34,7 @@ spec:
         args:
         - cells
         - init
-        - {{ printf "--endpoints=%s" $cell.home | quote }}
+        - {{ printf "--endpoints=%s" $home | quote }}
         {{- include "tailwater.clientTLSArgs" $of | nindent 8 }}
       containers:
       - name: add
@@ -37,7 +42,7 @@ spec:
         args:
         - cells
         - add
-        - {{ printf "--endpoints=%s" $cell.home | quote }}
+        - {{ printf "--endpoints=%s" $home | quote }}
         - {{ .Release.Name | quote }}
         - --cell={{ include "tailwater.clientURL" . }}
         {{- /* Kubernetes would take $(NAME) in a key for a variable. */}}

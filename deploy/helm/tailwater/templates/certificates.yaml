@@ -1,5 +1,5 @@
 {{- $auto := .Values.tls.certManager }}
-{{- if and .Values.tls.enabled $auto.enabled }}
+{{- if include "tailwater.usesCertManager" . }}
 {{- $root := . }}
 {{- $name := include "tailwater.fullname" . }}
 {{- $domain := include "tailwater.domain" . }}

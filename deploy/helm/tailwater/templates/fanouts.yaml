@@ -188,7 +188,8 @@ spec:
         {{- end }}
         env:
         {{- $own := include "tailwater.tierEnv" (dict "root" $root "tier" $tier "holds" $holds "name" $name "release" $release) }}
-        {{- include "tailwater.mergedEnv" (dict "own" (print $own "\n" (include "tailwater.archiveEnv" $of)) "extra" $tier.extraEnv) | nindent 8 }}
+        {{- $own = print $own "\n" (include "tailwater.archiveEnv" $of) (include "tailwater.accessEnv" $of) }}
+        {{- include "tailwater.mergedEnv" (dict "own" $own "extra" $tier.extraEnv) | nindent 8 }}
         ports:
         - {name: client, containerPort: 2379}
         {{- if $relays }}

@@ -74,9 +74,9 @@ spec:
         - serve
         - --name=$(POD_NAME)
         - --roles=fanout,gateway
-        - --listen-client-urls=http://0.0.0.0:2379
+        - --listen-client-urls=$(SCHEME)://0.0.0.0:2379
         # The program puts brackets around an IPv6 address.
-        - --advertise-client-urls=http://$(POD_IP):2379
+        - --advertise-client-urls=$(SCHEME)://$(POD_IP):2379
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --watch-progress-notify-interval=5s
         - --max-connection-age=30m
@@ -84,7 +84,7 @@ spec:
         - --rebalance-tier=tailwater-fanout
         - --progress-on-close=false
         - --drain-grace=5s
-        # TAILWATER_UPSTREAM.
+        # SCHEME and TAILWATER_UPSTREAM, from the overlay.
         envFrom:
         - configMapRef: {name: tailwater-fanouts}
         env:

@@ -68,15 +68,15 @@ spec:
         - serve
         - --name=$(POD_NAME)
         - --data-dir=/var/lib/tailwater/data
-        - --listen-client-urls=http://0.0.0.0:2379
-        - --advertise-client-urls=http://$(POD_NAME).tailwater-peers:2379
-        - --listen-peer-urls=http://0.0.0.0:2380
-        - --initial-advertise-peer-urls=http://$(POD_NAME).tailwater-peers:2380
+        - --listen-client-urls=$(SCHEME)://0.0.0.0:2379
+        - --advertise-client-urls=$(SCHEME)://$(POD_NAME).tailwater-peers:2379
+        - --listen-peer-urls=$(SCHEME)://0.0.0.0:2380
+        - --initial-advertise-peer-urls=$(SCHEME)://$(POD_NAME).tailwater-peers:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --quota-backend-bytes=8589934592
         - --watch-progress-notify-interval=5s
         - --drain-grace=5s
-        # TAILWATER_INITIAL_CLUSTER.
+        # SCHEME and TAILWATER_INITIAL_CLUSTER, from the overlay.
         envFrom:
         - configMapRef: {name: tailwater-members}
         # TAILWATER_INITIAL_CLUSTER_STATE=existing. Create it once the cluster runs: see docs/operating/kubernetes.md.

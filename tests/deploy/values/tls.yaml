@@ -1,0 +1,2 @@
+# The manual's first install.
+tls: {enabled: true}
