@@ -200,7 +200,8 @@ fn authorities_with_p256_still_renew_and_add_nodes() {
     command(&format!("bundle renew {}", home.path().display())).unwrap();
     assert_m1_accepts_the_client_only_on_its_client_port(home.path());
     create(home.path(), "m1=192.0.2.1 --fanout f1=192.0.2.5").unwrap();
-    assert!(!changed(&before, home.path()).iter().any(|name| name.contains("ca.")));
+    let changed = changed(&before, home.path());
+    assert!(!changed.iter().any(|name| name.contains("ca.")), "{changed:?}");
     // An install checks the signatures before the address.
     let error = command(&format!("bundle install {}/f1.bundle", home.path().display())).unwrap_err();
     assert!(error.contains("doesn't have that address"), "{error}");
@@ -213,7 +214,8 @@ fn assert_m1_accepts_the_client_only_on_its_client_port(home: &Path) {
         fs::write(path(name), text).unwrap();
     }
     let port = free_port();
-    let mut flags = crate::support::serve_flags(port, &home.join("data"));
+    let data = tempfile::tempdir().unwrap();
+    let mut flags = crate::support::serve_flags(port, data.path());
     flags = flags.iter().map(|flag| flag.replace("http:", "https:")).collect();
     let peer = flags.last().unwrap().split_once('=').unwrap().1.to_owned();
     for (side, own, authority) in [("", "server", "ca.crt"), ("peer-", "peer", "peer-ca.crt")] {
