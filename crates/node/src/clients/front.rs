@@ -155,7 +155,7 @@ impl Front {
             ui,
             probes_held: Arc::default(),
             metrics,
-            hides_tenants: !config.metrics_listens.is_empty() && !config.has_public_quota_metrics,
+            hides_tenants: !config.has_public_quota_metrics,
             sample: Arc::default(),
             watching: shared.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),

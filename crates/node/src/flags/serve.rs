@@ -221,7 +221,7 @@ pub struct Flags {
     /// Additional URLs that serve only metrics, health and /ui [default: none]
     #[arg(long, default_value = "")]
     pub(crate) listen_metrics_urls: String,
-    /// With auth and --listen-metrics-urls, show the prefixes and users of quotas in /metrics of the client URLs to everyone, not only to root
+    /// With auth, show the prefixes and users of quotas in /metrics of the client URLs to everyone, not only to root
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) public_quota_metrics: bool,
     /// "basic", or "extensive" to record the duration of every call

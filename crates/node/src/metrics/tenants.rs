@@ -3,25 +3,8 @@
 use axum::body::Body;
 use http::Response;
 
-use crate::config::Config;
-
 /// The labels that name a tenant.
 const LABELS: [&str; 2] = ["prefix=\"", "user=\""];
-
-/// Warns if a member can't hide the per-tenant series from its clients, because it has no other listener to serve them
-/// on.
-pub(crate) fn warn_if_shown(config: &Config, has_auth: bool) {
-    if has_auth
-        && config.roles.serves_clients()
-        && config.metrics_listens.is_empty()
-        && !config.has_public_quota_metrics
-    {
-        tracing::warn!(
-            "/metrics exposes the prefixes and user names of all quotas to every client: set --listen-metrics-urls \
-             and scrape metrics there, or set --public-quota-metrics to allow this"
-        );
-    }
-}
 
 /// Removes the per-tenant series from a response.
 pub(crate) async fn hide(response: Response<Body>) -> Response<Body> {

@@ -307,7 +307,6 @@ impl MemberNode {
         let (_, facts) = self.source.transfer_begin()?;
         if let Some(auth) = facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }) {
             self.config.tls.warn_of_open_peer_urls(auth.users.len());
-            crate::metrics::tenants::warn_if_shown(&self.config, auth.enabled);
         }
         let decided = Fact::ClusterVersion(version.clone());
         if !facts.contains(&decided) {

@@ -152,6 +152,31 @@ async fn shared_watchers_count_once_and_other_tenants_see_no_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_a_metrics_url_names_tenants_only_to_root() {
+    let (home, port) = (tempfile::tempdir().unwrap(), tailwater_testkit::free_port());
+    let mut program = crate::support::tailwater(&[]);
+    program.args(crate::support::serve_flags(port, &home.path().join("data"))).arg(CHEAP_HASHES);
+    let mut member = tailwater_testkit::Node::started(program, home.path().join("log")).unwrap();
+    member.wait_for_log(tailwater_testkit::READY).unwrap();
+    let run = |line: &str| command(&format!("{line} --endpoints=127.0.0.1:{port}")).unwrap();
+    let names_tenant =
+        |token: &str| request(port, "GET", "/metrics", &format!("Authorization: {token}\r\n")).body.contains("zebra");
+    run("quota set --prefix=/zebra/ --keys=1");
+    until("anybody sees the quota without auth", async || names_tenant("")).await;
+
+    for line in ["user add root:word", "user add u:word", "user grant-role root root", "auth enable"] {
+        run(line);
+    }
+    let mut auth = pb::auth_client::AuthClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
+    assert!(!names_tenant(""));
+    for name in ["u", "root"] {
+        let login = pb::AuthenticateRequest { name: name.into(), password: "word".into() };
+        let token = auth.authenticate(login).await.unwrap().into_inner().token;
+        assert_eq!(names_tenant(&token), name == "root");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_over_two_cells_counts_once_and_a_flag_publishes_quotas() {
     let (home, cell) = (Server::start(&[CHEAP_HASHES, "--public-quota-metrics"]), Server::start(&[CHEAP_HASHES]));
     run_all(&home, &format!("cells init; cells add b --prefix=/a/b/ --cell=127.0.0.1:{}", cell.port));
