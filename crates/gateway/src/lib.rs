@@ -117,6 +117,7 @@ pub use service::auth::{
 pub use service::compactor::auto_compact;
 #[doc(hidden)]
 pub use service::current_config::CurrentConfig;
+pub use service::http::refuse_page;
 #[doc(hidden)]
 pub use service::http::version_without_store;
 pub use service::member_tasks::maintain;

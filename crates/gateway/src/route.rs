@@ -604,6 +604,8 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     for (name, value) in headers.iter().filter(|(name, _)| !CONNECTION_HEADERS.contains(&name.as_str())) {
         kept.append(name, value.clone());
     }
+    // This node has admitted the page, whatever the replica's `--cors` says.
+    kept.remove(header::ORIGIN);
     kept.insert(header::TE, HeaderValue::from_static("trailers"));
     kept
 }

@@ -202,6 +202,8 @@ impl Config {
         let ranges = roles::ranges(&flags.prefixes)?;
         let Urls { listen_clients, client_urls, first_client_url, listen_peers, peer_urls } =
             Urls::from_flags(roles, flags)?;
+        let access =
+            AccessControl::new(list::non_empty(&flags.cors), list::non_empty(&flags.host_whitelist), &client_urls);
         let (heartbeat_interval, election_ticks) = ticks(flags)?;
         let data_dir = data_dir_of(flags);
         // The membership stored in an existing directory overrides flags that were meant for the first start.
@@ -315,10 +317,7 @@ impl Config {
             stuck_timeout: stuck_timeout(flags)?,
             slow_request: time("warning-unary-request-duration", &flags.warning_unary_request_duration)?,
             slow_apply: time("warning-apply-duration", &flags.warning_apply_duration)?,
-            access: AccessControl {
-                origins: list::non_empty(&flags.cors),
-                hosts: list::non_empty(&flags.host_whitelist),
-            },
+            access,
             json_gateway: flags.enable_grpc_gateway,
             extensive_metrics: flags.metrics == "extensive",
             auth: auth_flags::parse(flags)?,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::middleware::{self, Next};
 use axum::routing::get;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -107,7 +108,7 @@ impl PeerPort {
     #[must_use]
     pub fn into_server(self) -> PortServer {
         PortServer {
-            router: self.router,
+            router: self.router.layer(middleware::from_fn(refuse_pages)),
             stopping: watch::channel(false).0,
             connections: TaskTracker::new(),
             workers: None,
@@ -237,6 +238,18 @@ pub(crate) fn builder(tasks: LinkTasks) -> auto::Builder<LinkTasks> {
 /// Resolves when the server is stopped or dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     drop(stopping.wait_for(|stopping| *stopping).await);
+}
+
+/// Refuses web pages, which could otherwise call the services: tonic accepts HTTP/1.1 and any content type. A page whose
+/// host name points at this node sends no `Origin` with a GET. It does send `Accept-Language`, and can't send
+/// `Sec-Fetch-Mode`.
+async fn refuse_pages(request: Request<Body>, next: Next) -> Response<Body> {
+    let headers = request.headers();
+    let has = |name| headers.contains_key(name);
+    if has("origin") || (has("accept-language") && !has("sec-fetch-mode")) {
+        return plain(StatusCode::FORBIDDEN, "tailwater: the peer port doesn't serve web pages\n");
+    }
+    next.run(request).await
 }
 
 /// Returns UNIMPLEMENTED for an unknown gRPC service, and etcd's 404 page for anything else.

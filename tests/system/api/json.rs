@@ -151,7 +151,9 @@ async fn json_responses_match_etcd() {
     }
     let etcd = Server::start(Kind::Etcd, &Options::default()).await.unwrap();
     let version = etcds_version(etcd.url());
-    let flags = Options { flags: vec![format!("--reported-version={version}")], ..Options::default() };
+    // etcd allows all sites by default.
+    let flags =
+        Options { flags: vec![format!("--reported-version={version}"), "--cors=*".into()], ..Options::default() };
     let ours = Server::start(Kind::Tailwater, &flags).await.unwrap();
     for (path, body) in REQUESTS {
         let answer = |server: &Server, method: &str| {
@@ -190,7 +192,7 @@ fn with_token(ours: &Server, etcd: &Server) {
     assert_eq!(told(ours), told(etcd));
 }
 
-/// CORS and the host whitelist behave as in etcd.
+/// CORS and the host whitelist behave as in etcd, except that a site that isn't listed is refused.
 #[tokio::test]
 async fn cors_and_the_host_whitelist_match_etcd() {
     let test = "CORS and hosts";
@@ -211,11 +213,13 @@ async fn cors_and_the_host_whitelist_match_etcd() {
         };
         told.push([
             asked("/health", &["Origin: http://b:2"]),
-            asked("/health", &["Origin: http://c:3"]),
             asked("/health", &["Host: good.example:99"]),
             asked("/v3/kv/range", &["Host: bad.example"]),
             asked("/health", &["Host: bad.example"]),
         ]);
+        let unlisted = curl(&format!("{}/health", server.url()), &["-H", "Origin: http://c:3"]);
+        assert_eq!(unlisted.contains("403 Forbidden"), kind == Kind::Tailwater, "{unlisted}");
+        assert!(!unlisted.to_lowercase().contains("access-control-allow-origin"), "{unlisted}");
         let metrics = curl(&format!("{}/metrics", server.url()), &[]);
         assert!(metrics.contains("grpc_server_handling_seconds_bucket{"), "{kind:?}");
     }

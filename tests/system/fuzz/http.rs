@@ -76,7 +76,8 @@ fn page(random: &mut Random) -> Vec<u8> {
     let method = random.pick(&["GET", "GET", "GET", "POST", "HEAD", "OPTIONS", "BREW", ""]);
     let path = random.pick(&PAGES);
     let host = random.pick(&["localhost", "[::1]:2379", "", "evil.example", "a b"]);
-    format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://x\r\n\r\n").into_bytes()
+    let origin = random.pick(&["", "", "Origin: http://x\r\n", "Origin: http://localhost\r\n"]);
+    format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{origin}\r\n").into_bytes()
 }
 
 /// Returns a request, and whether it must be the last on its connection. If a client pipelines data after a streaming

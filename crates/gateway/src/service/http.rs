@@ -30,8 +30,8 @@ pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 impl AccessControl {
-    /// Applies the rules that all non-gRPC requests on a client port must follow: allowed hosts, CORS, websocket
-    /// origins and canonical paths. `serve` handles the requests that pass.
+    /// Applies the rules that all non-gRPC requests on a client port must follow: allowed hosts, CORS headers
+    /// and canonical paths. `serve` handles the requests that pass.
     pub async fn guard<F: Future<Output = Response<Body>>>(
         &self,
         request: Request<Body>,
@@ -48,14 +48,19 @@ impl AccessControl {
             Response::new(Body::empty())
         } else if let Some(elsewhere) = clean_path::redirect(request.method(), request.uri()) {
             behind_body(request, elsewhere).await
-        } else if json::websocket::is_asked(&asked) && !self.admits_page(&asked) {
-            plain(StatusCode::FORBIDDEN, "this page's origin is not in --cors\n".into())
         } else {
             serve(request).await
         };
         self.mark(&asked, response.headers_mut());
         response
     }
+}
+
+/// Answers a request that fails [`AccessControl::admits_page`].
+pub async fn refuse_page(request: Request<Body>) -> Response<Body> {
+    let text = "tailwater: this request may come from another site's page. Open the page over HTTPS or by the node's \
+                address, or add the page's origin to --cors\n";
+    behind_body(request, plain(StatusCode::FORBIDDEN, text.into())).await
 }
 
 /// Serves a client request that is not gRPC.

@@ -1,5 +1,6 @@
-//! Controls which web pages may talk to the server: `--cors` and `--host-whitelist`. gRPC calls aren't checked, because
-//! web pages can't make them.
+//! Controls which web pages may talk to the server: `--cors` and `--host-whitelist`.
+
+mod pages;
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
@@ -9,33 +10,33 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
 pub struct OverTls;
 
 /// The host names allowed over plain HTTP, and the origins allowed by CORS.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessControl {
-    /// Origins whose pages may read responses. `*` allows all.
+    /// Other sites whose pages may call this node. `*` allows all.
     pub origins: Vec<String>,
-    /// Host names allowed in requests without TLS. An empty list or `*` allows all. The list stops DNS rebinding
-    /// attacks, because requests from the attacker's page carry the attacker's host name.
+    /// Host names allowed in requests without TLS. An empty list or `*` allows all.
     pub hosts: Vec<String>,
-}
-
-impl Default for AccessControl {
-    /// Allows everything, like etcd's default.
-    fn default() -> Self {
-        Self { origins: vec!["*".to_owned()], hosts: vec!["*".to_owned()] }
-    }
+    /// The host names in this node's client URLs. Browsers without TLS may use these, and those that `hosts` lists.
+    pub advertised_hosts: Vec<String>,
 }
 
 impl AccessControl {
+    /// Creates the rules for a node with these `client_urls`.
+    #[must_use]
+    pub fn new(origins: Vec<String>, hosts: Vec<String>, client_urls: &[String]) -> Self {
+        let host = |url: &String| Some(hostname(url.split_once("://")?.1).to_owned());
+        Self { origins, hosts, advertised_hosts: client_urls.iter().filter_map(host).collect() }
+    }
+
     /// Whether the request's host name is allowed.
     pub(crate) fn admits(&self, headers: &HeaderMap, uri: &Uri) -> bool {
-        let host = called(headers, uri);
+        let host = hostname(authority(headers, uri));
         self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == "*" || allowed == host)
     }
 
-    /// Whether the requesting page may read responses. Browsers enforce this themselves, except for websockets.
-    pub(crate) fn admits_page(&self, asked: &HeaderMap) -> bool {
-        let origin = asked.get(header::ORIGIN).map(HeaderValue::as_bytes);
-        origin.is_none_or(|origin| self.origins.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin))
+    /// Whether `--cors` allows an origin.
+    fn allows(&self, origin: &str) -> bool {
+        self.origins.iter().any(|allowed| allowed == "*" || allowed == origin)
     }
 
     /// Returns an error response if the request's host name is not allowed.
@@ -43,7 +44,7 @@ impl AccessControl {
         if self.admits(headers, uri) {
             return None;
         }
-        let host = called(headers, uri);
+        let host = hostname(authority(headers, uri));
         tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
         let text = format!(
             "\netcd received your request, but the Host header was unrecognized.\n\n\
@@ -64,7 +65,7 @@ impl AccessControl {
     /// Adds the CORS headers if the requesting page may read the response.
     pub(crate) fn mark(&self, asked: &HeaderMap, response: &mut HeaderMap) {
         let origin = asked.get(header::ORIGIN);
-        let allowed = if self.origins.iter().any(|allowed| allowed == "*") {
+        let allowed = if self.allows("*") {
             HeaderValue::from_static("*")
         } else {
             match origin {
@@ -84,11 +85,11 @@ impl AccessControl {
     }
 }
 
-/// Returns the host name of a request.
-fn called<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
+/// Returns the host name and port of a request.
+fn authority<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
     // In HTTP/2 the host is part of the request URI.
     let named = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    hostname(uri.authority().map_or(named.unwrap_or_default(), |authority| authority.as_str()))
+    uri.authority().map_or(named.unwrap_or_default(), |authority| authority.as_str())
 }
 
 /// Strips the port from an authority.
@@ -108,15 +109,6 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_admitted_by_their_origin() {
-        let access = AccessControl { origins: vec!["https://a.example".into()], ..Default::default() };
-        assert!(access.admits_page(&headers(header::ORIGIN, "https://a.example")));
-        assert!(!access.admits_page(&headers(header::ORIGIN, "https://b.example")));
-        assert!(access.admits_page(&HeaderMap::new()), "no page");
-        assert!(AccessControl::default().admits_page(&headers(header::ORIGIN, "https://b.example")));
-    }
-
-    #[test]
     fn unlisted_hosts_are_rejected() {
         let access = AccessControl { hosts: vec!["example.com".into(), "::1".into()], ..Default::default() };
         let status = |access: &AccessControl, host| {
@@ -127,7 +119,7 @@ mod tests {
         assert_eq!(status(&access, "[::1]:2379"), None);
         assert_eq!(status(&access, "evil.com:2379"), Some(421));
         assert_eq!(status(&AccessControl::default(), "evil.com"), None);
-        let open = AccessControl { hosts: Vec::new(), ..Default::default() };
+        let open = AccessControl { hosts: vec!["*".into()], ..Default::default() };
         assert_eq!(status(&open, "evil.com"), None);
         let by_target = access.refuse_host(&HeaderMap::new(), &Uri::from_static("http://evil.com:1/version"));
         assert!(by_target.is_some());
@@ -141,7 +133,9 @@ mod tests {
             response.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(|value| value.to_str().expect("text").to_owned())
         };
         let some = AccessControl { origins: vec!["http://a".into()], ..Default::default() };
-        assert_eq!(allowed(&AccessControl::default(), "http://b").as_deref(), Some("*"));
+        let all = AccessControl { origins: vec!["*".into()], ..Default::default() };
+        assert_eq!(allowed(&all, "http://b").as_deref(), Some("*"));
+        assert_eq!(allowed(&AccessControl::default(), "http://b"), None);
         assert_eq!(allowed(&some, "http://a").as_deref(), Some("http://a"));
         assert_eq!(allowed(&some, "http://b"), None);
     }

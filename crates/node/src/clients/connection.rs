@@ -211,6 +211,9 @@ impl Answering {
         if let Some(answer) = self.front.gate.answer(&request, self.lacks_certificate) {
             return Box::pin(std::future::ready(answer));
         }
+        if !self.front.access.admits_page(&request) {
+            return Box::pin(tailwater_gateway::refuse_page(request));
+        }
         // Only watches and plain HTTP need the client's address as a request extension. Adding it to KV calls would
         // cost three allocations per call.
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");

@@ -61,8 +61,8 @@ pub(crate) struct Front {
     /// The memory limit for socket buffers and flow control windows that have grown. Used while there is no API server,
     /// and therefore no fanout to account for that memory.
     memory: Arc<SocketShare>,
-    /// The HTTP access rules for client ports. Used while there is no API server to enforce them.
-    access: Arc<AccessControl>,
+    /// The HTTP access rules. Once there is an API server, it checks host names and adds the CORS headers.
+    pub(super) access: Arc<AccessControl>,
     /// Answers requests while there is no API server. A member that serves no clients never has an API server.
     plain: Arc<dyn Plain>,
     pub(super) health: Health,

@@ -211,8 +211,8 @@ pub struct Flags {
     /// Serve the API as JSON too, under /v3/
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) enable_grpc_gateway: bool,
-    /// Origins that may make cross-origin HTTP requests, separated by commas
-    #[arg(long, default_value = "*")]
+    /// Other sites whose web pages may call this node, as origins separated by commas; "*" allows all [default: none]
+    #[arg(long, default_value = "")]
     pub(crate) cors: String,
     /// Host names that clients without TLS may use for this server, separated by commas
     #[arg(long, default_value = "*")]

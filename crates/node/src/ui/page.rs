@@ -95,7 +95,8 @@ impl Page {
         // Don't cache: the page is small and must match the running version.
         set(&mut response, header::CACHE_CONTROL, "no-store");
         set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-        set(&mut response, header::REFERRER_POLICY, "no-referrer");
+        // With `no-referrer`, some browsers send `Origin: null` with the page's own calls.
+        set(&mut response, header::REFERRER_POLICY, "same-origin");
         response
     }
 }

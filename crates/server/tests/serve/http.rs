@@ -13,10 +13,12 @@ use crate::support::{Server, get, request};
 const TEXT: &str = "text/plain; charset=utf-8";
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 const NOT_FOUND: &str = "404 page not found\n";
+/// etcd's default.
+const ETCDS_CORS: &str = "--cors=*";
 
 #[test]
 fn every_path_answers_what_etcd_answers() {
-    let server = Server::start(&[]);
+    let server = Server::start(&[ETCDS_CORS]);
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
     let cases = [
@@ -69,7 +71,7 @@ fn browser_is_redirected_from_the_root_to_the_ui() {
 
 #[test]
 fn other_http_methods_are_rejected_as_in_etcd() {
-    let server = Server::start(&[]);
+    let server = Server::start(&[ETCDS_CORS]);
     for method in ["POST", "PUT", "DELETE", "HEAD"] {
         for path in ["/health", "/livez", "/readyz", "/readyz/non_learner", "/version"] {
             let answer = request(server.port, method, path, "");

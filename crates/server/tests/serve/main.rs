@@ -31,6 +31,7 @@ mod lifecycle;
 mod limits;
 mod lists;
 mod open_files;
+mod other_sites;
 mod random_instruction;
 mod restore;
 mod restore_prefix;
