@@ -10,7 +10,8 @@ class Browser {
   constructor(binary, profile) {
     const flags = ['--headless=new', '--remote-debugging-pipe', `--user-data-dir=${profile}`, '--no-first-run',
       '--disable-gpu', '--disable-extensions', '--disable-background-networking', '--disable-component-update',
-      '--disable-dev-shm-usage', '--hide-scrollbars', '--window-size=1440,1000'];
+      '--disable-dev-shm-usage', '--hide-scrollbars', '--window-size=1440,1000',
+      '--no-proxy-server', '--host-resolver-rules=MAP *.test 127.0.0.1'];
     // Root has no sandbox to give.
     if (process.getuid() === 0) flags.push('--no-sandbox');
     this.process = spawn(binary, [...flags, 'about:blank'], { stdio: ['ignore', 'ignore', 'ignore', 'pipe', 'pipe'] });

@@ -2,7 +2,7 @@
 # `/ui` in a headless Chromium, on three members and four fanouts under load: is it there within a second, does it show them all,
 # and the next leader when one is killed? Then the key browser, `/ui/keys`: its text by itself, and on one member. Leaves pictures in TARGET_DIR/ui.
 #   tests/ui/run.sh             all tests
-#   tests/ui/run.sh NAME…       only these: values, page, health, keys, usage, certificates
+#   tests/ui/run.sh NAME…       only these: values, page, health, keys, usage, certificates, sites
 #   tests/ui/run.sh picture     draws TARGET_DIR/ui/ui.png anew, which docs/ui.png is a copy of
 #   tests/ui/run.sh manual      the site that `make docs` has built in TARGET_DIR/manual, or the one in MANUAL; needs no server
 #   TAILWATER_BIN   server binary to start
@@ -30,5 +30,5 @@ done
 MANUAL=$(realpath -m "${MANUAL:-$pictures/../manual}")
 PICTURES=$(realpath "$pictures")
 export TAILWATER_BIN MANUAL PICTURES CHROMIUM=$chromium
-(($#)) || set -- values page health keys usage certificates
+(($#)) || set -- values page health keys usage certificates sites
 for name; do node "$here/$name.js"; done

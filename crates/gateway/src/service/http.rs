@@ -17,8 +17,8 @@ use crate::service::auth::Credentials;
 use crate::service::caller;
 use crate::service::probe::{Check, Kind, Probe, ProbeFailure};
 use crate::wire::identity::PeerIdentity;
-use crate::wire::status::Fault;
-use crate::wire::{clean_path, json};
+use crate::wire::status::{Code, Fault};
+use crate::wire::{call, clean_path, json};
 use crate::{AccessControl, ApiServer, OverTls};
 
 /// Limits for draining an unused request body.
@@ -58,9 +58,12 @@ impl AccessControl {
 
 /// Answers a request that fails [`AccessControl::admits_page`].
 pub async fn refuse_page(request: Request<Body>) -> Response<Body> {
-    let text = "tailwater: this request may come from another site's page. Open the page over HTTPS or by the node's \
-                address, or add the page's origin to --cors\n";
-    behind_body(request, plain(StatusCode::FORBIDDEN, text.into())).await
+    let text = "tailwater: this request may come from another site's page; open the page over HTTPS or by the node's \
+                IP address, or add the page's origin to --cors";
+    if call::is_grpc(request.headers()) && request.version() == http::Version::HTTP_2 {
+        return call::refusal(&Fault::Other(Code::PermissionDenied, text.to_owned()));
+    }
+    behind_body(request, plain(StatusCode::FORBIDDEN, format!("{text}\n"))).await
 }
 
 /// Serves a client request that is not gRPC.

@@ -153,7 +153,7 @@ async fn shared_watchers_count_once_and_other_tenants_see_no_quota() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_metrics_url_names_tenants_only_to_root() {
-    let (home, port) = (tempfile::tempdir().unwrap(), tailwater_testkit::free_port());
+    let (home, port) = (tempfile::tempdir().unwrap(), free_port());
     let mut program = crate::support::tailwater(&[]);
     program.args(crate::support::serve_flags(port, &home.path().join("data"))).arg(CHEAP_HASHES);
     let mut member = tailwater_testkit::Node::started(program, home.path().join("log")).unwrap();
