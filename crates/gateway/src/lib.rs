@@ -112,7 +112,7 @@ pub use service::api_server::{ApiServer, Asking, ChooseUrls, ListedUrls, Members
 #[doc(hidden)]
 pub use service::auth::DelegatedJwts;
 pub use service::auth::{
-    AuthConfig, AuthConfigError, AuthDelegate, AuthTeller, JwtConfig, LoginForwarder, TokenConfig,
+    AuthConfig, AuthConfigError, AuthDelegate, AuthTeller, JwtConfig, LoginForwarder, TokenClock, TokenConfig,
 };
 pub use service::compactor::auto_compact;
 #[doc(hidden)]

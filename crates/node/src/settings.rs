@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::{AuditPolicy, CellSettings, CertificateRules, Policy, Settings};
+use tailwater_gateway::TokenClock;
 use tailwater_model::MemberId;
 use tailwater_tls::Rules;
 use tailwater_transport::{Directory, Neighbors};
@@ -111,7 +112,9 @@ impl Inheritance {
         policy.has_auth = has_auth;
         policy.clients.get_or_insert_default().revocations_id = lists[0].0;
         policy.peers.get_or_insert_default().revocations_id = lists[1].0;
-        self.heard.lock().set_own(id, own, lists, directory.members(), Instant::now());
+        let (members, mut heard) = (directory.members(), self.heard.lock());
+        heard.add_lists(lists);
+        heard.set_own(id, &own, members, Instant::now(), TokenClock::own_ms());
     }
 
     /// Makes a fanout or gateway follow the members' settings. `apply` gets each new configuration. `source` returns the
@@ -135,6 +138,7 @@ impl Inheritance {
                 preferred = Some((source, Instant::now() + asking::RETURN_PERIOD));
             }
             if asker.ask_upstream(&mut upstream, &found.local_urls).await {
+                self.set_clock();
                 self.inherit(&apply);
                 self.show_differences();
             } else {
@@ -153,6 +157,7 @@ impl Inheritance {
             asker.ask_all(&others.collect::<Vec<_>>()).await;
             self.note_own(id, &directory, None);
             self.check_certificates(Policy::default());
+            self.set_clock();
             self.show_differences();
             next_round(asking::PERIOD).await;
         }
@@ -190,6 +195,10 @@ impl Inheritance {
         let tls = &self.config.tls;
         tls.client.rules.set(rules(&self.client_list, heard::CLIENTS, inherited.clients, Unsafe::OpenClients));
         tls.peer.rules.set(rules(&self.peer_list, heard::PEERS, inherited.peers, Unsafe::OpenPeers));
+    }
+
+    fn set_clock(&self) {
+        self.config.auth.clock.set(self.heard.lock().clock_ms(Instant::now()));
     }
 
     fn show_differences(&self) {

@@ -59,6 +59,11 @@ impl Shape {
 impl Nodes {
     /// Starts the members, and enables auth.
     pub(super) async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Like `start`. The `overrides` replace the members' usual settings.
+    pub(super) async fn start_with(overrides: &[&str]) -> Self {
         let key = NamedTempFile::new().unwrap();
         std::fs::write(key.path(), "a secret of the members").unwrap();
         let settings = vec![
@@ -69,7 +74,7 @@ impl Nodes {
             "--election-timeout=1500".to_owned(),
         ];
         let quick = ["--bcrypt-cost=4", "--drain-grace=1s"].map(str::to_owned).to_vec();
-        let of_members = [quick.clone(), settings].concat();
+        let of_members = [quick.clone(), settings, overrides.iter().map(|&flag| flag.to_owned()).collect()].concat();
         let flags = if number("COPY_FLAGS") == Some(1) { of_members.clone() } else { quick };
 
         let setup = Setup { tailwater_flags: of_members, ..Setup::new(Kind::Tailwater, MEMBERS) };

@@ -1,4 +1,6 @@
-//! Every node without its own key judges a JWT as the members do.
+//! Every node without its own key judges a JWT as the members do, and all nodes judge a simple token alike.
+
+use std::time::Duration;
 
 use tailwater_testkit::{eventually, until};
 use tailwater_tests::WallClock;
@@ -85,5 +87,31 @@ async fn only_the_members_clocks_decide_when_a_token_expires() {
         verdicts(&nodes, slot, &ending).await;
     }
     await_refusal(&nodes, &ending).await;
+    nodes.cluster.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_clocks_neither_end_nor_revive_a_simple_token() {
+    const TTL: Duration = Duration::from_secs(10);
+    let mut nodes = Nodes::start_with(&["--auth-token=simple", &format!("--auth-token-ttl={}", TTL.as_secs())]).await;
+    let [ahead, behind] = [7200, -600].map(|seconds| WallClock::ahead_by(seconds).unwrap());
+    nodes.cluster.set_environment(1, ahead.environment());
+    nodes.cluster.restart(1).await.unwrap();
+    for slot in FANOUT..=GATEWAY {
+        nodes.cluster.set_environment(slot, behind.environment());
+    }
+    nodes.start_front(true).await;
+    let mut unused = Vec::new();
+    for slot in [0].into_iter().chain(JUDGES) {
+        assert_accepted(&nodes, &new_token(&nodes, slot).await).await;
+        unused.push(new_token(&nodes, slot).await);
+    }
+
+    tokio::time::sleep(TTL + Duration::from_secs(2)).await;
+    for token in &unused {
+        for slot in JUDGES {
+            assert_eq!(verdicts(&nodes, slot, token).await, [false; 2], "slot {slot}");
+        }
+    }
     nodes.cluster.finish();
 }

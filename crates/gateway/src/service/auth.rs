@@ -25,6 +25,7 @@ use crate::wire::origin::{Origin, Via};
 use crate::wire::status::Fault;
 use crate::wire::token_use::{TokenKey, TokenUse};
 
+mod clock;
 mod config;
 mod delegated_auth;
 mod delegated_jwts;
@@ -36,6 +37,7 @@ mod service;
 mod simple;
 mod token;
 
+pub use clock::TokenClock;
 pub use config::{AuthConfig, AuthConfigError, TokenConfig};
 pub use delegated_auth::{AuthDelegate, AuthTeller, LoginForwarder};
 pub use delegated_jwts::DelegatedJwts;

@@ -19,7 +19,7 @@ const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 pub(crate) fn parse(flags: &Flags) -> Result<AuthConfig, String> {
     let ttl = Duration::from_secs(flags.auth_token_ttl.into());
     let token = token(&flags.auth_token, ttl).map_err(|reason| format!("--auth-token: {reason}"))?;
-    let config = AuthConfig { token, bcrypt_cost: flags.bcrypt_cost };
+    let config = AuthConfig { token, bcrypt_cost: flags.bcrypt_cost, ..AuthConfig::default() };
     config
         .validate()
         .map_err(|error| format!("--auth-token: {error}; check the files and options in {:?}", flags.auth_token))?;

@@ -53,7 +53,7 @@ impl Config {
             resumes_quiet_watches: settings.resumes_quiet_watches,
             keepalive: Keepalive { pings_apart: Duration::from_millis(settings.pings_apart_ms), ..self.keepalive },
             reported_version: settings.reported_version.clone(),
-            auth: AuthConfig { token, bcrypt_cost: settings.bcrypt_cost },
+            auth: AuthConfig { token, bcrypt_cost: settings.bcrypt_cost, clock: self.auth.clock.clone() },
             ..self.clone()
         }
     }

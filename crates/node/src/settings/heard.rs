@@ -37,6 +37,8 @@ struct Answer {
     given: Instant,
     /// `None` if the member's release reports none.
     settings: Option<Settings>,
+    /// The member's Unix time when it answered. `None` if a node of an earlier release has sent the answer.
+    clock_ms: Option<u64>,
 }
 
 impl Heard {
@@ -57,21 +59,42 @@ impl Heard {
         self.members.iter().filter_map(named).collect()
     }
 
+    fn answers(&self) -> impl Iterator<Item = &Answer> {
+        self.members.iter().filter_map(|member| self.answers.get(&member.id))
+    }
+
+    /// Returns the running members' answers. Ages count from the newest answer, so the result stays the same while no
+    /// member is heard of.
+    fn running(&self) -> impl Iterator<Item = &Answer> {
+        let newest = self.answers().map(|answer| answer.given).max();
+        self.answers().filter(move |answer| Some(answer.given + DOWN_AFTER) > newest)
+    }
+
+    /// Returns the median of the members' clocks, which no minority and no election can move. Returns `None` if a running
+    /// member's clock is unknown.
+    pub(super) fn clock_ms(&self, now: Instant) -> Option<u64> {
+        if self.running().any(|answer| answer.clock_ms.is_none()) {
+            return None;
+        }
+        let read = |answer: &Answer| {
+            let age_ms = now.saturating_duration_since(answer.given).as_millis().try_into().ok()?;
+            answer.clock_ms?.checked_add(age_ms)
+        };
+        let mut clocks: Vec<_> = self.answers().filter_map(read).collect();
+        clocks.sort_unstable();
+        clocks.get(clocks.len().checked_sub(1)? / 2).copied()
+    }
+
     /// Returns the IDs of the running members' JWT keys.
     pub(super) fn running_keys(&self) -> BTreeSet<u64> {
-        self.running().filter(|it| it.tokens() == Tokens::Jwt).map(|settings| settings.jwt_key_id).collect()
+        let with_jwts =
+            self.running().filter_map(|answer| answer.settings.as_ref()).filter(|it| it.tokens() == Tokens::Jwt);
+        with_jwts.map(|settings| settings.jwt_key_id).collect()
     }
 
     /// Returns whether auth is on, if a running member knows.
     pub(super) fn has_auth(&self) -> Option<bool> {
-        self.running().filter_map(|settings| settings.policy.as_ref()?.has_auth).max()
-    }
-
-    /// Ages count from the newest answer, so the result stays the same while no member is heard of.
-    fn running(&self) -> impl Iterator<Item = &Settings> {
-        let answers = || self.members.iter().filter_map(|member| self.answers.get(&member.id));
-        let newest = answers().map(|answer| answer.given).max();
-        answers().filter(move |answer| Some(answer.given + DOWN_AFTER) > newest).flat_map(|answer| &answer.settings)
+        self.running().filter_map(|answer| policy(&answer.settings)?.has_auth).max()
     }
 
     /// Returns the revocation lists of all members for one side.
@@ -92,6 +115,7 @@ impl Heard {
                 member: Some(wire::Member { id: id.0, name, peer_urls, ..Default::default() }),
                 age_ms: answer.and_then(|it| now.saturating_duration_since(it.given).as_millis().try_into().ok()),
                 settings: answer.and_then(|it| it.settings.clone()),
+                clock_ms: answer.and_then(|it| it.clock_ms),
             }
         };
         let unknown = self.lists.iter().filter(|(id, _)| !known.contains(id));
@@ -112,7 +136,7 @@ impl Heard {
         for Revocations { id, serials } in &report.revocations {
             self.lists.entry(*id).or_insert_with(|| Arc::new(serials.iter().map(|serial| serial.to_vec()).collect()));
         }
-        for MemberSettings { member, age_ms, settings } in &report.members {
+        for MemberSettings { member, age_ms, settings, clock_ms } in &report.members {
             let given = age_ms.and_then(|age| asked.checked_sub(Duration::from_millis(age)));
             let Some((member, given)) = member.as_ref().zip(given) else { continue };
             // A node of 0.6.0 drops the policies of others, which must not look like a laxer member.
@@ -121,7 +145,7 @@ impl Heard {
             // A list may have been dropped here after the question called it known.
             let has_lists = list_ids(settings).all(|id| self.lists.contains_key(&id));
             if has_lists && self.answers.get(&MemberId(member.id)).is_none_or(replaces) {
-                self.answers.insert(MemberId(member.id), Answer { given, settings: settings.clone() });
+                self.answers.insert(MemberId(member.id), Answer { given, settings: settings.clone(), clock_ms: *clock_ms });
             }
         }
     }
@@ -137,17 +161,21 @@ impl Heard {
         self.set_members(report.members.into_iter().filter_map(|it| it.member).map(member).collect());
     }
 
+    /// Keeps the lists for as long as an answer names them.
+    pub(super) fn add_lists(&mut self, lists: impl IntoIterator<Item = List>) {
+        self.lists.extend(lists);
+    }
+
     /// Records what the member `id` knows at first hand.
     pub(super) fn set_own(
         &mut self,
         id: MemberId,
-        own: Settings,
-        lists: [List; 2],
+        settings: &Settings,
         members: Vec<Member>,
         now: Instant,
+        clock_ms: u64,
     ) {
-        self.lists.extend(lists);
-        self.answers.insert(id, Answer { given: now, settings: Some(own) });
+        self.answers.insert(id, Answer { given: now, settings: Some(settings.clone()), clock_ms: Some(clock_ms) });
         self.set_members(members);
     }
 
@@ -182,13 +210,7 @@ mod tests {
     /// Returns the report of a member that has heard no other.
     fn report_of(id: u64, txn_ops_max: u32, ids: &[u64], now: Instant) -> CellSettings {
         let mut heard = Heard::default();
-        heard.set_own(
-            MemberId(id),
-            Settings { txn_ops_max, ..Default::default() },
-            Default::default(),
-            members(ids),
-            now,
-        );
+        heard.set_own(MemberId(id), &Settings { txn_ops_max, ..Default::default() }, members(ids), now, 0);
         heard.report(now, &[])
     }
 
@@ -213,19 +235,29 @@ mod tests {
         let (mut heard, start) = (Heard::default(), Instant::now());
         let mut keys_after = |id, jwt_key_id, seconds| {
             let settings = Settings { tokens: Tokens::Jwt.into(), jwt_key_id, ..Default::default() };
-            heard.set_own(
-                MemberId(id),
-                settings,
-                Default::default(),
-                members(&[1, 2]),
-                start + Duration::from_secs(seconds),
-            );
+            heard.set_own(MemberId(id), &settings, members(&[1, 2]), start + Duration::from_secs(seconds), 0);
             Vec::from_iter(heard.running_keys())
         };
         assert_eq!(keys_after(1, 10, 0), [10]);
         assert_eq!(keys_after(2, 20, 2), [10, 20]);
         assert_eq!(keys_after(2, 20, 3), [20]);
         assert_eq!(keys_after(1, 10, 4), [10, 20]);
+    }
+
+    #[test]
+    fn the_members_time_is_the_median_of_their_clocks() {
+        let (mut heard, start) = (Heard::default(), Instant::now());
+        let mut time_after = |id, clock_ms, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let mut report = report_of(id, 0, &[1, 2, 3], now);
+            report.members.iter_mut().for_each(|member| member.clock_ms = clock_ms);
+            hear(&mut heard, report, now);
+            heard.clock_ms(now)
+        };
+        assert_eq!(time_after(1, Some(50_000), 0), Some(50_000));
+        assert_eq!(time_after(2, None, 0), None, "a member of an earlier release runs");
+        assert_eq!(time_after(3, Some(900_000), 5), Some(55_000));
+        assert_eq!(time_after(2, Some(0), 6), Some(56_000), "a member that is down still counts");
     }
 
     #[test]
@@ -253,13 +285,8 @@ mod tests {
         let own = Settings { policy: Some(Policy { clients, ..Default::default() }), ..Default::default() };
         let members = vec![Member { id: MemberId(1), peer_urls: vec!["m1".into()], ..Default::default() }];
         let mut heard = Heard::default();
-        heard.set_own(
-            MemberId(1),
-            own,
-            [(serial.into(), Arc::new([vec![serial]].into())), List::default()],
-            members,
-            now,
-        );
+        heard.add_lists([(serial.into(), Arc::new([vec![serial]].into()))]);
+        heard.set_own(MemberId(1), &own, members, now, 0);
         heard
     }
 

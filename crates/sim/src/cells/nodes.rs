@@ -13,9 +13,7 @@ use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
-use tailwater_gateway::{
-    AccessControl, ApiServer, ApiServerConfig, AuthConfig, AutoCompaction, Cells, Forwarder, TokenConfig,
-};
+use tailwater_gateway::{AccessControl, ApiServer, ApiServerConfig, AutoCompaction, Cells, Forwarder};
 use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -411,6 +409,6 @@ fn server_config(node: usize, cell: usize) -> ApiServerConfig {
         json_gateway: false,
         extensive_metrics: false,
         auto_compaction: AutoCompaction::Off,
-        auth: AuthConfig { token: TokenConfig::Simple(super::tokens::TTL), ..AuthConfig::default() },
+        auth: super::tokens::config(),
     }
 }

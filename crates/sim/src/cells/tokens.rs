@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tailwater_api::authpb::UserAddOptions;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_gateway::{AuthConfig, TokenConfig};
 
 use super::World;
 use super::nodes::Door;
@@ -14,6 +15,13 @@ use crate::violation::{Guarantee, broken};
 pub(super) const ROOT: &str = "root";
 /// A token expires if it goes unused for this long.
 pub(super) const TTL: Duration = Duration::from_millis(800);
+
+pub(super) fn config() -> AuthConfig {
+    let config = AuthConfig { token: TokenConfig::Simple(TTL), ..AuthConfig::default() };
+    // A token contains the real time. The leeway keeps the speed of this machine from deciding whether it is valid.
+    config.clock.set(None);
+    config
+}
 
 pub(super) async fn enable_auth(world: &Arc<World>) {
     let options = Some(UserAddOptions { no_password: true });

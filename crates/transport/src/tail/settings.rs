@@ -45,7 +45,7 @@ fn settings_in(answer: wire::DescribeResponse) -> wire::CellSettings {
     let without_settings = |member: wire::Member| wire::MemberSettings {
         age_ms: (Some(member.id) == sender).then_some(0),
         member: Some(member),
-        settings: None,
+        ..Default::default()
     };
     let members = answer.members.unwrap_or_default().members;
     answer.settings.unwrap_or_else(|| wire::CellSettings {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::jwt::{JwtConfig, JwtTokens};
 use super::simple::SimpleTokens;
-use super::{Passwords, Tokens};
+use super::{Passwords, TokenClock, Tokens};
 
 /// etcd's default bcrypt cost. Also used if the configured cost is out of range.
 const BCRYPT_COST_DEFAULT: u32 = 10;
@@ -13,12 +13,14 @@ const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// How clients authenticate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct AuthConfig {
     /// The type of token that a login returns. Default: simple tokens.
     pub token: TokenConfig,
     /// The bcrypt cost of password hashes, from 4 to 31. Other values are treated as 10. Default 10.
     pub bcrypt_cost: u32,
+    /// The clock of simple tokens. The node keeps it in step with the members. Default: this machine's.
+    pub clock: TokenClock,
 }
 
 /// The supported token types.
@@ -34,7 +36,11 @@ pub enum TokenConfig {
 
 impl Default for AuthConfig {
     fn default() -> Self {
-        Self { token: TokenConfig::Simple(TOKEN_TTL_DEFAULT), bcrypt_cost: BCRYPT_COST_DEFAULT }
+        Self {
+            token: TokenConfig::Simple(TOKEN_TTL_DEFAULT),
+            bcrypt_cost: BCRYPT_COST_DEFAULT,
+            clock: TokenClock::default(),
+        }
     }
 }
 
@@ -53,7 +59,7 @@ impl AuthConfig {
             TokenConfig::None => Ok(Tokens::None),
             TokenConfig::Simple(_) => {
                 let ttl_ms = u64::try_from(self.simple_ttl().as_millis()).unwrap_or(u64::MAX);
-                Ok(Tokens::Simple(SimpleTokens::new(ttl_ms)))
+                Ok(Tokens::Simple(SimpleTokens::new(ttl_ms, self.clock.clone())))
             }
             TokenConfig::Jwt(config) => {
                 JwtTokens::new(config).map(|tokens| Tokens::Jwt(Box::new(tokens))).map_err(AuthConfigError)

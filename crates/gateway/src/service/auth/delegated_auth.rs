@@ -18,7 +18,7 @@ use super::delegated_jwts::Validity;
 use super::jwt::JwtTokens;
 use super::service::{LOGINS_MAX, choose_secret};
 use super::token::wall_ms;
-use super::{AuthConfig, Credentials, Passwords, Tokens, simple};
+use super::{AuthConfig, Credentials, Passwords, TokenClock, Tokens, simple};
 use crate::ApiServer;
 use crate::wire::status::{Code, Fault};
 
@@ -38,6 +38,7 @@ pub struct AuthDelegate {
     state: AuthTeller,
     passwords: Passwords,
     jwts: Option<Arc<JwtTokens>>,
+    clock: TokenClock,
     write_plane: Arc<dyn Plane>,
     /// How long to wait for the auth state to reach a position.
     patience: Duration,
@@ -51,7 +52,8 @@ impl AuthDelegate {
     #[must_use]
     pub fn with_plane(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn Plane>, patience: Duration) -> Self {
         let jwts = config.jwts().map(Arc::new);
-        Self { state, passwords: config.passwords(), jwts, write_plane, patience, last: Mutex::default() }
+        let clock = config.clock.clone();
+        Self { state, passwords: config.passwords(), jwts, clock, write_plane, patience, last: Mutex::default() }
     }
 
     /// Identifies the user. Returns `None` if the token, user name or password is invalid.
@@ -72,7 +74,7 @@ impl AuthDelegate {
                         at = choose_secret(&*self.write_plane).await?;
                         continue;
                     }
-                    simple::make(&rules, name, wall_ms()).map(|token| (name.clone(), token))
+                    simple::make(&rules, name, self.clock.now_ms()).map(|token| (name.clone(), token))
                 }
             };
             return Ok(found.and_then(|(user, token)| {
@@ -219,7 +221,7 @@ mod tests {
         let authenticated =
             member.check(Position(5), login("p")).await.expect("it knows").expect("the password is right");
         let marked = Auth::from_facts(&Auth::without_secrets(&whole));
-        let fanout = SimpleTokens::new(60_000);
+        let fanout = SimpleTokens::new(60_000, TokenClock::default());
         let now = fanout.now();
         assert!(fanout.is_unknown(&marked, &authenticated.token));
         assert_eq!(fanout.user(&marked, &authenticated.token, now), None);

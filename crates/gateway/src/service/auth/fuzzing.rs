@@ -6,6 +6,7 @@ use tailwater_api::authpb;
 use tailwater_model::AuthFacts;
 use tailwater_state::Auth;
 
+use super::TokenClock;
 use super::jwt::{JwtConfig, JwtTokens};
 use super::simple::{Moment, SimpleTokens};
 
@@ -44,7 +45,7 @@ fn jwt() -> JwtTokens {
 #[must_use]
 pub fn token(data: &[u8]) -> bool {
     let rules = rules();
-    let simple = SimpleTokens::new(1000);
+    let simple = SimpleTokens::new(1000, TokenClock::default());
     let jwt = jwt();
     if let Ok(text) = std::str::from_utf8(data) {
         assert_eq!(simple.user(&rules, text, NOW), None, "accepted the forged token {text:?}");

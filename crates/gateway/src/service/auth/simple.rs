@@ -11,8 +11,8 @@
 //! any revision, so such tokens pass this check.
 //!
 //! As in etcd, a token expires one TTL after this process issued it or last saw it, as measured by a monotonic clock. A
-//! token that this process hasn't seen before may come from a machine whose clock is wrong, so its issue time is
-//! unreliable. It is treated as fresh, unless that would imply a clock skew of more than an hour. A client with an
+//! token that this process hasn't seen is valid for one TTL after its issue time. All nodes write and read that time by
+//! [the members' clock](TokenClock), so a token that nobody has used for a TTL is refused everywhere. A client with an
 //! expired token must log in again, which clients do automatically. A node that forwards calls also
 //! [reports the uses at its own address](crate::wire::token_use).
 //!
@@ -29,18 +29,17 @@ use parking_lot::Mutex;
 use tailwater_state::{Auth, Authenticated, LoginMark};
 use tokio::time::Instant;
 
-use super::token::{millis, wall_ms};
+use super::TokenClock;
+use super::token::millis;
 use crate::wire::token_use::{SIMPLE_PREFIX as PREFIX, TokenUse};
 
 /// Maximum number of tokens whose last use is tracked. Tokens beyond this limit expire one TTL after they were issued.
 const SEEN_MAX: usize = 1 << 16;
-/// Maximum clock skew tolerated when a token is first seen.
-const CLOCKS_DIFFER_MS_MAX: u64 = 3_600_000;
 
-/// A reading of this machine's wall clock and monotonic clock, in milliseconds.
+/// A reading of the [`TokenClock`] and this machine's monotonic clock, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    /// Time since the Unix epoch. This clock may be wrong, and jumps when it is corrected.
+    /// Time since the Unix epoch. This clock jumps when it is corrected.
     pub(crate) wall_ms: u64,
     /// Monotonic time since an arbitrary point that is fixed for this process.
     pub(crate) steady_ms: u64,
@@ -49,6 +48,7 @@ pub(crate) struct Moment {
 /// Issues and verifies simple tokens.
 pub(crate) struct SimpleTokens {
     ttl_ms: AtomicU64,
+    clock: TokenClock,
     /// The starting point of the monotonic clock.
     began: Instant,
     /// When each token was last seen, on the monotonic clock. Keyed by signature.
@@ -114,8 +114,14 @@ pub(super) fn digest(token: &str) -> [u8; 32] {
 }
 
 impl SimpleTokens {
-    pub(super) fn new(ttl_ms: u64) -> Self {
-        Self { ttl_ms: ttl_ms.into(), began: Instant::now(), seen: Mutex::default(), authenticated: Mutex::default() }
+    pub(super) fn new(ttl_ms: u64, clock: TokenClock) -> Self {
+        Self {
+            ttl_ms: ttl_ms.into(),
+            clock,
+            began: Instant::now(),
+            seen: Mutex::default(),
+            authenticated: Mutex::default(),
+        }
     }
 
     pub(super) fn ttl_ms(&self) -> u64 {
@@ -127,7 +133,7 @@ impl SimpleTokens {
     }
 
     pub(super) fn now(&self) -> Moment {
-        Moment { wall_ms: wall_ms(), steady_ms: millis(self.began.elapsed()) }
+        Moment { wall_ms: self.clock.now_ms(), steady_ms: millis(self.began.elapsed()) }
     }
 
     /// Issues a token for a user and starts its TTL. Returns `None` if the user or the secret doesn't exist.
@@ -164,7 +170,7 @@ impl SimpleTokens {
 
     /// The age from which a token that this process hasn't seen is refused.
     fn age_ms_max(&self) -> u64 {
-        self.ttl_ms().saturating_add(CLOCKS_DIFFER_MS_MAX)
+        self.ttl_ms().saturating_add(self.clock.skew_ms_max())
     }
 
     /// Whether another node must be asked to verify this token.
@@ -213,7 +219,8 @@ impl SimpleTokens {
         }
         let age_ms_max = self.age_ms_max();
         if seen.len() >= SEEN_MAX {
-            seen.retain(|_, last_ms| is_seen_within(*last_ms, age_ms_max));
+            // A token's issue time may be that far ahead, too.
+            seen.retain(|_, last_ms| is_seen_within(*last_ms, age_ms_max.saturating_mul(2)));
         }
         if seen.len() >= SEEN_MAX {
             return made_ms.abs_diff(now.wall_ms) < self.ttl_ms();
@@ -251,6 +258,11 @@ mod tests {
     use super::*;
 
     const TTL: u64 = 1000;
+    const HOUR: u64 = 3_600_000;
+
+    fn process() -> SimpleTokens {
+        SimpleTokens::new(TTL, TokenClock::default())
+    }
 
     /// A clock reading on a machine that booted in 1970, so that both clocks agree.
     fn moment(ms: u64) -> Moment {
@@ -276,8 +288,8 @@ mod tests {
     #[test]
     fn any_process_with_the_secret_can_verify_a_token() {
         let rules_here = rules("s", &[("u", "hash"), ("v", "hash")]);
-        let token = SimpleTokens::new(TTL).assign(&rules_here, "u", moment(5000)).expect("made");
-        let elsewhere = SimpleTokens::new(TTL);
+        let token = process().assign(&rules_here, "u", moment(5000)).expect("made");
+        let elsewhere = process();
         assert_eq!(elsewhere.user(&rules_here, &token, moment(5900)).as_deref(), Some("u"));
         for changed in
             [rules("t", &[("u", "hash")]), rules("s", &[("u", "new")]), rules("s", &[]), rules("", &[("u", "hash")])]
@@ -302,7 +314,7 @@ mod tests {
                 has_marks: false,
             })
         };
-        let tokens = SimpleTokens::new(TTL);
+        let tokens = process();
         let token = tokens.assign(&at(7, 7), "u", moment(5000)).expect("made");
         for (revision, password_revision, is_taken) in [(7, 7, true), (9, 7, true), (9, 0, true), (9, 8, false)] {
             let found = tokens.user(&at(revision, password_revision), &token, moment(5000));
@@ -318,13 +330,13 @@ mod tests {
         let signed = format!("{PREFIX}{}", BASE64.encode(body));
         let signature = hmac::sign(&key(&rules, "u").expect("there"), signed.as_bytes());
         let token = format!("{signed}.{}", BASE64.encode(signature));
-        assert_eq!(SimpleTokens::new(TTL).user(&rules, &token, moment(5000)).as_deref(), Some("u"));
+        assert_eq!(process().user(&rules, &token, moment(5000)).as_deref(), Some("u"));
     }
 
     #[test]
     fn a_modified_token_is_rejected() {
         let rules = rules("s", &[("u", "hash"), ("t", "hash")]);
-        let tokens = SimpleTokens::new(TTL);
+        let tokens = process();
         let token = tokens.assign(&rules, "u", moment(5000)).expect("made");
         for at in 0..token.len() {
             let mut bytes = token.clone().into_bytes();
@@ -341,7 +353,7 @@ mod tests {
     #[test]
     fn a_token_lives_as_long_as_it_is_used() {
         let rules = rules("s", &[("u", "hash")]);
-        let (maker, other) = (SimpleTokens::new(TTL), SimpleTokens::new(TTL));
+        let (maker, other) = (process(), process());
         let token = maker.assign(&rules, "u", moment(5000)).expect("made");
         for now in [5000, 5999, 6998, 7900] {
             assert!(other.user(&rules, &token, moment(now)).is_some(), "{now}");
@@ -355,17 +367,17 @@ mod tests {
     #[test]
     fn uses_at_another_node_count_only_if_the_token_never_expired() {
         let rules = rules("s", &[("u", "hash")]);
-        let now = 2 * CLOCKS_DIFFER_MS_MAX;
+        let now = HOUR;
         for (is_issuer, span_ms, pause_ms, ago_ms, is_taken) in [
             (true, now - TTL + 1, TTL - 1, 0, true),
             (true, now - TTL, 0, 0, false),
             (true, now, TTL, 0, false),
             (true, now, 0, TTL - 1, true),
             (true, now, 0, TTL, false),
-            (false, CLOCKS_DIFFER_MS_MAX, 0, 0, true),
-            (false, CLOCKS_DIFFER_MS_MAX - TTL, 0, 0, false),
+            (false, now - TTL + 1, 0, 0, true),
+            (false, now - TTL, 0, 0, false),
         ] {
-            let (issuer, other) = (SimpleTokens::new(TTL), SimpleTokens::new(TTL));
+            let (issuer, other) = (process(), process());
             let token = issuer.assign(&rules, "u", moment(0)).expect("made");
             let tokens = if is_issuer { issuer } else { other };
             tokens.extend(&rules, &token, TokenUse { span_ms, pause_ms }, ago_ms, moment(now));
@@ -374,29 +386,37 @@ mod tests {
         }
     }
 
-    /// Clocks can differ when a machine resumes without a time service.
+    /// A process that has just started, or that the client has never called, knows only the issue time.
     #[test]
-    fn tokens_are_accepted_despite_clock_skew() {
+    fn an_unseen_token_is_refused_one_ttl_after_it_was_issued() {
         let rules = rules("s", &[("u", "hash")]);
-        let now = 10 * CLOCKS_DIFFER_MS_MAX;
-        for (made, is_taken) in [
-            (now + 600_000, true),
-            (now - 600_000, true),
-            (now + CLOCKS_DIFFER_MS_MAX + TTL, false),
-            (now - CLOCKS_DIFFER_MS_MAX - TTL, false),
-        ] {
-            let (maker, other) = (SimpleTokens::new(TTL), SimpleTokens::new(TTL));
-            let token = maker.assign(&rules, "u", moment(made)).expect("made");
+        let token = process().assign(&rules, "u", moment(HOUR)).expect("made");
+        for (now, is_taken) in [(HOUR + TTL - 1, true), (HOUR + TTL, false), (HOUR - TTL, false)] {
+            let other = process();
             for _ in 0..2 {
-                assert_eq!(other.user(&rules, &token, moment(now)).is_some(), is_taken, "{made}");
+                assert_eq!(other.user(&rules, &token, moment(now)).is_some(), is_taken, "{now}");
             }
+        }
+    }
+
+    /// Members of 0.6.0 issue tokens by their own clocks.
+    #[test]
+    fn without_the_members_time_clocks_may_differ_by_an_hour() {
+        let rules = rules("s", &[("u", "hash")]);
+        let now = 10 * HOUR;
+        for (made, is_taken) in
+            [(now + HOUR, true), (now - HOUR, true), (now + HOUR + TTL, false), (now - HOUR - TTL, false)]
+        {
+            let (token, other) = (process().assign(&rules, "u", moment(made)).expect("made"), process());
+            other.clock.set(None);
+            assert_eq!(other.user(&rules, &token, moment(now)).is_some(), is_taken, "{made}");
         }
     }
 
     #[test]
     fn a_clock_correction_does_not_expire_tokens() {
         let rules = rules("s", &[("u", "hash")]);
-        let tokens = SimpleTokens::new(TTL);
+        let tokens = process();
         let token = tokens.assign(&rules, "u", Moment { wall_ms: 900_000, steady_ms: 0 }).expect("made");
         for (wall_ms, steady_ms, is_taken) in [(900, 900, true), (900_000_000, 1800, true), (900_000_000, 2800, false)]
         {
@@ -407,7 +427,7 @@ mod tests {
 
     #[test]
     fn the_number_of_tracked_tokens_is_bounded() {
-        let tokens = SimpleTokens::new(TTL);
+        let tokens = process();
         for count in 0..=SEEN_MAX {
             let mut signature = [0; 32];
             signature[..8].copy_from_slice(&count.to_be_bytes());
@@ -415,7 +435,7 @@ mod tests {
         }
         assert_eq!(tokens.seen.lock().len(), SEEN_MAX);
         assert!(tokens.is_alive([1; 32], 5500, moment(6400)) && !tokens.is_alive([1; 32], 5500, moment(6500)));
-        let later = 5000 + TTL + CLOCKS_DIFFER_MS_MAX;
+        let later = 5000 + 2 * TTL;
         assert!(tokens.is_alive([1; 32], later, moment(later)));
         assert_eq!(tokens.seen.lock().len(), 1);
     }

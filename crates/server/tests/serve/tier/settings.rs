@@ -217,6 +217,18 @@ async fn a_simple_token_expires_at_a_fanout_as_it_does_at_the_members() {
     assert_eq!(outcome_of(&node, &token).await, Err(INVALID_TOKEN.to_owned()));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_token_is_refused_by_nodes_that_never_saw_it() {
+    let mut tiers = Tiers::start(&["--auth-token-ttl=2", "--bcrypt-cost=4"]);
+    let token = with_auth(&tiers.member).await;
+    tokio::time::sleep(Duration::from_millis(2100)).await;
+    for node in tiers.nodes() {
+        assert_eq!(outcome_of(node, &token).await, Err(INVALID_TOKEN.to_owned()));
+    }
+    tiers.change(&[]);
+    assert_eq!(outcome_of(&tiers.member, &token).await, Err(INVALID_TOKEN.to_owned()));
+}
+
 #[test]
 fn a_node_that_can_only_verify_jwts_warns_and_starts() {
     let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/testdata/jwt/p256");
