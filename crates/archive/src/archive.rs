@@ -28,6 +28,8 @@ pub(crate) const NONE_KEPT: u64 = u64::MAX;
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) objects: Arc<dyn Objects>,
+    /// The archive of the home cell, if this one is a folder in it.
+    pub(crate) home: Option<Arc<dyn Objects>>,
     pub(crate) keys: Keys,
     pub(crate) intervals: Intervals,
     pub(crate) retry: Retry,
@@ -110,6 +112,7 @@ impl Archive {
     pub fn new(objects: Arc<dyn Objects>, keys: Keys) -> Self {
         Self {
             objects,
+            home: None,
             keys,
             intervals: Intervals::new(Self::HEARTBEAT),
             retry: Retry::default(),

@@ -5,12 +5,14 @@
 //! storage anyway is treated as lost, except that its incarnation may still belong to some cluster.
 
 use crate::archive::{INCARNATIONS, base_name, folder, if_whole, numbered};
+use crate::policy::POLICY;
 use crate::{Archive, ArchiveError};
 
 impl Archive {
-    /// Rewrites every incarnation record unchanged. If `has_retention` is set, also rewrites the records of the `last`
-    /// incarnation's retained bases, because retention uses them to determine each base's age.
+    /// Rewrites the policy and every incarnation record unchanged. If `has_retention` is set, also rewrites the records
+    /// of the `last` incarnation's retained bases, because retention uses them to determine each base's age.
     pub(crate) async fn renew_records(&self, last: u64, has_retention: bool) -> Result<(), ArchiveError> {
+        self.renew(POLICY).await?;
         for incarnation in (1..=last).rev() {
             self.renew(&numbered(INCARNATIONS, incarnation)).await?;
             self.renew(&folder(incarnation, "kept")).await?;

@@ -9,6 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tailwater_api::archive::Base;
 
 use crate::archive::{INCARNATIONS, PROBE, READS_MAX, damaged, folder, numbered, part_name, parts_folder};
+use crate::policy::POLICY;
 use crate::{Archive, ArchiveError, Damage, StoreError};
 
 /// A folder whose number is this far above the last known incarnation is assumed not to belong to the archive.
@@ -31,7 +32,7 @@ impl Archive {
     /// # Errors
     /// Fails on an object store error.
     pub async fn other_names(&self) -> Result<Vec<String>, StoreError> {
-        let is_usual = |name: &str| name.starts_with('.') || ["", PROBE, "lost+found", "cells"].contains(&name);
+        let is_usual = |name: &str| name.starts_with('.') || ["", PROBE, POLICY, "lost+found", "cells"].contains(&name);
         Ok(self.persist(|| self.objects.list_top()).await?.into_iter().filter(|name| !is_usual(name)).collect())
     }
 

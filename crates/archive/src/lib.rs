@@ -16,6 +16,7 @@
 //! life-K/successors/H       the cluster with history H may begin the next incarnation
 //! life-K/fenced/H           the point at which that cluster raised CORRUPT because of this incarnation
 //! life-K/running/H          that cluster was running when this incarnation began, so it wasn't replaced
+//! policy                    the retention that flags have set, and whether the archive is encrypted
 //! revisions/R               a restored cluster has reached revision R, even if it never begins an incarnation
 //! cells/NAME/               the archive of another cell, if this is the home's
 //! ```
@@ -27,6 +28,7 @@
 //! * Segment n + 1 either begins at the mark where segment n ends and holds that segment's digest, or records a gap.
 //! * A base is listed only once the segments cover every change that it may hold.
 //! * A writer reports a point as archived only if it has recently confirmed that a base and all later segments exist.
+//! * A writer deletes by a default or recorded retention only while it knows the flags of all members.
 //! * Lag and retention use monotonic clocks. Wall-clock time is used only to label points.
 //! * Listing the store can only add information. Nothing is lost if a listing is stale, is empty, or includes names
 //!   from other folders.
@@ -44,6 +46,7 @@ pub mod fuzzing;
 mod inspect;
 mod intervals;
 pub mod metrics;
+mod policy;
 mod progress;
 mod requests;
 mod restore;
@@ -62,6 +65,7 @@ pub use check::Verdict;
 pub use deprecated::LifeSummary;
 pub use error::{ArchiveError, Damage, Point, format_time, parse_time};
 pub use inspect::{Change, Difference};
+pub use policy::{MemberPolicies, Policy};
 pub use progress::Progress;
 pub use restore::{CellArchives, Directory, Founded, Replayed, Sink, Target, bump_above};
 pub use retention::{Expiry, Retention};

@@ -105,7 +105,7 @@ async fn records_are_stored_again_unchanged() {
     let folder = tempfile::tempdir().expect("a directory");
     let config = StoreConfig { url: format!("file://{}", folder.path().display()), ..StoreConfig::default() };
     let archive = Archive::new(open_store(&config).expect("a store"), Keys::default());
-    let records = [archive::numbered("lives", 1), "life-1/kept".into(), archive::base_name(2, 1)];
+    let records = [archive::numbered("lives", 1), "life-1/kept".into(), "policy".into(), archive::base_name(2, 1)];
     let others = [archive::base_name(1, 1), archive::segment_name(2, 1)];
     let mut files = Vec::new();
     for name in records.iter().chain(&others) {

@@ -3,14 +3,15 @@
 //! A writer first finds its cell's incarnation in the archive (`incarnation`), or begins one (`succession`). It waits
 //! for as long as another writer keeps up (`standby`). Then it runs several loops concurrently: `collect` gathers
 //! changes in a bounded queue, `append` stores them as segments, `bases` creates bases, and `review` looks for lost
-//! objects and deletes expired ones. `health` reports the lag and any failures. Everything runs as a single future on
-//! one thread.
+//! objects and deletes expired ones. `policy` decides whether this node may write, and what has expired. `health`
+//! reports the lag and any failures. Everything runs as a single future on one thread.
 
 mod append;
 mod bases;
 mod collect;
 mod health;
 mod incarnation;
+mod policy;
 mod replaced;
 mod review;
 mod standby;
@@ -33,7 +34,7 @@ use self::collect::Batch;
 use self::health::{Health, Task};
 use crate::archive::Stored;
 use crate::chain::has_reached;
-use crate::{Archive, ArchiveError, Retention};
+use crate::{Archive, ArchiveError, Damage, MemberPolicies, Policy};
 
 /// The uncompressed size of a segment or part, unless a single record is larger.
 const OBJECT_BYTES: usize = 8 << 20;
@@ -62,6 +63,16 @@ pub trait Feed {
     /// Returns the time in Unix milliseconds.
     fn now_ms(&self) -> u64;
 
+    /// Returns how the members keep this archive. May wait for their first answers, but is quick after that.
+    async fn members(&self) -> MemberPolicies {
+        MemberPolicies::default()
+    }
+
+    /// Returns why this node must not begin a new archive, although it may continue one.
+    fn refusal_to_begin(&self) -> Option<String> {
+        None
+    }
+
     /// Tells the operator why the archive isn't working, or that it has recovered.
     fn show_problem(&self, _problem: Option<String>) {}
 }
@@ -76,10 +87,12 @@ pub struct WriterConfig {
     /// Maximum bytes of changes queued in memory for upload. Further changes wait in the event log.
     pub queue_bytes_max: usize,
     /// A new base is created once the segments written since the last base add up to both the size of that base and at
-    /// least this many bytes.
+    /// least this many bytes. A low limit on the archive's size lowers that number.
     pub base_after_bytes: u64,
-    /// How much history to keep.
-    pub retention: Retention,
+    /// See [`Policy::retention_ms`].
+    pub retention_ms: Option<u64>,
+    /// See [`Policy::retention_bytes`].
+    pub retention_bytes: Option<u64>,
 }
 
 /// Keeps an archive up to date with one cell. Several writers may run for the same cell and archive.
@@ -92,6 +105,10 @@ pub struct Writer {
     head: RefCell<Stored<Segment>>,
     /// The incarnation record, kept so that it can be rewritten if it is lost.
     incarnation: RefCell<Life>,
+    /// The archive's record of its policy, kept so that it can be rewritten if it is lost.
+    recorded: Cell<Option<Policy>>,
+    /// The policy that this node applies, once it is loaded.
+    policy: Cell<Option<Policy>>,
     /// The incarnation's uptime in milliseconds, and the instant at which it was measured.
     uptime: Cell<(u64, Instant)>,
     /// The newest base, if the last review found that its parts and all later segments exist.
@@ -135,6 +152,8 @@ impl Writer {
             interval: Self::INTERVAL,
             head: RefCell::default(),
             incarnation: RefCell::default(),
+            recorded: Cell::new(None),
+            policy: Cell::new(None),
             uptime: Cell::new((0, Instant::now())),
             base: RefCell::default(),
             is_lost: Cell::new(false),
@@ -165,7 +184,12 @@ impl Writer {
         crate::metrics::register();
         let working = async {
             loop {
-                let ended = Box::pin(self.write_incarnation()).await;
+                let ended = Box::pin(self.write_incarnation()).await.map_err(|error| match error {
+                    ArchiveError::Object { name, damage: Damage::Locked } => {
+                        policy::needs_key(&format!("it can't decrypt the object {name}"))
+                    }
+                    error => error,
+                });
                 self.queue.borrow_mut().clear();
                 self.health.end_writing();
                 self.health.note(Task::Life, ended).await;
@@ -179,17 +203,25 @@ impl Writer {
         }
     }
 
-    /// Writes until another writer or another incarnation takes over, or the cell's log history has diverged from the
-    /// archive.
+    /// Writes until another writer or another incarnation takes over, the cell's log history has diverged from the
+    /// archive, or the archive needs a key that this node lacks.
     async fn write_incarnation(&self) -> Result<(), ArchiveError> {
+        Box::pin(self.load_policy()).await?;
         let incarnation = Box::pin(self.find_incarnation()).await?;
         self.health.succeed(Task::Life);
         let writing = async {
             Box::pin(self.stand_by()).await?;
+            // Another node may have changed the record while this one waited.
+            Box::pin(self.load_policy()).await?;
             self.reported.set(None);
             self.base.take();
             self.is_lost.set(false);
             tracing::info!(incarnation, segment = self.head.borrow().message.number + 1, "writing the archive");
+            if !self.archive.is_encrypted() {
+                tracing::warn!(
+                    "the archive isn't encrypted, so anyone who can read it can read all values; see --archive-key-file"
+                );
+            }
             self.health.begin_writing();
             tokio::select! {
                 biased;
@@ -206,6 +238,7 @@ impl Writer {
         tokio::select! {
             biased;
             ended = writing => ended,
+            error = Box::pin(self.keep_policy()) => Err(error),
             () = self.await_next_incarnation(incarnation) => Ok(()),
         }
     }

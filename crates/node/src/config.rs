@@ -30,7 +30,7 @@ use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
 
 pub(crate) use self::allowed::Unsafe;
-use self::archiving::Archiving;
+pub(crate) use self::archiving::Archiving;
 pub use self::archiving::open_archive;
 use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use self::follow::Follow;

@@ -9,7 +9,7 @@ use crate::node::gateway_node::GatewayNode;
 use crate::node::host::Ending;
 use crate::node::member::MemberNode;
 use crate::shared::Shared;
-use crate::startup::{open_files, removed, threads};
+use crate::startup::{from_archive, open_files, removed, threads};
 
 /// Builds the node, runs it until a signal arrives or it fails, and then drains it.
 ///
@@ -20,6 +20,7 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
     data_dir::keep_new_files_private();
     open_files::prepare()?;
     threads::prepare(&config)?;
+    from_archive::check_new_archive(&config)?;
     let shared = Shared::new(&config)?;
     config.tls.prepare()?;
     config.warn();

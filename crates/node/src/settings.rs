@@ -5,6 +5,7 @@
 //! combines whom the members serve and what they audit. Members inherit only each other's revocation lists, but pass on
 //! all that they know. See docs/internals/design/0032-inherited-settings.md.
 
+mod archive;
 mod asking;
 mod differences;
 mod flag;

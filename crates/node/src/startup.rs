@@ -3,7 +3,7 @@
 pub mod bootstrap;
 pub(crate) mod copied_disk;
 pub(crate) mod first_start;
-mod from_archive;
+pub(crate) mod from_archive;
 pub mod open_files;
 pub mod prefixes;
 pub(crate) mod removed;

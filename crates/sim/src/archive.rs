@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use tailwater_archive::{Archive, Keys, Retention, WriterConfig};
+use tailwater_archive::{Archive, Keys, Retention};
 use tokio::time::sleep;
 
 pub use self::accidents::run_archive_accidents;
@@ -68,7 +68,9 @@ struct World {
     archive: Archive,
     keys: Keys,
     /// The settings that all writers share. Only their IDs and roles differ.
-    writer: WriterConfig,
+    retention: Retention,
+    queue_bytes_max: usize,
+    base_after_bytes: u64,
     /// Whether the client compacts, which may leave gaps.
     compacts: bool,
     is_stormy: Cell<bool>,
@@ -103,7 +105,9 @@ impl World {
             archive: Archive::new(store.clone(), keys.clone()),
             keys,
             store,
-            writer: WriterConfig { id: 0, is_member: true, queue_bytes_max, base_after_bytes, retention },
+            retention,
+            queue_bytes_max,
+            base_after_bytes,
             compacts: stage.chance(400),
             is_stormy: Cell::new(true),
             history: RefCell::new(vec![State::new()]),

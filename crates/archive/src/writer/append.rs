@@ -122,7 +122,7 @@ impl Writer {
     /// follows them. Returns `false` for a while at first, to give retention time to free space: dropping the changes
     /// leaves a gap, and nothing after a gap can be restored until a base is stored.
     fn has_expired(&self, batch_bytes: usize, since: Instant) -> bool {
-        let Retention { age, bytes } = self.config.retention;
+        let Retention { age, bytes } = self.retention();
         let waited = since.elapsed();
         let is_too_much = bytes.is_some_and(|max| (batch_bytes + self.queue_bytes()) as u64 > max);
         waited >= self.archive.intervals.incarnation_check && (is_too_much || age.is_some_and(|max| waited > max))

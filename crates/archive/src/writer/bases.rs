@@ -44,9 +44,11 @@ impl Writer {
 
     pub(super) fn is_base_due(&self) -> bool {
         let head = self.head.borrow();
+        // Only history before a base can be deleted, so a low limit on the size requires frequent bases.
+        let after_bytes = self.config.base_after_bytes.min(self.retention().bytes.unwrap_or(u64::MAX).div_ceil(4));
         let is_old = |base: &Base| {
             let bytes = (head.message.bytes_before + head.bytes).saturating_sub(base.segment_bytes_before);
-            bytes >= base.bytes.max(self.config.base_after_bytes)
+            bytes >= base.bytes.max(after_bytes)
                 || head.message.number >= base.segment + SEGMENTS_MAX
                 || self.uptime_ms().saturating_sub(base.uptime_ms) >= BASE_AGE_MAX_MS
                 // Check the wall clock too, because after a long shutdown the parts of the base may be in cold storage.

@@ -26,6 +26,7 @@ pub(super) enum Task {
     Base,
     Review,
     Retention,
+    Policy,
     Rollback,
 }
 
@@ -82,6 +83,10 @@ impl Health {
 
     pub(super) fn succeed(&self, task: Task) {
         self.failures.borrow_mut().remove(&task);
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.is_writing.get()
     }
 
     pub(super) fn begin_writing(&self) {

@@ -132,7 +132,7 @@ impl Writer {
             }
             let attempt = async {
                 let head = Segment { uptime_ms: self.uptime_ms(), ..self.head.borrow().message.clone() };
-                if let Some(expiry) = self.archive.expiry(&head, self.config.retention, None, done.as_ref()).await? {
+                if let Some(expiry) = self.archive.expiry(&head, self.retention(), None, done.as_ref()).await? {
                     self.archive.expire(&expiry).await?;
                     done = Some(expiry);
                 }
@@ -147,7 +147,7 @@ impl Writer {
 
     /// Keeps the records out of cold storage. A failure is harmless, because the archive also works without them.
     async fn renew_records(&self) {
-        let (incarnation, Retention { age, bytes }) = (self.head.borrow().message.life, self.config.retention);
+        let (incarnation, Retention { age, bytes }) = (self.head.borrow().message.life, self.retention());
         if let Err(reason) = self.archive.renew_records(incarnation, age.is_some() || bytes.is_some()).await {
             tracing::info!(%reason, "can't rewrite the archive's records to keep them out of cold storage");
         }

@@ -76,6 +76,12 @@ impl Writer {
     pub(super) async fn ask_for_incarnation(&self, last: u64, cell: &NotesResponse) -> Result<u64, ArchiveError> {
         self.health.uncover();
         if last == 0 {
+            if let Some(reason) = self.feed.refusal_to_begin() {
+                return self.refuse(reason).await;
+            }
+            if !self.config.is_member {
+                self.let_members_begin().await?;
+            }
             if !cell.reports.is_empty() {
                 tracing::warn!(
                     "starting a second archive of this cluster; check that all nodes have the same --archive"
@@ -119,6 +125,21 @@ impl Writer {
         }
         let owner = owner.map_or_else(|| "another cluster".to_owned(), |id| format!("cluster {id:x}"));
         self.await_hand_over(self.new_incarnation(last + 1, cell), format!("the archive belongs to {owner}")).await
+    }
+
+    /// Fails if a member should begin the archive. A fanout with another key would lock the members out.
+    async fn let_members_begin(&self) -> Result<(), ArchiveError> {
+        let members = self.feed.members().await;
+        if let Some(name) = members.member_with_key() {
+            return Err(ArchiveError::Refused(format!("waiting for member {name} to begin the archive with its key")));
+        }
+        // A member whose flags are unknown may have a key too, so it gets a head start.
+        if members.is_incomplete
+            && timeout(self.archive.intervals.heartbeat, self.await_next_incarnation(0)).await.is_ok()
+        {
+            return Err(ArchiveError::Refused("another archive writer has just begun the archive".into()));
+        }
+        Ok(())
     }
 
     /// Whether the cell shares members with an incarnation's cluster. A cluster's ID is derived from its founding

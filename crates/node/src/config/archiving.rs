@@ -4,11 +4,14 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use tailwater_archive::{Archive, Keys, Retention, StoreConfig, Writer, WriterConfig, open_store};
+use sha2::{Digest as _, Sha256};
+use tailwater_api::tail::ArchivePolicy;
+use tailwater_archive::{Archive, Keys, StoreConfig, Writer, WriterConfig, open_store};
+use tailwater_model::CellTable;
 use tailwater_text::list;
 
 use super::roles::Roles;
-use super::text_file;
+use super::{Unsafe, text_file};
 use crate::flags::{Flags, StoreFlags};
 
 /// In a small cell, a new base is written once this many bytes of segments have accumulated. A restore can read that
@@ -28,6 +31,8 @@ pub(crate) struct Archiving {
     pub(crate) interval: Duration,
     /// Whether members with empty data directories restore their cluster from the archive.
     pub(crate) restores: bool,
+    /// Why this node must not begin a new archive, although it may continue one.
+    pub(crate) refusal_to_begin: Option<String>,
 }
 
 impl fmt::Debug for Archiving {
@@ -74,20 +79,48 @@ impl Archiving {
             id: rand::random_range(1..=u64::MAX),
             is_member: roles.is_member(),
             queue_bytes_max: flags.archive_queue_bytes,
-            // Only history older than a base can be deleted, so a low retention limit requires frequent bases.
-            base_after_bytes: match flags.archive_retention_bytes {
-                0 => BASE_AFTER_BYTES,
-                bytes => BASE_AFTER_BYTES.min(bytes.div_ceil(4)),
-            },
-            retention: Retention {
-                age: Some(flags.archive_retention).filter(|age| !age.is_zero()),
-                bytes: Some(flags.archive_retention_bytes).filter(|bytes| *bytes > 0),
-            },
+            base_after_bytes: BASE_AFTER_BYTES,
+            // Round up, because 0 keeps everything.
+            retention_ms: flags
+                .archive_retention
+                .map(|age| age.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)),
+            retention_bytes: flags.archive_retention_bytes,
         };
         let url = flags.store.archive.clone();
         let archive = open_archive(&flags.store, true)?.with_heartbeat(heartbeat);
-        Ok(Some(Self { url, archive, writer, interval, restores: flags.restore_from_archive }))
+        let home = home_of(&url).map(|url| open_store(&StoreConfig { url: url.into(), ..store(&flags.store, true) }));
+        let archive = archive.with_home(home.transpose()?);
+        let may_begin =
+            archive.is_encrypted() || url.starts_with("file://") || all.allow_unsafe.contains(&Unsafe::PlainArchive);
+        let refusal_to_begin = (!may_begin).then(|| {
+            Unsafe::PlainArchive.refusal(format_args!(
+                "a new archive in {url} needs a key. Create one with `openssl rand -hex 32 >archive.key`, keep a copy \
+                 outside the cluster, and give it to all nodes with --archive-key-file"
+            ))
+        });
+        Ok(Some(Self { url, archive, writer, interval, restores: flags.restore_from_archive, refusal_to_begin }))
     }
+
+    /// Returns what a member tells other nodes about its archive.
+    pub(super) fn policy(&self) -> ArchivePolicy {
+        // The endpoint is left out, because nodes may reach one bucket at different addresses.
+        let digest = Sha256::digest(self.url.trim_end_matches('/'));
+        ArchivePolicy {
+            place_id: u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes")),
+            retention_ms: self.writer.retention_ms,
+            retention_bytes: self.writer.retention_bytes,
+            is_encrypted: self.archive.is_encrypted(),
+        }
+    }
+}
+
+/// Returns the archive of the home cell, if `url` names another cell's folder in it.
+fn home_of(url: &str) -> Option<&str> {
+    let url = url.trim_end_matches('/');
+    let (_, name) = url.rsplit_once('/')?;
+    let home = url.strip_suffix(&CellTable::archive_folder(name))?;
+    // A bucket may be called `cells` too.
+    home.ends_with('/').then_some(home).filter(|home| !home.ends_with("://"))
 }
 
 fn read_keys(path: &Path) -> Result<Keys, String> {
@@ -105,19 +138,31 @@ pub fn open_archive(flags: &StoreFlags, creates_directory: bool) -> Result<Archi
         Some(path) => read_keys(path)?,
         None => Keys::default(),
     };
-    let store = StoreConfig {
+    Ok(Archive::new(open_store(&store(flags, creates_directory))?, keys))
+}
+
+fn store(flags: &StoreFlags, creates_directory: bool) -> StoreConfig {
+    StoreConfig {
         url: flags.archive.clone(),
         endpoint: flags.archive_endpoint.clone(),
         ca_file: flags.archive_ca_file.clone(),
         asks_instance: flags.archive_credentials == "instance",
         creates_directory,
-    };
-    Ok(Archive::new(open_store(&store)?, keys))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_cells_folder_has_a_home() {
+        assert_eq!(home_of("s3://backups/prod/cells/events/"), Some("s3://backups/prod/"));
+        assert_eq!(home_of("s3://backups/cells/events"), Some("s3://backups/"));
+        for url in ["s3://backups/prod", "s3://cells/events", "s3://backups/my-cells/events", "file:///cells"] {
+            assert_eq!(home_of(url), None, "{url}");
+        }
+    }
 
     #[test]
     fn a_file_of_keys_takes_comments_but_needs_a_key() {

@@ -7,6 +7,7 @@ use tailwater_api::tail::settings::Tokens;
 use tailwater_gateway::{AuthConfig, TokenConfig};
 
 use super::Config;
+use super::archiving::Archiving;
 use super::connections::Keepalive;
 use super::roles::Roles;
 
@@ -33,7 +34,7 @@ impl Config {
             bcrypt_cost: self.auth.cost(),
             serves_clients: self.roles != Roles::Consensus,
             policy: Some(self.policy()),
-            archive: None,
+            archive: self.archiving.as_ref().map(Archiving::policy),
         }
     }
 

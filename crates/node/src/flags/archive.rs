@@ -21,7 +21,7 @@ pub struct StoreFlags {
     /// "environment", or "instance" to also ask the metadata service: for this machine's identity, or a pod's on GKE
     #[arg(long, global = true, value_name = "SOURCE", default_value = "environment", value_parser = ["environment", "instance"])]
     pub archive_credentials: String,
-    /// File with keys from `openssl rand -hex 32`, one per line. The first encrypts the archive, and all decrypt it [default: no encryption]
+    /// File with keys from `openssl rand -hex 32`, one per line. The first encrypts the archive, and all decrypt it. A new archive in a bucket needs one
     #[arg(long, global = true, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
 }
@@ -31,12 +31,12 @@ pub struct StoreFlags {
 pub(crate) struct ArchivingFlags {
     #[command(flatten)]
     pub(crate) store: StoreFlags,
-    /// How far back the archive can restore, such as 36h or 30d; 0 keeps everything
-    #[arg(long, default_value = "7d", value_parser = duration::parse_with_days)]
-    pub(crate) archive_retention: Duration,
-    /// Delete the oldest history while the archive is larger than this; 0 sets no limit
-    #[arg(long, default_value = "0", value_parser = size::parse::<u64>)]
-    pub(crate) archive_retention_bytes: u64,
+    /// How far back the archive can restore, such as 36h or 30d; 0 keeps everything. The archive records it [default: the members', or the recorded one, or 7d]
+    #[arg(long, value_parser = duration::parse_with_days)]
+    pub(crate) archive_retention: Option<Duration>,
+    /// Delete the oldest history while the archive is larger than this; 0 sets no limit. The archive records it [default: the members', or the recorded one, or 0]
+    #[arg(long, value_parser = size::parse::<u64>)]
+    pub(crate) archive_retention_bytes: Option<u64>,
     /// How often changes are uploaded, from 100ms to 10s. A disaster loses about this much; a longer interval needs fewer requests [default: 400ms]
     #[arg(long, value_parser = duration::parse_with_days)]
     pub(crate) archive_interval: Option<Duration>,

@@ -1,20 +1,22 @@
 //! Runs the archive writer on a dedicated thread, so that it never delays clients or heartbeats.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
-use tailwater_archive::{Feed, Writer};
+use tailwater_archive::{Feed, MemberPolicies, Writer};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::config::Config;
+use crate::config::{Archiving, Config};
 use crate::health::{Condition, Health, Specifics};
+use crate::settings::Inheritance;
+use crate::shared::Shared;
 
 /// Maximum number of threads for the object store's blocking calls: file IO and DNS lookups.
 const STORE_THREADS_MAX: usize = 4;
@@ -22,6 +24,9 @@ const STORE_THREADS_MAX: usize = 4;
 /// that a hung object store can't stop the writer from collecting changes before they are compacted.
 const READ_THREADS_MAX: usize = 2;
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// How long a new writer waits for members that haven't told it how they keep the archive, and how often it looks.
+const ANSWERS_WAIT: Duration = Duration::from_secs(3);
+const ANSWERS_PAUSE: Duration = Duration::from_millis(50);
 
 /// Stops the writer when dropped.
 pub(super) struct Running {
@@ -34,20 +39,22 @@ pub(super) struct Running {
 /// Fails if a thread can't be spawned.
 pub(super) fn start(
     config: &Config,
-    health: &Health,
+    Shared { health, inheritance, .. }: &Shared,
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
 ) -> anyhow::Result<Option<Running>> {
     let Some(archiving) = config.archiving.clone() else { return Ok(None) };
-    if !archiving.archive.is_encrypted() {
-        tracing::warn!(
-            "the archive isn't encrypted, so anyone who can read it can read all values; see --archive-key-file"
-        );
-    }
     let runtime = runtime_with(STORE_THREADS_MAX)?;
     let reads = runtime_with(READ_THREADS_MAX)?;
-    let node =
-        Node { write_plane, source, reads: reads.handle().clone(), url: archiving.url.clone(), health: health.clone() };
+    let node = Node {
+        write_plane,
+        source,
+        reads: reads.handle().clone(),
+        archiving: archiving.clone(),
+        health: health.clone(),
+        inheritance: inheritance.clone(),
+        started: Instant::now(),
+    };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         let writer = Writer::new(archiving.archive, Box::new(node), archiving.writer).with_interval(archiving.interval);
@@ -67,13 +74,20 @@ pub(super) fn start(
 pub(super) async fn check_revisions(
     config: &Config,
     health: &Health,
+    inheritance: &Arc<Inheritance>,
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
 ) -> anyhow::Result<()> {
     let Some(archiving) = &config.archiving else { return Ok(()) };
-    let url = archiving.url.clone();
-    let health = health.clone();
-    let node = Node { write_plane, source, reads: Handle::current(), url, health };
+    let node = Node {
+        write_plane,
+        source,
+        reads: Handle::current(),
+        archiving: archiving.clone(),
+        health: health.clone(),
+        inheritance: inheritance.clone(),
+        started: Instant::now(),
+    };
     loop {
         match archiving.archive.revision_above(&node).await {
             Ok(None) => return Ok(()),
@@ -107,14 +121,16 @@ struct Node {
     source: Arc<dyn Source>,
     /// Runs the calls to `source`.
     reads: Handle,
-    url: String,
+    archiving: Archiving,
     health: Health,
+    inheritance: Arc<Inheritance>,
+    started: Instant,
 }
 
 #[async_trait(?Send)]
 impl Feed for Node {
     async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
-        let request = NotesRequest { url: self.url.clone(), ..request };
+        let request = NotesRequest { url: self.archiving.url.clone(), ..request };
         let response = self.write_plane.ask_leader(Request::Journal(request.into())).await;
         response.and_then(Box::<NotesResponse>::try_from).map(|journal| *journal).map_err(|error| error.to_string())
     }
@@ -141,6 +157,21 @@ impl Feed for Node {
 
     fn now_ms(&self) -> u64 {
         now_ms()
+    }
+
+    async fn members(&self) -> MemberPolicies {
+        loop {
+            match self.inheritance.archive_policies() {
+                Some((policies, have_all_answered)) if have_all_answered || self.started.elapsed() >= ANSWERS_WAIT => {
+                    return policies;
+                }
+                _ => tokio::time::sleep(ANSWERS_PAUSE).await,
+            }
+        }
+    }
+
+    fn refusal_to_begin(&self) -> Option<String> {
+        self.archiving.refusal_to_begin.clone()
     }
 
     fn show_problem(&self, problem: Option<String>) {

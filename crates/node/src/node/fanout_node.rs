@@ -142,7 +142,7 @@ impl FanoutNode {
         let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
         self.front.open(started.api_server.clone());
         let _archiving =
-            archiving::start(&self.config, health, Arc::new(routes.router.clone()), started.fanout.source())?;
+            archiving::start(&self.config, &self.shared, Arc::new(routes.router.clone()), started.fanout.source())?;
         let route = async {
             self.shared.inheritance.applied().await;
             let route = RouteHealth::new(self.shared.inheritance.election_timeout(), self.config.is_relay());

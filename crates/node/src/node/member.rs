@@ -31,6 +31,7 @@ use crate::peers::corruption::CorruptionCheck;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing};
+use crate::settings::Inheritance;
 use crate::startup::{copied_disk, wrong_disk};
 
 /// Delay between attempts to publish this member's name and client URLs while there is no leader.
@@ -84,6 +85,7 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
 pub(crate) struct MemberNode {
     config: Config,
     health: Health,
+    inheritance: Arc<Inheritance>,
     identity: Identity,
     /// Background tasks, which are aborted when the node is dropped.
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -186,8 +188,14 @@ impl MemberNode {
         if self.consensus.log_history().restored.is_empty() {
             return Ok(());
         }
-        archiving::check_revisions(&self.config, &self.health, self.write_plane.clone(), Arc::new(self.source.clone()))
-            .await
+        archiving::check_revisions(
+            &self.config,
+            &self.health,
+            &self.inheritance,
+            self.write_plane.clone(),
+            Arc::new(self.source.clone()),
+        )
+        .await
     }
 
     async fn keep_mirror_led(&self) {

@@ -6,8 +6,9 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use tailwater_archive::{Archive, format_time};
 
 use crate::config::Config;
@@ -18,6 +19,25 @@ use crate::node::archiving::now_ms;
 /// final name, `STATE`.
 const FOLDER: &str = "state.from-archive";
 const STATE: &str = "state";
+/// How long [`check_new_archive`] waits for the object store.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+
+/// Refuses to found a cluster whose archive this member must not begin. Changes nothing on disk.
+///
+/// A member that has data or joins a cluster starts anyway, and its writer reports the refusal. So does one whose store
+/// doesn't answer.
+///
+/// # Errors
+/// Fails if the archive would be new, in a bucket and without a key.
+pub(crate) fn check_new_archive(config: &Config) -> anyhow::Result<()> {
+    let (Some(archiving), Some(founding)) = (&config.archiving, &config.founding) else { return Ok(()) };
+    let Some(refusal) = archiving.refusal_to_begin.as_ref().filter(|_| !founding.joins) else { return Ok(()) };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let is_empty = runtime.block_on(async { tokio::time::timeout(CHECK_MAX, archiving.archive.is_empty()).await });
+    runtime.shutdown_background();
+    ensure!(!matches!(is_empty, Ok(Ok(true))), "{refusal}");
+    Ok(())
+}
 
 /// Prepares to found a cluster from the data directories in `disks`.
 ///

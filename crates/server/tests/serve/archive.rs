@@ -1,6 +1,7 @@
 //! Tests `--archive` and `tailwater archive` with a directory as the store.
 
 mod accidents;
+mod policy;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

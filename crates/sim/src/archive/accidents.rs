@@ -40,7 +40,7 @@ const CLOCK_ERRORS_MS: [i64; 5] = [0, 7_200_000, -7_200_000, 365 * 86_400_000, -
 pub fn run_archive_accidents(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveReport> {
     Stage::run(seed, sink, async |stage| {
         let mut world = World::new(stage);
-        world.writer.retention.age.get_or_insert(WEEK);
+        world.retention.age.get_or_insert(WEEK);
         world.store.list_truly();
         world.run(play).await
     })
@@ -141,7 +141,7 @@ async fn check_claims(world: &World, archive: &Archive) -> Checked {
 /// Checks that the archive's latest point restores correctly, and that pruning keeps that point and removes all damage.
 async fn check_repaired(world: &World, archive: &Archive, last: Revision) -> Checked {
     world.report.borrow_mut().revisions = last.0.unsigned_abs();
-    let Retention { age, bytes } = world.writer.retention;
+    let Retention { age, bytes } = world.retention;
     let has_expired = world.store.objects().keys().any(|name| name.ends_with("kept"));
     check(!has_expired || (age, bytes) != (Some(WEEK), None), Guarantee::Archived, || {
         "history expired despite a retention of one week".into()
@@ -180,7 +180,7 @@ async fn check_standbys(world: &World) -> Checked {
 /// Checks recovery from a full object store. Changes that didn't fit must be replaced by a new base once their
 /// retention period has passed.
 async fn check_full_store(world: &World) -> Checked {
-    let Some(age) = world.writer.retention.age.filter(|age| *age < WEEK) else { return Ok(()) };
+    let Some(age) = world.retention.age.filter(|age| *age < WEEK) else { return Ok(()) };
     world.store.limit_segments(EMPTY_SEGMENT_BYTES_MAX);
     world.is_stormy.set(true);
     let stopping = async {

@@ -57,7 +57,14 @@ impl World {
         let (Some(log), Some((fanout, _))) = (&running.source, &running.fanout) else { return };
         let is_member = self.chance(500);
         let source = if is_member { Arc::new(log.clone()) } else { fanout.source() };
-        let config = WriterConfig { id: self.random.lock().any(), is_member, ..self.writer };
+        let config = WriterConfig {
+            id: self.random.lock().any(),
+            is_member,
+            queue_bytes_max: self.queue_bytes_max,
+            base_after_bytes: self.base_after_bytes,
+            retention_ms: Some(self.retention.age.map_or(0, |age| age.as_secs() * 1000)),
+            retention_bytes: self.retention.bytes,
+        };
         let writer =
             Writer::new(self.archive.clone(), Box::new(Node { world: Rc::downgrade(self), member, source }), config);
         self.processes.spawn(member, async { match Box::pin(writer.run()).await {} });

@@ -145,7 +145,7 @@ impl MemberNode {
         let age = peer.age(&consensus);
         checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
         checks::member::enforce(health, tail, read.clone(), told);
-        let archiving = archiving::start(config, health, write_plane.clone(), Arc::new(source.clone()))?;
+        let archiving = archiving::start(config, shared, write_plane.clone(), Arc::new(source.clone()))?;
         if let Some((fanout, api_server)) = &read {
             front.show_window(fanout.clone());
             checks::observe_read_plane(shared, fanout.clone());
@@ -167,6 +167,7 @@ impl MemberNode {
         Ok(Some(Self {
             config: config.clone(),
             health: health.clone(),
+            inheritance: shared.inheritance.clone(),
             identity,
             _tasks: tasks,
             archiving,

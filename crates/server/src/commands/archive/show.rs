@@ -2,12 +2,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
 use tailwater_archive::{Archive, Difference, IncarnationSummary, Point, Stretch, format_time};
 use tailwater_model::Revision;
-use tailwater_text::size;
+use tailwater_text::{duration, size};
 
 use super::cells::shared_end;
 use super::owners::Removal;
@@ -33,6 +34,7 @@ pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
     let list = async |archive: &Archive| {
         let incarnations = archive.summary().await?;
         list_incarnations(&incarnations)?;
+        show_retention(archive).await;
         archives.borrow_mut().push(incarnations.into_iter().flat_map(|incarnation| incarnation.stretches).collect());
         Ok(())
     };
@@ -56,6 +58,21 @@ pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
             first.0
         ),
     })
+}
+
+/// Shows the recorded retention. A restore doesn't need that record, so a failure to read it is only a warning.
+async fn show_retention(archive: &Archive) {
+    let policy = match archive.policy().await {
+        Ok(policy) => policy.unwrap_or_default(),
+        Err(error) => return remark(&format!("Warning: the retention is unknown, because {error}.")),
+    };
+    let age =
+        policy.retention_ms.map(|ms| format!(" --archive-retention={}", duration::format(Duration::from_millis(ms))));
+    let bytes = policy.retention_bytes.map(|bytes| format!(" --archive-retention-bytes={bytes}"));
+    let flags: String = age.into_iter().chain(bytes).collect();
+    if !flags.is_empty() {
+        remark(&format!("The archive has recorded{flags}."));
+    }
 }
 
 fn list_incarnations(incarnations: &[IncarnationSummary]) -> anyhow::Result<()> {
