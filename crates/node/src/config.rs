@@ -27,7 +27,7 @@ use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction, TokenConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
-use tailwater_transport::{LinkConfig, NodeReport, UpstreamPolicy};
+use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 
 pub(crate) use self::allowed::Unsafe;
 pub(crate) use self::archiving::Archiving;
@@ -71,6 +71,8 @@ pub struct Config {
     pub(crate) allowed: BTreeSet<Unsafe>,
     /// Chosen at random each time the process starts.
     pub(crate) forwarding_secret: ForwardingSecret,
+    /// Chosen in the same way. Only a member uses it.
+    pub(crate) pass_key: PassKey,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
     pub(crate) upstream: Vec<String>,
     pub(crate) upstream_policy: UpstreamPolicy,
@@ -232,6 +234,7 @@ impl Config {
             given: flags.given.clone(),
             allowed: flags.allow_unsafe.iter().copied().collect(),
             forwarding_secret: ForwardingSecret(rand::random::<[u8; 32]>().to_vec().into()),
+            pass_key: PassKey::random(),
             upstream,
             upstream_policy: upstream_policy(roles, flags)?,
             ranges,
@@ -507,7 +510,8 @@ impl Config {
         let link = LinkConfig::default();
         // As in etcd, a long election timeout implies a slow network, where connecting also takes longer.
         let connect_timeout = link.connect_timeout.max(self.election_timeout());
-        LinkConfig { tls: Some(self.tls.peer_dialer.clone()), connect_timeout, ..link }
+        let pass_key = self.roles.is_member().then(|| self.pass_key.clone());
+        LinkConfig { tls: Some(self.tls.peer_dialer.clone()), pass_key, connect_timeout, ..link }
     }
 
     /// Returns the settings for client connections.

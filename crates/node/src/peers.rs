@@ -6,6 +6,7 @@ pub(crate) mod closed_links;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod donors;
+pub(crate) mod guard;
 pub(crate) mod hashes;
 pub(crate) mod healing;
 pub(crate) mod in_turn;

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use tailwater_model::{Member, MemberId};
-use tonic::transport::Channel;
+
+use crate::Channel;
 
 /// Limits on the addresses that a member may announce.
 const HEARD_URLS_MAX: usize = 16;

@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::Uri;
+use http::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tailwater_api::channel::ChannelConfig;
 use tailwater_tls::{ClientTls, HANDSHAKE_MAX, Protocol, Stream, Target};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
-use tonic::transport::Channel;
+use tonic::body::Body;
 
+use crate::pass::{Pass, PassKey};
 use crate::watched::{PING_TIMEOUT, Watched, buffered};
 use crate::workers::LinkTasks;
 
@@ -43,6 +44,8 @@ pub struct LinkConfig {
     pub backoff: (Duration, Duration),
     /// TLS settings, required for https: URLs. Unset by default.
     pub tls: Option<ClientTls>,
+    /// Set on a member, whose calls then carry a pass.
+    pub pass_key: Option<PassKey>,
 }
 
 impl Default for LinkConfig {
@@ -54,6 +57,7 @@ impl Default for LinkConfig {
             stream_window_bytes: 8 << 20,
             backoff: (Duration::from_millis(50), Duration::from_secs(1)),
             tls: None,
+            pass_key: None,
         }
     }
 }
@@ -76,6 +80,30 @@ impl LinkConfig {
     /// Returns settings for a request that fails if the node is silent for `timeout`.
     pub(crate) fn within(&self, timeout: Duration) -> Self {
         Self { connect_timeout: self.connect_timeout.min(timeout), ..self.clone() }
+    }
+}
+
+/// A connection to a peer URL. It adds a member's pass to each call.
+#[derive(Clone, Debug)]
+pub struct Channel {
+    inner: tonic::transport::Channel,
+    pass: Option<Pass>,
+}
+
+impl tower::Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = tonic::transport::Error;
+    type Future = tonic::transport::channel::ResponseFuture;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(pass) = &self.pass {
+            pass.write(request.headers_mut());
+        }
+        self.inner.call(request)
     }
 }
 
@@ -234,7 +262,7 @@ async fn open(
     if is_secure && tokio::time::timeout(HANDSHAKE_MAX, greeted.cancelled()).await.is_err() {
         return Err(ConnectError::Silent { url: url.to_owned() });
     }
-    Ok(channel)
+    Ok(Channel { inner: channel, pass: config.pass_key.as_ref().map(|key| key.pass_for(url)) })
 }
 
 /// Parses a URL into a target to connect to.

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_model::{Member, MemberId};
 use tokio::time::Instant;
 
-use crate::{ClusterReport, LinkConfig, fetch_report};
+use crate::{ClusterReport, LinkConfig, fetch_outline};
 
 /// How long to wait for each member's response.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ pub(crate) async fn find_led(
 async fn ask(member: &Member, cluster_id: u64, link: &LinkConfig) -> Option<(Member, ClusterReport)> {
     let mut answers = FuturesUnordered::new();
     for url in &member.peer_urls {
-        answers.push(async move { (url, fetch_report(url, cluster_id, TIMEOUT, link).await) });
+        answers.push(async move { (url, fetch_outline(url, cluster_id, TIMEOUT, link).await) });
     }
     while let Some((url, answer)) = answers.next().await {
         match answer {

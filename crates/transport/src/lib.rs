@@ -7,7 +7,7 @@
 //! readers of the tail.
 //!
 //! Start with [`Peers`] (how a replica reaches the other members), [`Router`] (how a node reaches the leader) and
-//! [`PeerPort`] (what is served on the peer URLs).
+//! [`PeerPort`] (what is served on the peer URLs). A [`Guard`] decides who may use that port.
 
 mod acceptor;
 mod backoff;
@@ -16,12 +16,14 @@ mod directory;
 mod endpoint;
 #[doc(hidden)]
 pub mod fuzzing;
+mod guard;
 mod healing;
 mod hello;
 mod http_client;
 mod led;
 mod listener;
 pub mod metrics;
+mod pass;
 mod peer;
 mod port;
 #[cfg(test)]
@@ -40,13 +42,15 @@ pub use deprecated::{CoreWordTeller, HashForwarder, SnapshotOpener, SourceFactor
 #[expect(deprecated, reason = "these names were released")]
 pub use deprecated::{TurnedAway, VouchAnswerer, fetch_vouched};
 pub use directory::Directory;
-pub use endpoint::{ConnectError, LinkConfig, connect};
+pub use endpoint::{Channel, ConnectError, LinkConfig, connect};
+pub use guard::{ClientsNeed, Guard, GuardedNode, Holders, Lack, NO_CREDENTIAL, Registered, Strangers};
 pub use healing::{HealingService, send_claim};
 pub use hello::{Greeter, PROTOCOL_VERSION, RefusalReason};
 #[doc(hidden)]
 pub use http_client::TextClient;
 pub use http_client::{FetchError, MemberList, fetch_members, fetch_text};
 pub use listener::{Listener, Listening};
+pub use pass::PassKey;
 pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
 pub use port::{PeerPort, PortInfo, PortServer};
 pub use standing::{Asker, StandingService, Start, ask_standing, ask_standing_as};
@@ -60,7 +64,7 @@ pub use tail::{
     ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, Description,
     DescriptionTeller, HashFailed, LoginChecker, NodeDescription, NodeLoad, NodeReport, PrefixLoad, Reader,
     RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, TailService, TailServiceConfig,
-    Topology, copy_member_state, describe, fetch_authenticated, fetch_hash, fetch_hash_kv, fetch_report,
+    Topology, copy_member_state, describe, fetch_authenticated, fetch_hash, fetch_hash_kv, fetch_outline, fetch_report,
     fetch_snapshot,
 };
 pub use tailwater_consensus::first_start::{Founder, Standing, State};

@@ -84,6 +84,11 @@ impl Listening for UnixListener {
     }
 }
 
+/// Whether a connection comes over loopback or a Unix socket.
+pub(crate) fn is_local(remote: SocketAddr) -> bool {
+    remote.ip().is_loopback() || matches!(remote, SocketAddr::V4(remote) if remote.ip().octets()[0] == 0)
+}
+
 /// Generates a placeholder address for a connection that has none. The address is in `0.0.0.0/8`, which means "this
 /// host" and is never routed.
 fn numbered(connection: u64) -> SocketAddr {

@@ -13,6 +13,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::middleware::{self, Next};
 use axum::routing::get;
+use futures_util::FutureExt as _;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -27,7 +28,7 @@ use crate::listener::{Listener, Listening};
 use crate::peer::count_entries;
 use crate::watched::{PING_TIMEOUT, Watched, buffered};
 use crate::workers::{LinkTasks, LinkWorkers};
-use crate::{Acceptor, Caller, Directory};
+use crate::{Acceptor, Caller, Directory, Guard};
 
 /// HTTP/2 receive windows, per stream and per connection. A stream carries at most one window per round trip.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -112,6 +113,7 @@ impl PeerPort {
             stopping: watch::channel(false).0,
             connections: TaskTracker::new(),
             workers: None,
+            guard: None,
         }
     }
 }
@@ -123,6 +125,7 @@ pub struct PortServer {
     stopping: watch::Sender<bool>,
     connections: TaskTracker,
     workers: Option<LinkWorkers>,
+    guard: Option<Guard>,
 }
 
 impl PortServer {
@@ -131,6 +134,12 @@ impl PortServer {
     #[must_use]
     pub fn with_workers(self, workers: Option<LinkWorkers>) -> Self {
         Self { workers, ..self }
+    }
+
+    /// Lets `guard` decide who is served. Without one, everyone is.
+    #[must_use]
+    pub fn with_guard(self, guard: Option<Guard>) -> Self {
+        Self { guard, ..self }
     }
 
     /// Accepts connections until the server stops.
@@ -157,7 +166,8 @@ impl PortServer {
                 let router = self.router.clone();
                 let stopping = self.stopping.subscribe();
                 let tasks = LinkTasks::default();
-                let serving = connection(door, (stream, remote), router, stopping, tasks.clone(), self.workers.clone());
+                let served = (router, self.guard.clone());
+                let serving = connection(door, (stream, remote), served, stopping, tasks.clone(), self.workers.clone());
                 self.connections.spawn(permit.hold_during(tasks.run(Box::pin(serving))));
             }
         }
@@ -181,7 +191,7 @@ impl PortServer {
 async fn connection(
     door: Door,
     (stream, remote): (impl Arrival, SocketAddr),
-    router: Router,
+    (router, guard): (Router, Option<Guard>),
     mut stopping: watch::Receiver<bool>,
     tasks: LinkTasks,
     workers: Option<LinkWorkers>,
@@ -190,6 +200,7 @@ async fn connection(
         entered = stream.enter(&door, remote) => entered,
         () = stopped(&mut stopping) => return,
     };
+    let has_certificate = entered.as_ref().is_ok_and(|accepted| accepted.peer.is_some());
     let mut stream = match entered {
         Ok(accepted) => Watched::new(buffered(accepted.closer.wrap(accepted.stream)), SILENCE_MAX),
         Err(rejected) => return rejected.log_peer(),
@@ -197,6 +208,7 @@ async fn connection(
     stream.count_for(tasks.clone());
     stream.close_last();
     let builder = builder(tasks.clone());
+    let visitor = guard.and_then(|guard| guard.visitor(remote, has_certificate));
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
         if let Some(workers) = workers.as_ref().filter(|_| !request.uri().path().starts_with(RAFT_PATHS)) {
             tasks.allow(workers);
@@ -206,7 +218,10 @@ async fn connection(
         request
             .extensions_mut()
             .insert(tonic::transport::server::TcpConnectInfo { local_addr: None, remote_addr: Some(remote) });
-        router.clone().oneshot(request)
+        match visitor.clone() {
+            Some(visitor) => visitor.serve(request, router.clone()).map(Ok).boxed().left_future(),
+            None => router.clone().oneshot(request).right_future(),
+        }
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
@@ -253,7 +268,7 @@ async fn refuse_pages(request: Request<Body>, next: Next) -> Response<Body> {
 }
 
 /// Returns UNIMPLEMENTED for an unknown gRPC service, and etcd's 404 page for anything else.
-async fn not_found(request: Request<Body>) -> Response<Body> {
+pub(crate) async fn not_found(request: Request<Body>) -> Response<Body> {
     if is_call(&request) {
         return tonic::Status::unimplemented("this service is not available on the peer port").into_http();
     }
@@ -261,7 +276,7 @@ async fn not_found(request: Request<Body>) -> Response<Body> {
 }
 
 /// Whether this is a gRPC call.
-fn is_call(request: &Request<Body>) -> bool {
+pub(crate) fn is_call(request: &Request<Body>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

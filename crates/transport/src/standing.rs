@@ -15,10 +15,12 @@ use tailwater_model::MemberId;
 use tonic::{Request, Response, Status};
 
 use crate::tail::explain;
-use crate::{DescribeFailed, LinkConfig, connect};
+use crate::{DescribeFailed, Directory, LinkConfig, PassKey, connect};
 
 /// Maximum request size. A request holds a name and a few URLs.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of passes in one answer.
+const PASSES_MAX: usize = 64;
 
 /// The startup progress of a member with an empty data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +52,12 @@ impl Asker {
             Start::Waits => wire::standing_request::Start::Waits,
             Start::Refused => wire::standing_request::Start::Refused,
         };
-        wire::StandingRequest { name: self.name.clone(), peer_urls: self.peer_urls.clone(), start: start as i32 }
+        wire::StandingRequest {
+            name: self.name.clone(),
+            peer_urls: self.peer_urls.clone(),
+            start: start as i32,
+            passes_for: Vec::new(),
+        }
     }
 
     fn from_wire(question: wire::StandingRequest) -> Self {
@@ -78,6 +85,7 @@ fn to_wire(standing: &Standing) -> wire::Standing {
         state: state as i32,
         founders: standing.founders.iter().map(founder).collect(),
         is_caught_up,
+        passes: None,
     }
 }
 
@@ -100,19 +108,34 @@ fn from_wire(standing: wire::Standing) -> Option<Standing> {
 pub struct StandingService {
     standing: Arc<dyn Fn() -> Standing + Send + Sync>,
     heard: Arc<dyn Fn(Asker) + Send + Sync>,
+    running: Option<(PassKey, Arc<Directory>)>,
 }
 
 impl StandingService {
     /// Creates a service that calls `standing` to answer each request.
     #[must_use]
     pub fn new(standing: impl Fn() -> Standing + Send + Sync + 'static) -> Self {
-        Self { standing: Arc::new(standing), heard: Arc::new(|_: Asker| {}) }
+        Self { standing: Arc::new(standing), heard: Arc::new(|_: Asker| {}), running: None }
     }
 
     /// Sets a callback, `heard`, that is called with the sender's identity for each request.
     #[must_use]
     pub fn on_question(self, heard: impl Fn(Asker) + Send + Sync + 'static) -> Self {
         Self { heard: Arc::new(heard), ..self }
+    }
+
+    /// Lets other nodes recognize the passes from `key`, and find the members in `directory`.
+    #[must_use]
+    pub fn with_passes(self, key: PassKey, directory: Arc<Directory>) -> Self {
+        Self { running: Some((key, directory)), ..self }
+    }
+
+    fn passes(&self, urls: &[String]) -> wire::Passes {
+        let Some((key, directory)) = &self.running else { return wire::Passes::default() };
+        wire::Passes {
+            digests: urls.iter().take(PASSES_MAX).map(|url| key.pass_for(url).digest()).collect(),
+            member_urls: directory.members().into_iter().flat_map(|member| member.peer_urls).collect(),
+        }
     }
 
     /// Returns the service for the peer port.
@@ -125,8 +148,9 @@ impl StandingService {
 #[tonic::async_trait]
 impl Founding for StandingService {
     async fn ask(&self, request: Request<wire::StandingRequest>) -> Result<Response<wire::Standing>, Status> {
+        let passes = Some(self.passes(&request.get_ref().passes_for));
         (self.heard)(Asker::from_wire(request.into_inner()));
-        Ok(Response::new(to_wire(&(self.standing)())))
+        Ok(Response::new(wire::Standing { passes, ..to_wire(&(self.standing)()) }))
     }
 }
 
@@ -169,7 +193,7 @@ mod tests {
     use tailwater_tls::Door;
 
     use super::*;
-    use crate::{Directory, PeerPort, PortInfo, describe, fetch_members};
+    use crate::{PeerPort, PortInfo, describe, fetch_members};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

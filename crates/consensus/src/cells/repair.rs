@@ -14,6 +14,11 @@ use crate::{ApplyError, ProposeError};
 
 impl Cells {
     pub(super) async fn repair(&self, request: RepairRequest) -> Repaired {
+        if request.action() == Action::Expect {
+            // The members of a cell that has been dialed may call back.
+            request.cells.iter().for_each(|cell| drop(self.dial(cell)));
+            return Ok(Default::default());
+        }
         let _alone = self.state().repairing.lock().await;
         self.once_confirmed(self.barrier()).await?;
         let table = self.current_table().map(|table| CellTable::clone(&table));
@@ -24,7 +29,9 @@ impl Cells {
             Action::Replace | Action::Assemble => Box::pin(self.replace(&request, table)).await,
             // A cell that has lost its data has no users, so it would treat any caller as root.
             _ if self.attached().is_none() => Err(not_serving()),
-            Action::Identify => Err(refused("the leader doesn't support this action; upgrade all nodes first")),
+            Action::Identify | Action::Expect => {
+                Err(refused("the leader doesn't support this action; upgrade all nodes first"))
+            }
             Action::Check => self.check_new(&table, &cell).await,
             Action::Upgrade => self.upgrade(&request, &table).await,
             Action::Locate => self.locate(&request, &table, &cell).await,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use tailwater_text::list;
-use tailwater_tls::{CipherSuites, ClientTls, Target, TlsConfig, TlsError, TlsVersions, self_signed, shared_authority};
+use tailwater_tls::{CipherSuites, ClientTls, Target, TlsConfig, TlsError, TlsVersions, self_signed};
 
 use super::urls::Listen;
 use crate::data_dir::CERTIFICATES;
@@ -27,12 +27,8 @@ pub(crate) struct TlsSides {
     validity_years: u32,
     /// Whether this node is known to connect to other nodes over TLS.
     dials_peers: bool,
-    /// Whether any of this node's peer URLs uses TLS.
-    has_secure_peer_url: bool,
     /// Client and peer URLs that don't use TLS even though a certificate is configured.
     ignoring: (Vec<String>, Vec<String>),
-    /// Peer URLs that accept connections without a verified certificate.
-    open_peer_urls: Vec<String>,
     /// Directory and host names of each self-signed certificate to generate on first start.
     made: Vec<(PathBuf, Vec<String>)>,
 }
@@ -101,9 +97,6 @@ impl TlsSides {
             }
         }
         check_certificates(&client, &peer, (clients, peers, metrics))?;
-        let is_checked = peer.wants_client_certificates();
-        let open = peers.iter().filter(|listen| listen.is_plain || !is_checked);
-        let open_peer_urls = open.map(|listen| listen.url(!listen.is_plain)).collect();
         let client_dialer =
             ClientTls::new(client.clone()).with_server_names(list::non_empty(&flags.replica_server_names));
         let peer_dialer = ClientTls::new(peer.clone()).dialing_from(peer_source);
@@ -120,9 +113,7 @@ impl TlsSides {
             unused_auto_tls,
             validity_years,
             dials_peers,
-            has_secure_peer_url,
             ignoring,
-            open_peer_urls,
             made,
         })
     }
@@ -136,7 +127,6 @@ impl TlsSides {
             tracing::warn!(cipher_suites = self.unserved_suites.join(","), "ignoring unsupported cipher suites");
         }
         self.warn_of_plain_urls();
-        self.warn_of_shared_authority();
         for flag in &self.unused_auto_tls {
             tracing::warn!(flag, "ignoring auto TLS, because a certificate is given");
         }
@@ -162,33 +152,6 @@ impl TlsSides {
 }
 
 impl TlsSides {
-    /// Warns if users exist but anyone can connect to a peer URL. Such a connection is trusted like a member and
-    /// bypasses all user permissions.
-    pub(crate) fn warn_of_open_peer_urls(&self, users: usize) {
-        if users > 0 && !self.open_peer_urls.is_empty() {
-            tracing::warn!(
-                peer_urls = self.open_peer_urls.join(","),
-                users,
-                "anyone who reaches the peer URLs can read and change every key and user: serve them with TLS and \
-                 --peer-trusted-ca-file, or allow access only from nodes of this cluster"
-            );
-        }
-    }
-
-    /// Warns if the peer URLs, where no permissions apply, also accept clients' certificates.
-    fn warn_of_shared_authority(&self) {
-        if self.has_secure_peer_url
-            && let Some(authority) = shared_authority(&self.client, &self.peer)
-        {
-            tracing::warn!(
-                authority,
-                "the peer URLs accept client certificates, so any client can read and change every key and user: use \
-                 a separate CA for --peer-trusted-ca-file, or set --peer-cert-allowed-cn or \
-                 --peer-cert-allowed-hostname"
-            );
-        }
-    }
-
     /// Warns about URLs that ignore the configured certificate. The messages match etcd's.
     fn warn_of_plain_urls(&self) {
         let (clients, peers) = &self.ignoring;

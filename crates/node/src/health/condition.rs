@@ -136,6 +136,14 @@ conditions! {
         remedy: "to keep its cluster, stop the other one, or correct --upstream. To follow the other one, restart this node",
         section: "An upstream belongs to another cluster",
     }
+    Refused {
+        kind: "refused",
+        effect: Unready("tailwater: the upstreams refuse this node, because it has no credential"),
+        logged: Error,
+        summary: "the upstreams refuse this node, because it has no credential",
+        remedy: "give it a peer certificate that only nodes can have. Its log has their answer",
+        section: "A node has no credential",
+    }
     Stuck {
         kind: "stuck",
         effect: RefusesCalls("tailwater: this node is stuck behind the leader; use another one"),
@@ -458,6 +466,23 @@ conditions! {
         summary: "new connections will reject a certificate of this node",
         remedy: "its log and `tailwater status` say why. Replace it before any node restarts",
         section: "A certificate will be rejected",
+    }
+    RefusesPeers {
+        kind: "refuses-peers",
+        effect: Warns,
+        logged: Warning,
+        summary: "this node's peer port refuses callers that have no credential",
+        remedy: "if they are nodes of this cluster, their logs say what they need",
+        section: "A node has no credential",
+    }
+    WillRefusePeers {
+        kind: "will-refuse-peers",
+        effect: Warns,
+        logged: Warning,
+        summary: "once auth is on and all members are upgraded, this node's peer port will refuse some fanouts",
+        remedy: "give fanouts and gateways a peer certificate that only nodes can have. If everyone who can connect \
+                 may read and change all keys, set --allow-unsafe=open-peers here",
+        section: "A node has no credential",
     }
     Lagging {
         kind: "lagging",

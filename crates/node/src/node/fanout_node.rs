@@ -25,6 +25,7 @@ use crate::node::checks::tail::Tail;
 use crate::node::host::{Bound, Ending, Host, bind_all};
 use crate::node::{archiving, checks, freshness};
 use crate::peers::discovery;
+use crate::peers::guard::{self, RelayState};
 use crate::peers::logins::TokenKind;
 use crate::peers::members::FromFanout;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
@@ -330,7 +331,10 @@ impl FanoutNode {
         let version = tailwater_gateway::version_without_store(&self.config.reported_version);
         let listeners = std::mem::take(&mut *self.peer_listeners.lock());
         let workers = self.workers.as_ref().map(|workers| LinkWorkers::new(workers.handle().clone()));
-        let relay = relay_side::serve(own.clone(), router.clone(), version, &listeners, self.peers.handle(), workers)?;
+        let state = RelayState::new(own.fanout.clone(), own.tasks.directory.clone(), own.inheritance.clone());
+        let guard = guard::start(&self.config, state, &self.shared.health, self.peers.handle());
+        let relay =
+            relay_side::serve(own.clone(), router.clone(), version, &listeners, self.peers.handle(), workers, guard)?;
         if self.config.is_relay() {
             self.peers.spawn(pacing::run(
                 relay.tail.clone(),
@@ -377,11 +381,8 @@ impl FanoutNode {
             given_up: GivenUp::new(self.rejected.clone(), self.id, self.config.name.clone()),
             election_timeout: self.config.election_timeout(),
         };
-        let (tls, front, announcer) = (self.config.tls.clone(), self.front.clone(), self.host.announcer.clone());
-        tail.check(&self.shared.health, move |snapshot, has_transferred| {
-            if has_transferred {
-                tls.warn_of_open_peer_urls(snapshot.auth.users.len());
-            }
+        let (front, announcer) = (self.front.clone(), self.host.announcer.clone());
+        tail.check(&self.shared.health, move |snapshot| {
             front.admission.set(Admitting::Yes);
             announcer.tell_ready(Some(snapshot.cursor.revision.0));
         });

@@ -235,7 +235,7 @@ impl MemberNode {
                 cells::keep(cells, &self.config, self.host.clients.handle()).await;
             }
         };
-        tokio::join!(routing, cells::contact_leaders(&self.consensus, &self.config, self.peer.handle()));
+        tokio::join!(routing, cells::contact_leaders(&self.consensus, &self.config, &self.peer));
     }
 
     /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the
@@ -313,9 +313,6 @@ impl MemberNode {
         }
         let version = self.config.api_server(self.identity).storage_version();
         let (_, facts) = self.source.transfer_begin()?;
-        if let Some(auth) = facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }) {
-            self.config.tls.warn_of_open_peer_urls(auth.users.len());
-        }
         let decided = Fact::ClusterVersion(version.clone());
         if !facts.contains(&decided) {
             let set = SetClusterVersion { version };

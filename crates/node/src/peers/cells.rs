@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::peers::discovery;
+use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::Upstream;
 
 /// How often a leader fetches another cell's member list.
@@ -57,13 +58,18 @@ pub(crate) async fn keep(cells: &Cells, config: &Config, clients: &Handle) {
     join(cells.run(), discover_all).await;
 }
 
-/// Keeps a member in contact with the other cells' leaders. Streams run on `peers`. Runs until dropped.
-pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peers: &Handle) {
+/// Keeps a member in contact with the other cells' leaders. Runs until dropped.
+pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peer: &PeerSide) {
     let links = Arc::new(Mutex::new(BTreeMap::<_, Link>::new()));
     let known = links.clone();
     let config = config.clone();
-    let peers = peers.clone();
+    let peers = peer.handle().clone();
+    let guard = peer.guard();
     consensus.connect_cells_with(Some(config.cell_settings()), move |cell| {
+        // Only the table or root can name a cell. One that is about to be added calls back.
+        if let Some(guard) = &guard {
+            guard.expect_cell(cell.cluster_id, &cell.peer_urls);
+        }
         let mut links = known.lock();
         let link =
             links.entry((cell.cluster_id, cell.peer_urls.clone())).or_insert_with(|| Link::to(cell, &config, &peers));
@@ -93,7 +99,8 @@ impl Link {
         // ID 0 identifies this node as a non-member, which may connect from any address.
         let router =
             Router::with_plane(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
-        let finding = find_members(cell.clone(), directory, router.clone(), DescribeClient::new(&config.link()));
+        let finding =
+            find_members(cell.clone(), directory, router.clone(), DescribeClient::new(&config.link()).for_outlines());
         Self { router: Arc::new(router), is_used: true, _finding: AbortOnDropHandle::new(peers.spawn(finding)) }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tailwater_transport::{LinkWorkers, PeerPort, PortServer, TailService, WriteService};
+use tailwater_transport::{Guard, LinkWorkers, PeerPort, PortServer, TailService, WriteService};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::node::host::{Bound, serve_nodes};
@@ -21,6 +21,7 @@ pub(crate) struct PeerServer {
     port: PortServer,
     write: WriteService,
     pub(crate) tail: TailService,
+    pub(crate) guard: Option<Guard>,
 }
 
 impl PeerServer {
@@ -35,14 +36,15 @@ impl PeerServer {
         listeners: &[Bound],
         runtime: &Handle,
         workers: Option<LinkWorkers>,
+        guard: Option<Guard>,
     ) -> anyhow::Result<Self> {
         let port = port.add_service(write.clone().into_server()).add_service(tail.clone().into_grpc()).into_server();
-        let port = port.with_workers(workers);
+        let port = port.with_workers(workers).with_guard(guard.clone());
         for Bound { listener, .. } in listeners {
             tracing::info!(address = listener.address()?, "serving peer traffic");
         }
         serve_nodes(&port, listeners, runtime)?;
-        Ok(Self { port, write, tail })
+        Ok(Self { port, write, tail, guard })
     }
 
     /// Ends all streams, so that other nodes reconnect elsewhere.

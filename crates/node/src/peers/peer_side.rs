@@ -1,5 +1,6 @@
 //! A member's traffic with other nodes: raft messages, the write plane, the tail, and state copies.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
-use tailwater_model::MemberId;
+use tailwater_model::{Member, MemberId};
 use tailwater_transport::{
-    CopyConfig, Directory, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
+    CopyConfig, Directory, Guard, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
     RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -22,6 +23,7 @@ use crate::node::freshness::MemberAge;
 use crate::node::host::Bound;
 use crate::peers::address;
 use crate::peers::closed_links::ClosedLinks;
+use crate::peers::guard::{self, MemberState};
 use crate::peers::healing;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::own_member::OwnMember;
@@ -46,8 +48,8 @@ pub(crate) struct PeerSide {
     healing: Healing,
     /// The part of this member's description that is known at startup.
     announced: NodeReport,
-    /// The members' peer URLs at the time the data directory was created.
-    first_peer_urls: Vec<String>,
+    /// The members at the time the data directory was created.
+    first_members: Vec<Member>,
     /// Information about this member's first start. Each response combines it with the member's current state.
     standing: Standing,
     served: parking_lot::Mutex<Option<PeerServer>>,
@@ -102,7 +104,7 @@ impl PeerSide {
             link: config.link(),
             healing: config.healing.clone(),
             announced,
-            first_peer_urls: data_dir.members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
+            first_members: data_dir.members.clone(),
             standing,
             served: parking_lot::Mutex::default(),
             source: Arc::default(),
@@ -143,6 +145,7 @@ impl PeerSide {
     /// Fails if a listener can't be used.
     pub(crate) fn serve(
         &self,
+        config: &Config,
         consensus: &Consensus,
         plane: &Arc<MemberPlane>,
         listeners: Vec<Bound>,
@@ -151,18 +154,21 @@ impl PeerSide {
         let write =
             WriteService::with_plane(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
         let own = Arc::new(self.own_member(consensus, &plane.mirror));
-        let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
-        let tail = TailService::of_node(config, own.clone(), Some(consensus.event_log()));
+        let tail_config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
+        let tail = TailService::of_node(tail_config, own.clone(), Some(consensus.event_log()));
         let version = tailwater_gateway::version_without_store(&self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
             .add_service(self.peers.service().into_server())
             .add_service(self.peers.comparison().into_server())
             .add_service(healing::service(consensus, &self.healing, &self.link).into_server())
-            .add_service(self.standing_service(consensus).into_server());
+            .add_service(
+                self.standing_service(consensus).with_passes(config.pass_key.clone(), self.directory()).into_server(),
+            );
         let workers = Some(self.workers.clone());
+        let guard = guard::start(config, self.guarded_state(consensus), &self.health, self.runtime.handle());
         *self.served.lock() =
-            Some(PeerServer::start(port, write, tail.clone(), &listeners, self.runtime.handle(), workers)?);
+            Some(PeerServer::start(port, write, tail.clone(), &listeners, self.runtime.handle(), workers, guard)?);
         self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
         self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
         self.runtime.spawn(self.inheritance.clone().keep_as_member(self.announced.id, self.directory()));
@@ -183,27 +189,51 @@ impl PeerSide {
     /// Returns the service that answers queries from members with empty data directories.
     fn standing_service(&self, consensus: &Consensus) -> StandingService {
         let standing = self.standing.clone();
+        let is_caught_up = self.caught_up_check(consensus);
+        let askers = self.askers.clone();
+        let service = StandingService::new(move || Standing {
+            state: State::Member { is_caught_up: is_caught_up() },
+            ..standing.clone()
+        });
+        service.on_question(move |asker| askers.hear(asker))
+    }
+
+    /// Returns a function that says whether this member has applied every entry that it knew to be committed at first.
+    fn caught_up_check(&self, consensus: &Consensus) -> impl Fn() -> bool + Send + Sync + use<> {
         let consensus = consensus.clone();
         let source = self.source.clone();
         let committed_at_start = OnceLock::new();
-        let askers = self.askers.clone();
-        let service = StandingService::new(move || {
+        move || {
             let status = consensus.status();
             // The replica reports no commit index before its first step.
             if status.committed > 0 {
                 committed_at_start.get_or_init(|| status.committed);
             }
             let has_applied = committed_at_start.get().is_some_and(|committed| status.applied.0 >= *committed);
-            let is_caught_up = source.get().is_some() && has_applied;
-            Standing { state: State::Member { is_caught_up }, ..standing.clone() }
-        });
-        service.on_question(move |asker| askers.hear(asker))
+            source.get().is_some() && has_applied
+        }
+    }
+
+    fn guarded_state(&self, consensus: &Consensus) -> MemberState {
+        MemberState {
+            consensus: consensus.clone(),
+            directory: self.directory(),
+            first_members: self.first_members.clone(),
+            source: self.source.clone(),
+            is_caught_up: Box::new(self.caught_up_check(consensus)),
+            knows_auth: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the guard of the peer port, once that is served.
+    pub(crate) fn guard(&self) -> Option<Guard> {
+        self.served.lock().as_ref()?.guard.clone()
     }
 
     fn own_member(&self, consensus: &Consensus, mirror: &Mirror) -> OwnMember {
         OwnMember {
             announced: self.announced.clone(),
-            first_peer_urls: self.first_peer_urls.clone(),
+            first_peer_urls: self.first_members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             quota_bytes: self.quota_bytes,
             consensus: consensus.clone(),
             mirror: mirror.clone(),

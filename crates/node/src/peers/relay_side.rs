@@ -13,8 +13,8 @@ use tailwater_eventlog::StoreHash;
 use tailwater_fanout::Fanout;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
 use tailwater_transport::{
-    Answering, ClusterReport, CoreWord, Greeter, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport, OwnNode,
-    PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, TailService, TailServiceConfig, WriteService,
+    Answering, ClusterReport, CoreWord, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport,
+    OwnNode, PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, TailService, TailServiceConfig, WriteService,
     WriteServiceConfig,
 };
 use tokio::runtime::Handle;
@@ -156,6 +156,7 @@ pub(crate) fn serve(
     listeners: &[Bound],
     runtime: &Handle,
     workers: Option<LinkWorkers>,
+    guard: Option<Guard>,
 ) -> anyhow::Result<PeerServer> {
     let (id, directory) = (own.announced.id, own.tasks.directory.clone());
     let config =
@@ -165,5 +166,5 @@ pub(crate) fn serve(
     let greeter = Greeter::new(MemberId(id.0), directory.clone());
     let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
-    PeerServer::start(port, write, tail, listeners, runtime, workers)
+    PeerServer::start(port, write, tail, listeners, runtime, workers, guard)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, fetch_report};
+use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, NO_CREDENTIAL, fetch_report};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
@@ -50,6 +50,7 @@ impl Upstream {
         loop {
             let is_told = told.is_some_and(|told| told.elapsed() < TELL_INTERVAL);
             let answers = self.ask().await;
+            health.report(Condition::Refused, refusal(&answers));
             // To limit DNS lookups, resolve host names only when a waiting message is logged.
             let verdict = self.judge(&answers, |verdict| matches!(verdict, Verdict::Doubtful(_)) && !is_told).await?;
             match verdict {
@@ -141,6 +142,9 @@ impl Upstream {
                 found.unknown.join(",")
             );
         }
+        if refusal(answers).is_some() {
+            return "they refuse this node".into();
+        }
         let mistakes = self.urls.iter().map(|url| DescribeFailed::ClientUrl(url.clone()).to_string());
         let mut mistakes = mistakes.zip(answers).filter(|(mistake, answer)| answer.as_ref().err() == Some(mistake));
         mistakes.next().map_or_else(|| format!("can't connect to {}", self.urls.join(",")), |(mistake, _)| mistake)
@@ -164,4 +168,11 @@ impl Upstream {
             "waiting for an upstream to answer"
         );
     }
+}
+
+/// Describes the refusal if no upstream has answered, and one wants a credential. Anyone can get its text.
+fn refusal(answers: &[Answer]) -> Option<Specifics> {
+    let errors: Vec<_> = answers.iter().map(|answer| answer.as_ref().err()).collect::<Option<_>>()?;
+    let text = errors.into_iter().find(|error| error.starts_with(NO_CREDENTIAL))?;
+    Some(Specifics::default().detail(text.trim_start_matches("tailwater: ")).answer(text))
 }

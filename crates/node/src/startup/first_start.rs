@@ -16,7 +16,7 @@ use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running
 use tailwater_model::Member;
 use tailwater_transport::{
     Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
-    fetch_report, send_claim,
+    fetch_outline, send_claim,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -337,7 +337,7 @@ async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, S
         },
         None => (Vec::new(), None),
     };
-    let description = fetch_report(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+    let description = fetch_outline(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
     let node = description.node;
     let members = description.members;
     let own = asker.peer_urls.clone();

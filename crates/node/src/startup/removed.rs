@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use tailwater_model::Member;
-use tailwater_transport::fetch_report;
+use tailwater_transport::fetch_outline;
 
 use crate::config::Config;
 use crate::data_dir::{DataDir, Locked, old_data};
@@ -67,6 +67,6 @@ async fn is_wanted(config: &Config, data_dir: &DataDir) -> bool {
     }
     let others = data_dir.members.iter().filter(|member| member.id.0 != identity.member_id);
     let urls = others.flat_map(|member| &member.peer_urls);
-    let answers = join_all(urls.map(|url| fetch_report(url, identity.cluster_id, TIMEOUT, &link))).await;
+    let answers = join_all(urls.map(|url| fetch_outline(url, identity.cluster_id, TIMEOUT, &link))).await;
     answers.into_iter().flatten().any(|answer| answer.members.iter().any(is_successor))
 }

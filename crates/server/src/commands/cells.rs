@@ -122,6 +122,7 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
         checks::quotas_stay(&mut cluster, &spans).await?;
     }
     if let Some(own) = own {
+        repair::introduce(&connection.at(&flags.cell), &table.cells).await;
         checks::links_work(&mut cluster, Cell { name: flags.name.clone(), spans: spans.clone(), ..own }).await?;
         checks::leased_keys_stay(&mut cluster, &mut cell, cells.first().map_or(0, |home| home.compacted)).await?;
         checks::users_stay(&mut cluster, &mut cell).await?;

@@ -32,6 +32,7 @@ mod limits;
 mod lists;
 mod open_files;
 mod other_sites;
+mod peer_guard;
 mod random_instruction;
 mod restore;
 mod restore_prefix;

@@ -5,7 +5,6 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 
-use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::free_port;
 
 use crate::support::{Server, get, outcome, serve_flags, tailwater};
@@ -50,21 +49,6 @@ fn unusable_data_directory_is_reported() {
     let wanted = format!("data directory {}: Not a directory", data_dir.display());
     assert!(reason(&log).starts_with(&wanted), "{log}");
     assert!(reason(&log).ends_with("make it writable or change --data-dir"), "{log}");
-}
-
-/// User permissions are not enforced on peer URLs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_users_warns_of_a_peer_url_that_is_open_to_everybody() {
-    const WARNING: &str = "anyone who reaches the peer URLs can read and change every key and user";
-    let home = tempfile::tempdir().unwrap();
-    let server = Server::start_in(home.path(), &["--bcrypt-cost=4"]);
-    assert!(!server.log().contains(WARNING));
-    let mut auth = pb::auth_client::AuthClient::new(server.channel().await);
-    let user = pb::AuthUserAddRequest { name: "u".into(), password: "word".into(), ..Default::default() };
-    auth.user_add(user).await.unwrap();
-    drop(server);
-    let server = Server::start_in(home.path(), &[]);
-    assert!(server.log().contains(WARNING), "{}", server.log());
 }
 
 #[test]

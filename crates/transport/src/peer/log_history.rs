@@ -8,10 +8,11 @@ use tailwater_api::peer::comparison_client::ComparisonClient;
 use tailwater_api::peer::comparison_server::{Comparison, ComparisonServer};
 use tailwater_consensus::{LogHistory, Rank};
 use tailwater_model::{MemberId, Position, Term};
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Inner, Peers};
+use crate::Channel;
+use crate::guard::Refused;
 
 /// Maximum size of a backup's digest.
 const DIGEST_BYTES_MAX: usize = 64;
@@ -61,9 +62,10 @@ impl ComparisonService {
 impl Comparison for ComparisonService {
     async fn compare(&self, request: Request<peer::Past>) -> Result<Response<peer::Past>, Status> {
         let remote = request.remote_addr();
+        let refused = request.extensions().get::<Refused>().cloned();
         let question = request.into_inner();
         let inner = &self.peers.inner;
-        let answer = answer(inner, &question);
+        let answer = answer(inner, &question, refused);
         if let Err(refusal) = &answer
             && refusal.code() == Code::FailedPrecondition
         {
@@ -73,8 +75,12 @@ impl Comparison for ComparisonService {
     }
 }
 
-fn answer(inner: &Inner, question: &peer::Past) -> Result<peer::Past, Status> {
+fn answer(inner: &Inner, question: &peer::Past, refused: Option<Refused>) -> Result<peer::Past, Status> {
     let from = inner.check_hello(question.hello.as_ref())?;
+    if let Some(Refused(refusal)) = refused {
+        inner.check_removed(from)?;
+        return Err(refusal);
+    }
     let Some(sink) = inner.sink() else {
         return Err(Status::unavailable("this member has not started yet"));
     };

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tailwater_model::MemberId;
 
 use super::Peers;
-use crate::{ClusterReport, fetch_report};
+use crate::{ClusterReport, fetch_outline};
 
 /// How long to wait for the other process to respond. Shorter than the hello timeout.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
@@ -29,7 +29,7 @@ impl Peers {
             report.node.id == id && report.node.peer_urls.iter().all(|url| !own_urls.contains(url))
         };
         let ask = |url: String| async move {
-            let report = fetch_report(&url, self.directory().cluster_id(), ANSWER_MAX, &self.inner.config.link).await;
+            let report = fetch_outline(&url, self.directory().cluster_id(), ANSWER_MAX, &self.inner.config.link).await;
             report.ok().filter(is_twin).map(|_| url)
         };
         // Earlier releases don't send their own URLs, so skip the search if `own_urls` is empty.

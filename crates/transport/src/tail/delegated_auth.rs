@@ -6,11 +6,11 @@ use tailwater_api::tail as wire;
 use tailwater_api::tail::vouch_request::Shown as Wire;
 use tailwater_consensus::{Authenticated, LoginMark, Shown};
 use tailwater_model::Position;
-use tonic::transport::Channel;
 
 use super::codec::{CodecError, PROTOCOL_VERSION};
 use super::hash::HashFailed;
 use super::uplink;
+use crate::Channel;
 use crate::LinkConfig;
 use crate::endpoint::{Received, connect_once};
 

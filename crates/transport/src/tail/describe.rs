@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tailwater_api::tail as wire;
 use tokio::time::Instant;
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::codec::PROTOCOL_VERSION;
 use super::description::ClusterReport;
@@ -17,7 +16,10 @@ use super::level::announcing_level;
 use super::neighbors::{NeighborOffers, Neighbors, put_offer};
 use super::uplink;
 use crate::endpoint::{CONNECTION_AGE_MAX, Received, connect_counting};
-use crate::{ConnectError, LinkConfig};
+use crate::{Channel, ConnectError, LinkConfig};
+
+/// gRPC metadata that asks for [an outline](fetch_outline). Releases up to 0.6.0 send the whole description.
+pub(crate) const OUTLINE: &str = "tailwater-outline";
 
 /// Why a node's description could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +52,21 @@ pub async fn fetch_report(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<ClusterReport, DescribeFailed> {
-    DescribeClient { link: link.clone(), ..DescribeClient::new(link) }.report(url, cluster_id, timeout).await
+    DescribeClient::with_link(link.clone()).report(url, cluster_id, timeout).await
+}
+
+/// Like [`fetch_report`], but needs no credential. It returns only who the node is and how far it has come, the members,
+/// and their leader.
+///
+/// # Errors
+/// See [`DescribeFailed`].
+pub async fn fetch_outline(
+    url: &str,
+    cluster_id: u64,
+    timeout: Duration,
+    link: &LinkConfig,
+) -> Result<ClusterReport, DescribeFailed> {
+    DescribeClient::with_link(link.clone()).for_outlines().report(url, cluster_id, timeout).await
 }
 
 /// If a request failed because the node at `url` rejected our certificate, returns an error that explains this.
@@ -82,6 +98,7 @@ pub struct DescribeClient {
     neighbors: Option<Arc<NeighborOffers>>,
     /// The IDs of the revocation lists that an answer with settings may omit.
     pub(super) known_revocations: Vec<u64>,
+    wants_outlines: bool,
 }
 
 type Fetched = Result<wire::DescribeResponse, DescribeFailed>;
@@ -97,8 +114,17 @@ impl DescribeClient {
     #[must_use]
     pub fn new(link: &LinkConfig) -> Self {
         // Each request has a timeout, so pings would only add work.
-        let link = LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() };
-        Self { link, last: Arc::default(), neighbors: None, known_revocations: Vec::new() }
+        Self::with_link(LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() })
+    }
+
+    fn with_link(link: LinkConfig) -> Self {
+        Self { link, last: Arc::default(), neighbors: None, wants_outlines: false, known_revocations: Vec::new() }
+    }
+
+    /// Makes the client fetch only what [`fetch_outline`] returns.
+    #[must_use]
+    pub fn for_outlines(self) -> Self {
+        Self { wants_outlines: true, ..self }
     }
 
     pub(super) fn for_settings(link: &LinkConfig, neighbors: Neighbors) -> Self {
@@ -196,6 +222,9 @@ impl DescribeClient {
             known_revocations: self.known_revocations.clone(),
         });
         put_offer(request.metadata_mut(), neighbors.unwrap_or_default());
+        if self.wants_outlines {
+            request.metadata_mut().insert(OUTLINE, 1.into());
+        }
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),

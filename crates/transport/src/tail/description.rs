@@ -230,6 +230,15 @@ impl RejectedNode {
 }
 
 impl ClusterReport {
+    /// Keeps only what anyone may know.
+    pub(super) fn outline(self) -> Self {
+        let Self { node, members, leader, term, .. } = self;
+        let NodeReport { id, name, peer_urls, cluster_id, ready, reached, .. } = node;
+        let reached = Cursor { position: reached.position, ..Cursor::default() };
+        let node = NodeReport { id, name, peer_urls, cluster_id, ready, reached, ..NodeReport::default() };
+        Self { node, members, leader, term, ..Self::default() }
+    }
+
     pub(super) fn to_wire(&self) -> wire::DescribeResponse {
         let leader = wire::Leader { member_id: self.leader.map_or(0, |leader| leader.0), term: self.term.0 };
         wire::DescribeResponse {

@@ -22,6 +22,7 @@ use super::codec::{
     ANSWER_BYTES_MAX, COPY_ONLY, HEARTBEAT_MS, PROTOCOL_VERSION, QUESTION_BYTES_MAX, READER, cursor_in, range_in,
 };
 use super::delegated_auth::{authenticated_out, shown_in};
+use super::describe::OUTLINE;
 use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::level::CallerLevel;
@@ -431,9 +432,15 @@ impl Tail for TailService {
         let level = CallerLevel::of(&request);
         let remote = request.remote_addr();
         let offered = read_offer(request.metadata());
+        let wants_outline = request.metadata().contains_key(OUTLINE);
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let node = self.node();
+        // This comes first, because the guard lets anyone ask for an outline.
+        if wants_outline {
+            let description = node.description().ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
+            return Ok(Response::new(description.outline().to_wire()));
+        }
         if request.settings_only
             && let Some(settings) = node.settings(&request.known_revocations)
         {

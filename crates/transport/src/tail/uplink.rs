@@ -11,13 +11,12 @@ use tailwater_model::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tonic::transport::Channel;
 
 use super::codec::ANSWER_BYTES_MAX;
 use super::description::ClusterReport;
 use super::metrics;
 use super::ranking::{Departure, Ranking, Rating, Routes, UpstreamPolicy};
-use crate::endpoint::Received;
+use crate::endpoint::{Channel, Received};
 use keeper::Keeper;
 pub(super) use rating::{FRESH_AGE_MAX, Wishes};
 

@@ -21,7 +21,6 @@ use tailwater_model::fair::{FairQueue, Flow};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::permit::Permit;
@@ -31,7 +30,7 @@ use crate::endpoint::{ConnectError, connect_for_session};
 use crate::hello::RefusalReason;
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::workers::LinkTasks;
-use crate::{Greeter, LinkConfig};
+use crate::{Channel, Greeter, LinkConfig};
 
 /// Requests above this size wait while `LARGE_SENT_BYTES_MAX` bytes of large requests are in flight. Otherwise they
 /// would fill the connection's buffers, and small requests would be stuck behind them.

@@ -45,8 +45,8 @@ struct Seen {
 }
 
 impl Tail {
-    /// `on_ready` is called whenever the fanout begins to serve, with whether a transfer came before.
-    pub(in crate::node) fn check(mut self, health: &Health, on_ready: impl Fn(&ReadSnapshot, bool) + Send + 'static) {
+    /// `on_ready` is called whenever the fanout begins to serve.
+    pub(in crate::node) fn check(mut self, health: &Health, on_ready: impl Fn(&ReadSnapshot) + Send + 'static) {
         let (fanout, is_ready) = (self.fanout.clone(), self.is_ready.clone());
         health.observe(move |health| {
             let snapshot = fanout.snapshot();
@@ -62,7 +62,6 @@ impl Tail {
                 return USUAL_PERIOD;
             }
             let snapshot = self.fanout.snapshot();
-            let before = seen.unready;
             let period = self.judge(health, &snapshot, &mut seen);
             if seen.history.is_some_and(|history| history != snapshot.cursor.history) {
                 self.api_server.forget_answered();
@@ -77,7 +76,7 @@ impl Tail {
                 self.api_server.set_unready(refusal);
                 self.is_ready.store(refusal.is_none(), Ordering::Relaxed);
                 match refusal {
-                    None => on_ready(&snapshot, before == Some(Transfer)),
+                    None => on_ready(&snapshot),
                     Some(_) => self.fanout.end_streams(),
                 }
             }

@@ -86,7 +86,7 @@ impl MemberNode {
         }
         let mirror = mirroring::write_plane(config, identity, &consensus);
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
-        let (own, tail) = peer.serve(&consensus, &own_plane, peer_listeners)?;
+        let (own, tail) = peer.serve(config, &consensus, &own_plane, peer_listeners)?;
         checks::store::check(health, &consensus);
         checks::disk_space::check(health, config);
         checks::member::observe_replica(health, consensus.clone(), peer.peers().clone(), mirror.clone());

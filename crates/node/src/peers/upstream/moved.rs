@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tailwater_model::Member;
 
-use super::Upstream;
 use super::choice::{Found, TwoClusters, Verdict, place};
+use super::{Upstream, refusal};
 use crate::health::{Condition, Health, Specifics};
 
 /// A cluster may still be running until this long after it last had a leader.
@@ -51,6 +51,8 @@ struct Checks {
     has_told_unknown: bool,
     /// The last other cluster that was logged.
     stranger: Option<u64>,
+    /// Set if the last check found that the node has lost its cluster for lack of a credential.
+    no_credential: Option<Specifics>,
 }
 
 impl OwnCluster {
@@ -119,6 +121,7 @@ impl Upstream {
                 }
             };
             health.report(Condition::OtherCluster, specifics);
+            health.report(Condition::Refused, checks.no_credential.take());
         }
     }
 
@@ -137,8 +140,10 @@ impl Upstream {
             Verdict::Doubtful(_) => true,
             Verdict::Clear(now) => !now.unknown.is_empty() && (!has_told || now.cluster_id != found.cluster_id),
         };
-        let verdict = self.judge(&self.ask().await, needs_names).await;
+        let answers = self.ask().await;
+        let verdict = self.judge(&answers, needs_names).await;
         let own = own();
+        checks.no_credential = refusal(&answers).filter(|_| own.contact == Contact::Lost);
         if verdict.is_err() && checks.is_complete && own.contact != Contact::Lost {
             // The flag was right at the start, so an address has been reused since.
             return Ok(Finding::Stay);

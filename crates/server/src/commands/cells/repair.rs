@@ -34,6 +34,14 @@ pub(super) async fn own_cell(node: &mut Endpoints) -> anyhow::Result<Cell> {
     answer.own.context("the node didn't report its cell")
 }
 
+/// Tells the cluster at `connection` that `cells` will call its peer port. A failure shows at their first call, and only
+/// if that port is guarded, and doesn't know them yet.
+pub(super) async fn introduce(connection: &Connection, cells: &[Cell]) {
+    let request = RepairRequest { action: Action::Expect.into(), cells: cells.to_vec(), ..Default::default() };
+    let mut node = Endpoints::new(connection, UPGRADE);
+    tokio::time::timeout(STATUS_TIMEOUT, node.ask::<RepairResponse>(REPAIR, &request)).await.ok();
+}
+
 pub(super) async fn assemble(all: &[String], dry_run: bool, connect: &ConnectFlags) -> anyhow::Result<String> {
     let repair = Repair::open(&RepairFlags { dry_run, cluster: ClusterFlags::at(&all[0], connect) }).await?;
     let mut cells = Vec::new();
@@ -41,6 +49,9 @@ pub(super) async fn assemble(all: &[String], dry_run: bool, connect: &ConnectFla
         let cell = own_cell(&mut Endpoints::new(&repair.connection.at(urls), UPGRADE)).await?;
         ensure!(!cell.name.is_empty(), "{urls} wasn't restored with --cell");
         cells.push(cell);
+    }
+    for urls in all {
+        introduce(&repair.connection.at(urls), &cells).await;
     }
     repair.run(Action::Assemble, cells, false).await
 }
@@ -73,15 +84,20 @@ impl Repair {
         Ok(Self { connection: connection::open(&flags.cluster, Purpose::Change).await?, dry_run: flags.dry_run })
     }
 
-    /// Identifies the cluster at each of `urls`, and pairs it with the corresponding entry of `names`.
+    /// Identifies the cluster at each of `urls`, and pairs it with the corresponding entry of `names`. Also
+    /// [introduces](introduce) the present cells to it.
     pub(super) async fn named(&self, names: &[String], urls: &[String]) -> anyhow::Result<Vec<Cell>> {
         ensure!(
             names.len() == urls.len(),
             "specify one --cell for each cell name, and separate the URLs of one cell with commas"
         );
+        let mut cluster = Endpoints::new(&self.connection, UPGRADE);
+        let shown = tokio::time::timeout(STATUS_TIMEOUT, super::ask(&mut cluster, None)).await;
+        let callers = shown.ok().and_then(|shown| shown.ok()?.table).unwrap_or_default().cells;
         let mut cells = Vec::new();
         for (name, urls) in names.iter().zip(urls) {
             cells.push(Cell { name: name.clone(), ..identify(&self.connection.at(urls)).await? });
+            introduce(&self.connection.at(urls), &callers).await;
         }
         Ok(cells)
     }

@@ -66,18 +66,3 @@ fn maintenance_needs_only_a_client_certificate_and_the_rights_of_root() {
     }
     assert_eq!(member.log().matches("finished defragment").count(), 2);
 }
-
-#[test]
-fn a_node_warns_if_its_peer_port_trusts_the_authority_of_clients() {
-    let home = tempfile::tempdir().unwrap();
-    let authority = Authority::new(home.path(), "only");
-    let own = authority.sign("node", &NODE);
-    let peer_flags = [
-        flag("peer-cert-file", &own.cert),
-        flag("peer-key-file", &own.key),
-        flag("peer-trusted-ca-file", &authority.file()),
-    ];
-    let peer = format!("https://127.0.0.1:{}", free_port());
-    let log = start_at((free_port(), &peer), home.path(), &authority, &own, &peer_flags).log();
-    assert!(log.contains("the peer URLs accept client certificates"), "{log}");
-}

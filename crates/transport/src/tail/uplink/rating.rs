@@ -5,7 +5,6 @@ use std::time::Duration;
 use tailwater_api::errors::NO_DESCRIPTION;
 use tailwater_api::tail as wire;
 use tailwater_model::{KeyRange, MemberId, Scope};
-use tonic::transport::Channel;
 
 use super::client;
 use crate::endpoint::{Received, connect_counting};
@@ -14,7 +13,7 @@ use crate::tail::description::ClusterReport;
 use crate::tail::level::announcing_level;
 use crate::tail::ranking::{Facts, Fitness, Rating};
 use crate::tail::server::FOLLOWERS_MAX;
-use crate::{ConnectError, LinkConfig};
+use crate::{Channel, ConnectError, LinkConfig};
 
 /// A source whose data is older than this isn't worth switching to. This limit must be shorter than the stall time
 /// after which a reader looks for another source, or readers would keep switching between equally stale sources.
@@ -121,7 +120,7 @@ mod tests {
     }
 
     async fn ask(url: String, answer_max: Duration) -> Fitness {
-        let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
+        let channel = crate::connect(&url, &LinkConfig::default()).await.expect("it listens");
         wishes(answer_max).ask(channel, Received::default()).await.rating.fitness
     }
 
