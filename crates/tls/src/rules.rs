@@ -71,6 +71,13 @@ impl LiveRules {
         }
     }
 
+    /// Whether the rules admit only certificates with certain names.
+    #[must_use]
+    pub fn has_names(&self) -> bool {
+        let rules = &self.0.lock().rules;
+        !rules.allowed_cns.is_empty() || !rules.allowed_hostnames.is_empty()
+    }
+
     /// Checks a new connection now, and again whenever the rules change.
     pub(crate) fn admit(&self, chain: Vec<PeerCertificate>, closer: &Closer) -> Result<(), Cause> {
         let mut state = self.0.lock();

@@ -25,6 +25,11 @@ impl Config {
         self.client_listens.iter().chain(&self.http_listens).filter(|_| self.roles.serves_clients())
     }
 
+    /// Whether this is a mirror that must not lend its certificate to strangers.
+    pub(crate) fn guards_its_etcd(&self) -> bool {
+        self.follow.shows_certificate() && !self.allowed.contains(&Unsafe::OpenClients)
+    }
+
     fn needs_at_own_ports(&self) -> Needs {
         let is_open = self.call_listens().any(|listen| listen.admits_strangers(&self.tls.client));
         if is_open { Needs::Nothing } else { Needs::Certificate }
@@ -32,7 +37,7 @@ impl Config {
 
     /// A member without a port for other machines shows by its other flags that it isn't meant for everyone.
     fn needs_elsewhere(&self) -> Needs {
-        if self.follow.shows_certificate() && !self.allowed.contains(&Unsafe::OpenClients) {
+        if self.guards_its_etcd() {
             Needs::Certificate
         } else if is_guarded(&self.peer_listens, &self.tls.peer) || is_guarded(&self.client_listens, &self.tls.client) {
             Needs::CertificateOrLogin

@@ -28,6 +28,8 @@ struct Rules {
     state: Arc<dyn NodeState>,
     tls: TlsSides,
     peer_urls: Vec<String>,
+    /// Whether this node's own flags say that clients need certificates.
+    has_guarded_clients: bool,
     /// This stays set, because files that are being replaced seem to share nothing.
     shared_authority_at_start: bool,
 }
@@ -47,6 +49,7 @@ pub(crate) fn start(
         state: state.clone(),
         tls: config.tls.clone(),
         peer_urls: config.peer_urls.clone(),
+        has_guarded_clients: config.tls.client.wants_client_certificates() || config.guards_its_etcd(),
         shared_authority_at_start: shares_authority(&config.tls),
     };
     let guard = Guard::new(rules, config.link(), runtime.clone());
@@ -67,7 +70,7 @@ pub(crate) fn start(
 
 impl Rules {
     fn needs_client_certificates(&self) -> bool {
-        self.tls.client.wants_client_certificates() || self.state.inherits_need_for_certificates()
+        self.has_guarded_clients || self.state.inherits_need_for_certificates()
     }
 }
 
@@ -88,7 +91,7 @@ impl GuardedNode for Rules {
 
     fn certificate_holders(&self) -> Holders {
         let peer = &self.tls.peer;
-        let has_names = !peer.allowed_cns.is_empty() || !peer.allowed_hostnames.is_empty();
+        let has_names = !peer.allowed_cns.is_empty() || !peer.allowed_hostnames.is_empty() || peer.rules.has_names();
         // Without a CA file, the system's authorities are trusted.
         let is_own =
             || peer.trusted_ca_file.is_some() && !self.shared_authority_at_start && !shares_authority(&self.tls);

@@ -145,7 +145,8 @@ impl Heard {
             // A list may have been dropped here after the question called it known.
             let has_lists = list_ids(settings).all(|id| self.lists.contains_key(&id));
             if has_lists && self.answers.get(&MemberId(member.id)).is_none_or(replaces) {
-                self.answers.insert(MemberId(member.id), Answer { given, settings: settings.clone(), clock_ms: *clock_ms });
+                self.answers
+                    .insert(MemberId(member.id), Answer { given, settings: settings.clone(), clock_ms: *clock_ms });
             }
         }
     }

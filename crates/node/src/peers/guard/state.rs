@@ -121,7 +121,7 @@ impl NodeState for RelayState {
     }
 
     fn inherits_need_for_certificates(&self) -> bool {
-        self.inheritance.read(|settings| settings.policy.as_ref().is_some_and(|it| it.needs() == Needs::Certificate))
+        self.inheritance.read(|settings| settings.policy.as_ref().is_some_and(|it| it.needs() != Needs::Nothing))
     }
 
     fn has_users(&self) -> bool {
