@@ -251,7 +251,7 @@ impl Config {
             tls,
             follow: Follow::from_flags(roles, &flags.follow)?,
             healing: Healing::from_flags(roles, flags)?,
-            archiving: Archiving::from_flags(roles, flags)?,
+            archiving: None,
             rebalance_tier: rebalance_tier(roles, flags)?,
             progress_on_close: progress_on_close(roles, flags),
             peer_urls,
@@ -326,7 +326,8 @@ impl Config {
             auth: auth_flags::parse(flags)?,
         };
         config.check_guards()?;
-        Ok(config)
+        // This may create the archive's directory, so it comes after every other refusal.
+        Ok(Self { archiving: Archiving::from_flags(roles, flags)?, ..config })
     }
 
     pub(crate) fn election_timeout(&self) -> Duration {
