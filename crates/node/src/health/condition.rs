@@ -138,7 +138,7 @@ conditions! {
     }
     Refused {
         kind: "refused",
-        effect: Unready("tailwater: the upstreams refuse this node, because it has no credential"),
+        effect: RefusesCalls("tailwater: the upstreams refuse this node, because it has no credential"),
         logged: Error,
         summary: "the upstreams refuse this node, because it has no credential",
         remedy: "give it a peer certificate that only nodes can have. Its log has their answer",

@@ -215,8 +215,8 @@ fn enabling_auth_cuts_off_fanouts_and_gateways_and_all_say_why() {
     let mut late = network.follower(4, "fanout", 1, "");
     for (node, follower) in (2..).zip(followers.iter_mut().chain([&mut late])) {
         follower.wait_for_log(&format!("{OPEN} on the nodes that refuse")).unwrap();
-        let answer = get(port(node), "/readyz?verbose");
-        assert!(answer.status == 503 && answer.body.contains("credential"), "{node}: {}", answer.body);
+        follower.wait_for_log("the upstreams refuse this node").unwrap();
+        wait_until("the probe gives the reason", || get(port(node), "/readyz").body.contains("credential"));
     }
     assert_eq!(status(2)["node"]["revision"], revision);
     wait_for_problem(1, "refuses-peers", HOST);
