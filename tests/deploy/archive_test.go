@@ -15,6 +15,9 @@ func TestTheStoresSettingsReachTheWritersOfTheArchive(t *testing.T) {
 		return oneLine(text)
 	}
 	without := manifests("restore: false")
+	if strings.Contains(without, "--archive-retention") {
+		t.Error("the default values replace the retention that the archive has recorded")
+	}
 	for settings, wanted := range map[string]string{
 		`url: "gs://a", credentials: instance`:             "--archive-credentials=instance",
 		`url: "az://a", storageAccount: b`:                 `AZURE_STORAGE_ACCOUNT value: b`,
@@ -24,6 +27,7 @@ func TestTheStoresSettingsReachTheWritersOfTheArchive(t *testing.T) {
 		`noProxy: "a,b"`:      `NO_PROXY value: a,b`,
 		`interval: 2s`:        "--archive-interval=2s",
 		`retention: 7d`:       "--archive-retention=7d",
+		`retentionBytes: 0`:   "--archive-retention-bytes=0",
 	} {
 		if count := strings.Count(manifests(settings), wanted); count != 2 || strings.Contains(without, wanted) {
 			t.Errorf("with {%s}, %d workloads have %s", settings, count, wanted)

@@ -266,10 +266,10 @@ archive:
   interval: ""
   # A Secret whose entry `key` holds the keys that encrypt the archive. A bucket needs it. Keep a copy outside this cluster.
   keySecret: ""
-  # Days, such as 7d, need an image of 0.3.0 or later.
-  retention: 168h
-  # 0 sets no limit.
-  retentionBytes: 0
+  # Such as 90d. "" keeps what the archive has recorded, or else 7 days.
+  retention: ""
+  # 0 sets no limit. "" keeps what the archive has recorded, or else sets none.
+  retentionBytes: ""
   # Whether members that are all empty start from the archive by themselves.
   restore: false
 

@@ -13,8 +13,12 @@
 {{- else }}
 - {{ printf "--archive=%s" $archive.url | quote }}
 {{- end }}
-- --archive-retention={{ $archive.retention }}
+{{- with $archive.retention }}
+- --archive-retention={{ . }}
+{{- end }}
+{{- if ne (toString $archive.retentionBytes) "" }}
 - --archive-retention-bytes={{ int64 $archive.retentionBytes }}
+{{- end }}
 {{- with $archive.endpoint }}
 - {{ printf "--archive-endpoint=%s" . | quote }}
 {{- end }}
