@@ -160,6 +160,7 @@ run_rest() {
   check 'test: HTTP/2 beside etcd' 90 tests/http2/run.sh
   # These limit wall-clock time, so each runs alone.
   check 'test: cut links' 240 in_memory tests/cuts/run.sh
+  check 'test: guards' 90 in_memory tests/guards/run.sh
   check 'test: browser' 60 tests/ui/run.sh
 }
 

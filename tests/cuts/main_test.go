@@ -6,22 +6,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"strconv"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"tailwater/tests/testkit"
 )
 
-const (
-	// ownNetworkFlag is the first argument of the copy of this program that has a network namespace of its own.
-	ownNetworkFlag = "-in-own-network"
-	// patience only guards against hangs.
-	patience = 90 * time.Second
-)
+// patience only guards against hangs.
+const patience = 90 * time.Second
 
 var (
 	program    = os.Getenv("TAILWATER_BIN")
@@ -30,38 +23,11 @@ var (
 	noNetwork error
 )
 
-// TestMain runs the tests in a new network namespace, so that they can't change or reach the machine's network.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == ownNetworkFlag {
-		os.Args = append(os.Args[:1], os.Args[2:]...)
+	if noNetwork = testkit.EnterOwnNetwork(); noNetwork == nil {
 		noNetwork = becomeRouter()
-		os.Exit(m.Run())
 	}
-	inner := inOwnNetwork()
-	if noNetwork = inner.Start(); noNetwork != nil {
-		os.Exit(m.Run())
-	}
-	if inner.Wait() != nil {
-		os.Exit(1)
-	}
-}
-
-func inOwnNetwork() *exec.Cmd {
-	inner := exec.Command("/proc/self/exe", append([]string{ownNetworkFlag}, os.Args[1:]...)...)
-	inner.Stdout, inner.Stderr = os.Stdout, os.Stderr
-	// No proxy can be reached from there.
-	for _, variable := range os.Environ() {
-		if name, _, _ := strings.Cut(variable, "="); !strings.HasSuffix(strings.ToLower(name), "_proxy") {
-			inner.Env = append(inner.Env, variable)
-		}
-	}
-	inner.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
-	if os.Getuid() != 0 {
-		inner.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		inner.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
-		inner.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}}
-	}
-	return inner
+	m.Run()
 }
 
 // needsClusters leaves the test out if this machine can't run it.

@@ -1,4 +1,4 @@
-// Package testkit gives Go tests their ports and reports their skips, as crates/testkit does for Rust.
+// Package testkit gives Go tests their ports and their network, and reports their skips, as crates/testkit does for Rust.
 package testkit
 
 import (
