@@ -176,14 +176,16 @@ func runs(words, pattern string) step {
 		if c.isAuthOn {
 			words = append(words, "--user=root:"+password)
 		}
-		return await(func() error {
-			output, err := command(c.directory, words...).CombinedOutput()
-			if err != nil {
-				return fmt.Errorf("%v: %w: %s", words, err, output)
-			}
-			return matches(string(output), pattern)
-		})
+		return await(func() error { return c.run(words, pattern) })
 	}
+}
+
+func (c *cluster) run(words []string, pattern string) error {
+	output, err := command(c.directory, words...).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("%v: %w: %s", words, err, output)
+	}
+	return matches(string(output), pattern)
 }
 
 // atMember runs a function with a client of the first member.

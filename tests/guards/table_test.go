@@ -74,6 +74,11 @@ var (
 		members: clientTLS + mirrorTLS, others: serverTLS,
 		only: map[kind]string{mirrored: clientTLS},
 	}
+	asHiddenMirror = &setup{
+		name: "hidden mirror", kinds: []kind{mirrored, member, fanout, gateway}, peers: "http://" + local,
+		memberPorts: []port{loopback}, otherPorts: []port{plain, loopback},
+		members: mirrorTLS, only: map[kind]string{mirrored: clientTLS},
+	}
 	withLogins = &setup{
 		name: "logins", kinds: allKinds, peers: "http://" + local, hasAuth: true,
 		memberPorts: []port{plain}, otherPorts: []port{plain},
@@ -131,16 +136,20 @@ var table = []row{
 	{withCertificates, "nodes need an allowed host name", "--peer-cert-allowed-hostname", []step{
 		refuses(holder("misnamed-peer").at(peer), badCertificate, aNode),
 	}},
-	{withCertificates, "one member revokes a node", "--peer-crl-file", []step{
-		serves(holder("lost-peer").at(peer)),
-		revokes("peer-ca", "lost-peer"),
-		soonRefuses(holder("lost-peer").at(peer), badCertificate, aNode),
-	}},
 	{withCertificates, "one member revokes a client", "--client-crl-file", []step{
 		disconnects(holder("lost"), revokes("ca", "lost"), root),
 		refuses(holder("lost"), badCertificate, root),
 		restarts(otherKinds...),
 		refuses(holder("lost"), badCertificate, root),
+	}},
+	{withCertificates, "one member revokes a node", "--peer-crl-file", []step{
+		gives(belowRelay, "--peer-cert-file=lost-peer.crt --peer-key-file=lost-peer.key"),
+		feeds(belowRelay),
+		revokes("peer-ca", "lost-peer"),
+		soonRefuses(holder("lost-peer").at(peer), badCertificate, aNode),
+		feedsNone(belowRelay),
+		restarts(relay),
+		refuses(holder("lost-peer").at(peer), badCertificate, aNode),
 	}},
 
 	{withoutCAFile, "only the own machine is served", "--listen-client-urls", []step{
@@ -182,6 +191,7 @@ var table = []row{
 	{asMirror, "other sites are refused", "", []step{
 		refuses(root.of(member).onPage("https://news.example"), "HTTP 403", root.onPage(ownOrigin)),
 	}},
+	{asHiddenMirror, "no node lends the certificate for etcd", "", []step{refuses(others, noCAFile, nobody.at(loopback))}},
 
 	{withLogins, "clients need a login", "", []step{refuses(nobody, "user name is empty", user)}},
 	{withLogins, "plain peer ports serve only the own machine", "--listen-peer-urls", []step{
@@ -206,11 +216,11 @@ var table = []row{
 	{withLogins, "tokens expire", "--auth-token-ttl", []step{refusesExpiredToken}},
 
 	{withPlainPeers, "auth ends the tail to other machines", "--upstream", []step{
-		feedsFanouts(true),
+		feeds(fanout, relay, belowRelay),
 		serves(nobody.at(peer)),
 		enablesAuth,
 		soonRefuses(nobody.at(peer).of(member), notANode, nobody.at(localPeer)),
-		feedsFanouts(false),
+		feedsNone(fanout, relay, belowRelay),
 	}},
 
 	{withAutoTLS, "a certificate that nobody checks is no credential", "--peer-auto-tls", []step{

@@ -1,4 +1,4 @@
-// The steps that only one row needs.
+// The steps for single guards: tokens, the audit log, the tail and the archive.
 
 package guards
 
@@ -67,15 +67,18 @@ func (n *node) hasAudited(method, key string) bool {
 	return false
 }
 
-// feedsFanouts waits until a new write reaches all fanouts within two seconds, or none.
-func feedsFanouts(isWanted bool) step {
+func feeds(kinds ...kind) step     { return checksFeeding(kinds, true) }
+func feedsNone(kinds ...kind) step { return checksFeeding(kinds, false) }
+
+// checksFeeding waits until a new write reaches all these nodes within two seconds, or none.
+func checksFeeding(kinds []kind, isWanted bool) step {
 	return func(c *cluster) error {
 		return await(func() error {
 			if err := writes("/fed")(c); err != nil {
 				return err
 			}
 			time.Sleep(2 * time.Second)
-			return inAll(c.cellsBy(others, "status"), func(at cell) error {
+			return inAll(c.cellsBy(nobody.of(kinds...), "status"), func(at cell) error {
 				status, err := at.status()
 				if isFed := status.Revision >= c.revision; err == nil && isFed != isWanted {
 					return fmt.Errorf("it gets new writes: %v", isFed)
@@ -109,7 +112,7 @@ func encryptsArchive(c *cluster) error {
 			}
 		}
 		restore := fmt.Sprintf("archive restore --revision=%d --snapshot=%[1]d.db %s %s", c.revision, archive, archiveKey)
-		if err := runs(restore, "")(c); err != nil {
+		if err := await(func() error { return c.run(strings.Fields(restore), "") }); err != nil {
 			return err
 		}
 		for _, path := range c.plainObjects() {
