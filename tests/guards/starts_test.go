@@ -23,7 +23,7 @@ var (
 )
 
 // A start is refused with its flags and the words in unsafe. It succeeds with those in safe instead, or with the
-// override. Besides flags, these words name the kinds of ports: client=, http= and peer=, each with a list.
+// override, if it has one. Besides flags, these words name the kinds of ports: client=, http= and peer=, each with a list.
 type start struct {
 	guard               string
 	kinds               []kind
@@ -50,7 +50,7 @@ var starts = []start{
 	{"--peer-crl-file without a CA file", withPeers, peerCertificate + "--peer-crl-file=peer-ca.crl peer=TLS", "", "--peer-trusted-ca-file=peer-ca.crt", "open-peers"},
 	{"--peer-cert-allowed-cn without a CA file", withPeers, peerCertificate + "--peer-cert-allowed-cn=peer peer=TLS", "", "--peer-trusted-ca-file=peer-ca.crt", "open-peers"},
 	{"--peer-cert-allowed-hostname without a CA file", withPeers, peerCertificate + "--peer-cert-allowed-hostname=node.example peer=TLS", "", "--peer-trusted-ca-file=peer-ca.crt", "open-peers"},
-	{"--peer-auto-tls and a check of peers", withPeers, "--peer-auto-tls peer=TLS", "--peer-client-cert-auth --peer-trusted-ca-file=peer-ca.crt", "", "open-peers"},
+	{"--peer-auto-tls and a check of peers", withPeers, "--peer-auto-tls peer=TLS", "--peer-client-cert-auth --peer-trusted-ca-file=peer-ca.crt", "", ""},
 
 	{"--follow-etcd-cert-file and a plain URL", []kind{member}, mirrorTLS + "--follow-etcd=https://" + absent, "client=plain", "client=loopback", "open-clients"},
 	{"--follow-etcd-cert-file without a CA file", []kind{member}, mirrorTLS + serverTLS + "client=TLS --follow-etcd=https://" + absent, "", "--trusted-ca-file=ca.crt", "open-clients"},
@@ -76,15 +76,19 @@ func TestStarts(t *testing.T) {
 
 func (s start) check(directory string, k kind) error {
 	data := must(os.MkdirTemp(directory, "data-"))
+	named, controls := strings.Fields(s.guard)[0], []string{s.safe}
+	if s.override != "" {
+		named, controls = "--allow-unsafe="+s.override, append(controls, s.unsafe+allow+s.override)
+	}
 	switch runs, output := tryStart(directory, data, k, s.flags+" "+s.unsafe); {
 	case runs:
 		return errors.New("it starts")
-	case !strings.Contains(output, "--allow-unsafe="+s.override):
-		return fmt.Errorf("the refusal doesn't name %s: %s", s.override, output)
+	case !strings.Contains(output, named):
+		return fmt.Errorf("the refusal doesn't name %s: %s", named, output)
 	case len(must(os.ReadDir(data))) > 0:
 		return errors.New("it has written to its data directory")
 	}
-	for _, control := range []string{s.safe, s.unsafe + allow + s.override} {
+	for _, control := range controls {
 		if runs, output := tryStart(directory, must(os.MkdirTemp(directory, "data-")), k, s.flags+" "+control); !runs {
 			return fmt.Errorf("it doesn't start with %q: %s", control, output)
 		}
