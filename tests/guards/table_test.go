@@ -98,7 +98,7 @@ var (
 	withOneAuthority = &setup{
 		name: "one authority", kinds: []kind{member, relay}, peers: "https://" + local,
 		memberPorts: []port{secure}, otherPorts: []port{loopback},
-		members: clientTLS + sharedTLS + fastLogins, others: sharedTLS,
+		members: clientTLS + sharedTLS + fastLogins + "--client-crl-file=ca.crl", others: sharedTLS,
 	}
 	withArchive = &setup{
 		name: "archive", kinds: []kind{member, fanout}, peers: "http://" + local,
@@ -228,6 +228,11 @@ var table = []row{
 		refuses(holder("foreign").at(peer), notANode, nobody.at(localPeer)),
 	}},
 
+	{withOneAuthority, "a revoked client is no node", "", []step{
+		serves(holder("lost").at(peer)),
+		revokes("ca", "lost"),
+		soonRefuses(holder("lost").at(peer), badCertificate, root.at(peer)),
+	}},
 	{withOneAuthority, "with auth only a name makes a node", "--peer-cert-allowed-cn", []step{
 		serves(root.at(peer)),
 		enablesAuth,

@@ -10,6 +10,7 @@ mod asking;
 mod differences;
 mod flag;
 mod heard;
+pub(crate) mod joining;
 mod policy;
 mod revocations;
 mod rule;
@@ -49,6 +50,11 @@ impl InUse {
     /// Returns what the members audit.
     pub(crate) fn audit(&self) -> Option<&AuditPolicy> {
         self.settings.policy.as_ref()?.audit.as_ref()
+    }
+
+    /// Returns what decides whether a peer's certificate is one that only nodes have.
+    fn peer_trust(&self) -> Option<(bool, bool)> {
+        self.settings.policy.as_ref().map(|policy| (policy.shares_authority, policy.peers.is_some()))
     }
 }
 
@@ -93,6 +99,12 @@ impl Inheritance {
     /// Returns the election timeout by which this node tells an outage from an election.
     pub(crate) fn election_timeout(&self) -> Duration {
         self.read(|settings| Duration::from_millis(settings.election_timeout_ms.into()))
+    }
+
+    /// Whether the members' clients may have certificates from the authority of their peers. Until the members have
+    /// answered, they may.
+    pub(crate) fn may_share_authority(&self) -> bool {
+        self.in_use.borrow().as_ref().and_then(InUse::peer_trust).is_none_or(|(is_shared, _)| is_shared)
     }
 
     /// Waits until [`Inheritance::keep`] has applied the first answer. A node must not turn ready before that.
@@ -179,7 +191,11 @@ impl Inheritance {
         }
         apply(&self.config.with_settings(&next.settings), &next);
         let changed = self.read(|before| flag::changed(before, &next.settings));
-        self.in_use.send_replace(Some(next));
+        let peer_trust = next.peer_trust();
+        if self.in_use.send_replace(Some(next)).and_then(|before| before.peer_trust()) != peer_trust {
+            // The guard of the peer port judges a certificate only when its connection begins.
+            self.config.tls.peer.rules.close_all();
+        }
         if !changed.is_empty() {
             tracing::info!(settings = changed.join(" "), "inherited settings from the members");
         }
@@ -193,9 +209,14 @@ impl Inheritance {
             revoked.extend(self.heard.lock().revoked(side));
             Rules { revoked, allowed_cns: names.allowed_cns, allowed_hostnames: names.allowed_hostnames }
         };
-        let tls = &self.config.tls;
-        tls.client.rules.set(rules(&self.client_list, heard::CLIENTS, inherited.clients, Unsafe::OpenClients));
-        tls.peer.rules.set(rules(&self.peer_list, heard::PEERS, inherited.peers, Unsafe::OpenPeers));
+        let clients = rules(&self.client_list, heard::CLIENTS, inherited.clients, Unsafe::OpenClients);
+        let mut peers = rules(&self.peer_list, heard::PEERS, inherited.peers, Unsafe::OpenPeers);
+        if inherited.shares_authority || self.own.policy.as_ref().is_some_and(|own| own.shares_authority) {
+            // A client's certificate would pass on the peer port too.
+            peers.revoked.extend(clients.revoked.iter().cloned());
+        }
+        self.config.tls.client.rules.set(clients);
+        self.config.tls.peer.rules.set(peers);
     }
 
     fn set_clock(&self) {

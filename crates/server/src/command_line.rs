@@ -271,7 +271,9 @@ fn report(error: &clap::Error) -> ExitCode {
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
             let text = error.to_string();
-            eprintln!("{}{}", telemetry::error_prefix(), text.lines().next().unwrap_or_default());
+            let mut lines = text.lines().map(str::trim);
+            let (first, choices) = (lines.next(), lines.find(|line| line.starts_with("[possible values")));
+            eprintln!("{}{}", telemetry::error_prefix(), Vec::from_iter(first.into_iter().chain(choices)).join(" "));
             ExitCode::FAILURE
         }
         _ => {

@@ -71,6 +71,11 @@ impl LiveRules {
         }
     }
 
+    /// Closes all connections, so that their callers are judged again.
+    pub fn close_all(&self) {
+        self.0.lock().open.close_if(|_| true);
+    }
+
     /// Whether the rules admit only certificates with certain names.
     #[must_use]
     pub fn has_names(&self) -> bool {

@@ -78,8 +78,8 @@ pub enum ClientsNeed {
     Nothing,
     /// Anyone with a certificate may do anything.
     Certificate,
-    /// Auth is on.
-    Login,
+    /// Auth is on, or only some names are allowed.
+    More,
 }
 
 /// Who can have a certain kind of certificate.
@@ -294,7 +294,7 @@ impl Call {
         match self.visitor.guard.0.node.clients_need() {
             ClientsNeed::Nothing => true,
             ClientsNeed::Certificate => self.visitor.has_certificate,
-            ClientsNeed::Login => false,
+            ClientsNeed::More => false,
         }
     }
 

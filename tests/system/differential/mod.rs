@@ -104,6 +104,8 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
     if kind == Kind::Tailwater {
         // Report the same release line as the reference, because versions are compared too.
         flags.push("--reported-version=3.6.16".into());
+        // This is etcd's default, and adds headers to each JSON answer.
+        flags.push("--cors=*".into());
         if test == MIRRORED_RIGHTS {
             return Ok(secured_mirror(&flags).await);
         }

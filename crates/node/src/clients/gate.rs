@@ -17,6 +17,9 @@ use crate::config::roles::Roles;
 use crate::config::{Config, Listen, Place, Unsafe};
 use crate::health::{Condition, Health, Specifics};
 
+/// How each refusal begins. The remedy follows.
+pub(crate) const REFUSES_CLIENTS: &str = "tailwater: this node refuses its clients: ";
+
 /// Who can connect to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
@@ -114,7 +117,7 @@ impl Gate {
         change(&mut state);
         let remedy = state.remedy(state.needs, url);
         let coming = state.remedy(state.coming, url).filter(|_| remedy.is_none());
-        let reason = remedy.as_ref().map(|remedy| format!("tailwater: this node refuses its clients: {remedy}"));
+        let reason = remedy.as_ref().map(|remedy| format!("{REFUSES_CLIENTS}{remedy}"));
         let specifics = |(remedy, reason): (String, &String)| Specifics::default().detail(remedy).answer(reason);
         self.health.report(Condition::ClientsRefused, remedy.zip(reason.as_ref()).map(specifics));
         self.health.report(Condition::ClientsWillBeRefused, coming.map(|remedy| Specifics::default().detail(remedy)));
@@ -135,8 +138,8 @@ impl State {
             Needs::CertificateOrLogin | Needs::Nothing => return None,
         };
         Some(Unsafe::OpenClients.refusal(format!(
-            "clients of this cluster need {needed}, but {url} asks for none. Serve https with --cert-file, --key-file \
-             and --trusted-ca-file{otherwise}"
+            "clients of this cluster need {needed}, but {url} asks for none. Serve https with --cert-file, --key-file, \
+             --trusted-ca-file and --client-cert-auth{otherwise}"
         )))
     }
 }

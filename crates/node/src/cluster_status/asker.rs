@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Asking, ClusterStatus, Door, Doors, MEMBER_STATUS, NO_STATUS, Unanswered, answers, ask_at_peer_url, compose,
 };
+use crate::clients::gate::REFUSES_CLIENTS;
 use crate::status::{Node, Status};
 
 /// Maximum number of endpoints asked to fetch the status of a member that has no client URL.
@@ -157,10 +158,10 @@ impl Asker {
     }
 }
 
-/// A node that has no status yet has still answered properly, so only its own words are kept.
+/// A node that has no status yet, or refuses its clients, has still answered properly, so only its own words are kept.
 fn in_words(error: FetchError) -> String {
     let text = error.to_string();
-    text.find(NO_STATUS).map_or(&*text, |at| &text[at..]).to_owned()
+    text.find(NO_STATUS).or_else(|| text.find(REFUSES_CLIENTS)).map_or(&*text, |at| &text[at..]).to_owned()
 }
 
 /// Returns the ID and URLs of each node within `reach` that a response lists.

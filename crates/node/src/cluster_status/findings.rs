@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{ClusterStatus, ListedNode, NO_STATUS};
+use crate::clients::gate::REFUSES_CLIENTS;
 use crate::health::{Condition, Effect};
 use crate::rejected;
 use crate::runbook::see;
@@ -174,9 +175,16 @@ impl ClusterStatus {
     }
 
     fn silent_nodes(&self) -> Vec<Finding> {
-        let (members, others): (Vec<_>, Vec<_>) =
+        let (members, mut others): (Vec<_>, Vec<_>) =
             self.nodes.iter().filter(|it| !it.answered).partition(|it| it.is_member);
         let mut found = Vec::new();
+        for error in &self.errors {
+            let Some(remedy) = error.reason.strip_prefix(REFUSES_CLIENTS) else { continue };
+            let refusing: Vec<_> = others.extract_if(.., |it| it.node.client_urls.contains(&error.endpoint)).collect();
+            let nodes = if refusing.is_empty() { error.endpoint.clone() } else { names(&refusing) };
+            let row = Condition::ClientsRefused.row();
+            found.push(Finding::serious(nodes, row.summary, row.advice(Some(remedy))));
+        }
         if !members.is_empty() {
             let remedy = if self.lacks_quorum() || self.leader.is_empty() {
                 let section = if self.lacks_quorum() { "Loss of a majority" } else { "No leader" };

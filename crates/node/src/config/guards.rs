@@ -50,7 +50,8 @@ impl Config {
         self.follow.shows_certificate().then(|| {
             format!(
                 "this mirror shows --follow-etcd-cert-file to its etcd for every client, but {} admits other machines \
-                 without a certificate. Serve them only https, with --cert-file, --key-file and --trusted-ca-file",
+                 without a certificate. Serve them only https, with --cert-file, --key-file and etcd's flags for clients: \
+                 --trusted-ca-file, --client-cert-auth, and any revocation list or allowed names",
                 open.url(!open.is_plain)
             )
         })
@@ -150,6 +151,7 @@ mod tests {
             assert!(text.starts_with(begins) && text.ends_with(&format!("--allow-unsafe={name}")), "{line}: {text}");
             assert!(refusal(&format!("{line} --allow-unsafe=plain-archive")).is_some(), "{line}");
             assert_eq!(refusal(&format!("{line} --allow-unsafe=plain-archive,{name}")), None);
+            assert_eq!(refusal(&format!("{line} --allow-unsafe={name} --allow-unsafe=plain-archive")), None);
         }
     }
 

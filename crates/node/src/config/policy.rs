@@ -2,7 +2,7 @@
 
 use tailwater_api::tail::policy::Needs;
 use tailwater_api::tail::{CertificateRules, Policy};
-use tailwater_tls::TlsConfig;
+use tailwater_tls::{TlsConfig, shared_authority};
 
 use super::{Config, Listen, Unsafe};
 
@@ -17,6 +17,7 @@ impl Config {
             peers: Some(names(&self.tls.peer)),
             audit: self.audit.as_ref().map(|audit| audit.policy.clone()),
             has_auth: None,
+            shares_authority: shared_authority(&self.tls.client, &self.tls.peer).is_some(),
         }
     }
 

@@ -126,9 +126,12 @@ fn sizes_and_times_take_units() {
     ] {
         let [plain, with_unit, default] = [&[plain][..], &[with_unit], &[]].map(|flags| {
             let config = config(flags).expect("valid");
-            format!("{:?}", Config { founding: None, ..config })
+            Config { founding: None, ..config }
         });
-        assert_eq!(plain, with_unit);
+        // `given` has the text of the flags.
+        let parsed = |config: &Config| format!("{:?}", Config { given: Given::default(), ..config.clone() });
+        assert_eq!(parsed(&plain), parsed(&with_unit));
+        let [plain, default] = [plain, default].map(|config| format!("{config:?}"));
         assert_ne!(plain, default);
     }
 }

@@ -259,7 +259,7 @@ pub struct Flags {
     #[arg(long, default_value_t = 10)]
     pub(crate) bcrypt_cost: u32,
     /// What this node may do although it is unsafe, separated by commas [default: nothing]
-    #[arg(long, value_name = "NAME", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) allow_unsafe: Vec<Unsafe>,
 
     #[command(flatten)]

@@ -208,7 +208,7 @@ conditions! {
         effect: Unready("tailwater: this node refuses its clients, because it can't check their certificates"),
         logged: Error,
         summary: "this node refuses its clients, because it can't check their certificates",
-        remedy: "serve https with --cert-file, --key-file and --trusted-ca-file",
+        remedy: "serve https with --cert-file, --key-file, --trusted-ca-file and --client-cert-auth",
         section: "A node refuses its clients",
     }
     AuditRefuses {
@@ -376,7 +376,7 @@ conditions! {
         effect: Warns,
         logged: Warning,
         summary: "this node will refuse its clients once all members require certificates, as some do already",
-        remedy: "serve https with --cert-file, --key-file and --trusted-ca-file",
+        remedy: "serve https with --cert-file, --key-file, --trusted-ca-file and --client-cert-auth",
         section: "A node refuses its clients",
     }
     SettingsDiffer {

@@ -76,8 +76,9 @@ impl Rules {
 
 impl GuardedNode for Rules {
     fn clients_need(&self) -> ClientsNeed {
-        if self.state.has_auth() {
-            ClientsNeed::Login
+        let client = &self.tls.client;
+        if self.state.has_auth() || !client.allowed_hostnames.is_empty() || client.rules.has_names() {
+            ClientsNeed::More
         } else if self.needs_client_certificates() {
             ClientsNeed::Certificate
         } else {
@@ -92,10 +93,10 @@ impl GuardedNode for Rules {
     fn certificate_holders(&self) -> Holders {
         let peer = &self.tls.peer;
         let has_names = !peer.allowed_cns.is_empty() || !peer.allowed_hostnames.is_empty() || peer.rules.has_names();
+        let is_shared =
+            || self.shared_authority_at_start || self.state.inherits_shared_authority() || shares_authority(&self.tls);
         // Without a CA file, the system's authorities are trusted.
-        let is_own =
-            || peer.trusted_ca_file.is_some() && !self.shared_authority_at_start && !shares_authority(&self.tls);
-        if has_names || is_own() { Holders::Nodes } else { Holders::Clients }
+        if has_names || peer.trusted_ca_file.is_some() && !is_shared() { Holders::Nodes } else { Holders::Clients }
     }
 
     fn registered(&self) -> Vec<Registered> {

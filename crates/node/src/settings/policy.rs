@@ -23,6 +23,7 @@ pub(super) fn combine(members: &[Settings]) -> Policy {
         clients: names(for_clients.iter().map(|policy| policy.clients.clone())),
         peers: names(members.iter().map(|member| policy(member).peers)),
         audit: audit(for_clients.into_iter().map(|policy| policy.audit)),
+        shares_authority: members.iter().any(|member| policy(member).shares_authority),
         ..Policy::default()
     }
 }

@@ -15,8 +15,8 @@ use tailwater_consensus::FORMAT_LEVEL;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
 use tailwater_model::Member;
 use tailwater_transport::{
-    Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
-    fetch_outline, send_claim,
+    Asker, Backoff, Directory, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State,
+    ask_standing_as, fetch_outline, send_claim,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -28,6 +28,7 @@ use crate::config::urls::lead_to_same;
 use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
 use crate::health::{Condition, Health, Specifics};
 use crate::node::host::{Bound, end_at_once, serve_nodes, told_to_end};
+use crate::settings::joining;
 
 /// Timeout for a query to a single node.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -121,12 +122,17 @@ fn begin_empty(
         data_dir: config.data_dir.display().to_string(),
     };
     let joins = founding.joins;
+    let others = founding.members.iter().filter(|member| member.id.0 != founding.identity.member_id);
+    let other_urls: Vec<_> = others.flat_map(|member| member.peer_urls.clone()).collect();
     let asker = Asker { name: own.name.clone(), peer_urls: own.peer_urls.clone(), start: Start::Begun };
     let core = FirstStart::new(founding, own, empty.told.clone());
     let asker = Arc::new(Mutex::new(asker));
     let shown = Arc::new(Mutex::new(core.standing()));
     let mut start = Starting { config, health, link: config.link(), core, empty, joins, shown, asker };
     let port = start.serve(ports, handle)?;
+    if joins {
+        handle.block_on(joining::check(config, &other_urls))?;
+    }
     let beginning = handle.block_on(start.decide())?;
     // A member that the leader has admitted has its disk ID as its member ID.
     if beginning.identity.member_id == start.empty.told.disk {
@@ -163,7 +169,9 @@ impl Starting<'_> {
             self.draw()?;
         }
         let shown = self.shown.clone();
-        let service = StandingService::new(move || shown.lock().clone());
+        // A guarded peer port tells the members' settings only to a caller that it can confirm here.
+        let service = StandingService::new(move || shown.lock().clone())
+            .with_passes(self.config.pass_key.clone(), Arc::new(Directory::new(0)));
         let server = PeerPort::without_group(NO_GROUP).add_service(service.into_server()).into_server();
         serve_nodes(&server, ports, handle)?;
         Ok(WaitingPort { server, handle: handle.clone() })

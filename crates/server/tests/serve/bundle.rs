@@ -198,7 +198,12 @@ fn authorities_with_p256_still_renew_and_add_nodes() {
     fs::remove_file(home.path().join("m1.bundle")).unwrap();
     let before = files(home.path());
     command(&format!("bundle renew {}", home.path().display())).unwrap();
-    assert_m1_accepts_the_client_only_on_its_client_port(home.path());
+    // This unpacks the bundle over the authorities' certificates, so it gets a copy.
+    let copy = tempfile::tempdir().unwrap();
+    for (name, text) in files(home.path()) {
+        fs::write(copy.path().join(name), text).unwrap();
+    }
+    assert_m1_accepts_the_client_only_on_its_client_port(copy.path());
     create(home.path(), "m1=192.0.2.1 --fanout f1=192.0.2.5").unwrap();
     let changed = changed(&before, home.path());
     assert!(!changed.iter().any(|name| name.contains("ca.")), "{changed:?}");

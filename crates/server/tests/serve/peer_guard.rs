@@ -165,6 +165,19 @@ fn members_with_auth_grow_heal_and_shrink() {
 }
 
 #[test]
+fn a_lax_member_does_not_join() {
+    let Some(network) = Network::enter("a_lax_member_does_not_join") else { return };
+    let (strict, joins) = ("--max-txn-ops=5", "--initial-cluster-state=existing");
+    let _first = ready(network.member(1, &[1], strict));
+    enable_auth(1);
+    run(1, &format!("member add m2 --learner --peer-urls={} {ROOT}", network.peer_url(2))).unwrap();
+    let mut lax = network.member(2, &[1, 2], joins);
+    assert!(!lax.wait_for_exit().unwrap().success());
+    assert!(lax.log().contains("Give it what they have: --max-txn-ops."), "{}", lax.log());
+    ready(network.member(2, &[1, 2], &format!("{joins} {strict}")));
+}
+
+#[test]
 fn members_with_auth_are_upgraded_and_rolled_back() {
     const NAME: &str = "members_with_auth_are_upgraded_and_rolled_back";
     let Ok(released) = tool("release-bfb7142") else { return left_out(NAME, "it needs `make reference`") };

@@ -54,7 +54,7 @@ struct Port {
 impl Port {
     fn new(urls: &[&str]) -> Self {
         let urls = urls.iter().map(|&url| url.to_owned()).collect();
-        let facts = Facts { need: ClientsNeed::Login, knows_auth: true, holders: Holders::Clients, urls };
+        let facts = Facts { need: ClientsNeed::More, knows_auth: true, holders: Holders::Clients, urls };
         let facts = Arc::new(Mutex::new(facts));
         Self { guard: Guard::new(facts.clone(), LinkConfig::default(), Handle::current()), facts }
     }
@@ -123,7 +123,7 @@ async fn a_caller_needs_what_would_give_it_all_rights_as_a_client() {
     for (need, without, with) in [
         (ClientsNeed::Nothing, None, None),
         (ClientsNeed::Certificate, Some("Certificate"), None),
-        (ClientsNeed::Login, Some("Certificate"), Some("NodeCertificate")),
+        (ClientsNeed::More, Some("Certificate"), Some("NodeCertificate")),
     ] {
         port.facts.lock().need = need;
         for path in [FOLLOW, RAFT, "/tailwater.tail.v1.Tail/Later"] {
@@ -186,7 +186,7 @@ async fn enabling_auth_ends_the_streams_of_strangers_only() {
     let mut of_member = port.call(RAFT, false, Some(key.pass_for(OWN_URL))).await.expect("the port is open");
     let mut of_stranger = port.call(FOLLOW, false, None).await.expect("the port is open");
     assert!(goes_on(&mut of_member).await && goes_on(&mut of_stranger).await);
-    port.facts.lock().need = ClientsNeed::Login;
+    port.facts.lock().need = ClientsNeed::More;
     assert!(goes_on(&mut of_member).await && !goes_on(&mut of_stranger).await);
 }
 

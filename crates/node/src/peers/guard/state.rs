@@ -23,6 +23,9 @@ pub(crate) trait NodeState: Send + Sync {
 
     fn inherits_need_for_certificates(&self) -> bool;
 
+    /// Whether the members say that clients have certificates from the authority of peers.
+    fn inherits_shared_authority(&self) -> bool;
+
     fn has_users(&self) -> bool;
 
     /// Returns the peer URLs of the members of all cells.
@@ -86,6 +89,10 @@ impl NodeState for MemberState {
         false
     }
 
+    fn inherits_shared_authority(&self) -> bool {
+        false
+    }
+
     fn has_users(&self) -> bool {
         self.has_fact(|fact| matches!(fact, Fact::Auth(auth) if !auth.users.is_empty()))
     }
@@ -122,6 +129,10 @@ impl NodeState for RelayState {
 
     fn inherits_need_for_certificates(&self) -> bool {
         self.inheritance.read(|settings| settings.policy.as_ref().is_some_and(|it| it.needs() != Needs::Nothing))
+    }
+
+    fn inherits_shared_authority(&self) -> bool {
+        self.inheritance.may_share_authority()
     }
 
     fn has_users(&self) -> bool {
