@@ -189,7 +189,7 @@ faults! {
     NotLeader => FailedPrecondition, errors::NOT_LEADER;
     /// The new leader did not take over in time. Not in etcd's table, so its code is Unknown.
     TransferTimeout => Unknown, "etcdserver: request timed out, leader transfer took too long";
-    /// Learners only serve status requests, serializable reads and snapshots.
+    /// Learners only serve status requests, serializable reads, snapshots and defragmentations.
     NotSupportedForLearner => FailedPrecondition, "etcdserver: rpc not supported for learner";
     /// The target of a leadership transfer is a learner or not a member.
     BadLeaderTransferee => FailedPrecondition, "etcdserver: bad leader transferee";

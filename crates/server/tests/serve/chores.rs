@@ -130,6 +130,21 @@ fn start_learner(cluster: &mut Cluster) -> Server {
 }
 
 #[test]
+fn a_learner_is_defragmented() {
+    let mut cluster = Cluster::new();
+    let url = cluster.peer_urls[0][1].clone();
+    let mut source =
+        cluster.start(0, &[&format!("--initial-cluster=m0={url}"), &format!("--initial-advertise-peer-urls={url}")]);
+    source.wait_ready();
+    add_learner(&cluster, &source);
+    let mut learner = start_learner(&mut cluster);
+    learner.wait_ready();
+    learner.command("defrag").unwrap();
+    learner.wait_for("finished defragment");
+    assert!(learner.command("put key 1").unwrap_err().contains("rpc not supported for learner"));
+}
+
+#[test]
 fn status_shows_how_far_a_member_has_copied() {
     let mut cluster = Cluster::new();
     let source = start_source(&mut cluster, "1MiB");

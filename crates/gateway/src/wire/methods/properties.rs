@@ -157,17 +157,18 @@ impl Method {
         }
     }
 
-    /// Whether a learner serves the method, as in etcd. Learners only serve range requests that are serializable.
+    /// Whether a learner serves the method. Learners only serve range requests that are serializable. Unlike in etcd,
+    /// they defragment, because their disks hold deleted values like any other.
     pub(crate) fn is_served_by_learners(self) -> bool {
         match self {
-            Range | Status | Snapshot | HealthCheck | HealthWatch => true,
+            Range | Status | Snapshot | Defragment | HealthCheck | HealthWatch => true,
             RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive
             | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote
-            | Alarm | Defragment | Hash | HashKv | MoveLeader | Downgrade | AuthEnable | AuthDisable | AuthStatus
-            | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
-            | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
-            | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | Move
-            | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+            | Alarm | Hash | HashKv | MoveLeader | Downgrade | AuthEnable | AuthDisable | AuthStatus | Authenticate
+            | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole
+            | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign
+            | Proclaim | Leader | Observe | Resign | Lock | Unlock | Move | Repair | Consult | Steer | Top | Usage
+            | Quotas | Report => false,
         }
     }
 
