@@ -35,6 +35,8 @@ pub struct ConsensusConfig {
     pub learners_max: u32,
     /// Reject membership changes that could cost the cell its quorum. Default true.
     pub strict_reconfig_check: bool,
+    /// As a new leader, suspend quiet watches unless members that kept running rule out a rollback. Default false.
+    pub expects_rollbacks: bool,
     /// Duration of one raft tick; the leader's heartbeat interval. Default 100 ms.
     pub heartbeat_interval: Duration,
     /// Ticks without a leader before an election. Default 10.
@@ -93,6 +95,7 @@ impl ConsensusConfig {
             skip_unreadable_entries: false,
             learners_max: defaults::LEARNERS_MAX,
             strict_reconfig_check: true,
+            expects_rollbacks: false,
             heartbeat_interval: defaults::HEARTBEAT_INTERVAL,
             election_ticks: defaults::ELECTION_TICKS as usize,
             request_bytes_max: defaults::REQUEST_BYTES_MAX,

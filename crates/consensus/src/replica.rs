@@ -21,6 +21,7 @@ pub(crate) mod enqueue;
 pub(crate) mod garbage;
 pub(crate) mod leader_report;
 pub(crate) mod lease_ends;
+pub(crate) mod lease_times;
 pub(crate) mod level;
 pub(crate) mod log;
 pub(crate) mod merge_rate;

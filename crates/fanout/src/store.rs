@@ -228,6 +228,7 @@ impl Store {
                 snapshot.compacted = snapshot.compacted.max(*revision);
                 self.deletes.lock().summary_mut().note_compaction(snapshot.compacted, SystemTime::now());
             }
+            Fact::Reused { floor, until, .. } => self.deletes.lock().summary_mut().adopt_reuse(*floor, *until),
             Fact::Auth(auth) => snapshot.auth = Arc::new(auth.clone()),
             Fact::Alarms(alarms) => snapshot.alarms.clone_from(alarms),
             Fact::Members(members) => snapshot.members.clone_from(members),
@@ -266,6 +267,7 @@ impl Store {
             Fact::Downgrade(downgrade.clone()),
         ];
         facts.extend(cells.clone().map(Fact::Cells));
+        facts.extend(self.deletes.lock().summary().reuse_fact(*compacted));
         // Term 0 means that no leader has been reported yet.
         if *term > Term(0) {
             facts.push(Fact::Leader(*leader, *term));

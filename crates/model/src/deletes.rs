@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 
-use crate::{Event, EventKind, KeyRange, Revision};
+use crate::{Event, EventKind, Fact, KeyRange, Revision};
 
 /// Maximum number of intervals. An isolated deleted key needs two: one for the key, and one for the gap after it.
 const INTERVALS_MAX: usize = 16 << 10;
@@ -34,6 +34,8 @@ pub struct DeleteSummary {
     floor: Revision,
     /// Each compaction raises the floor until this Unix time, in seconds.
     reused_until: u64,
+    /// Whether [`DeleteSummary::end_reuse`] is still to come.
+    is_reusing: bool,
 }
 
 impl DeleteSummary {
@@ -84,7 +86,31 @@ impl DeleteSummary {
     /// is unknown, so for a fixed period, every compaction raises the floor.
     pub fn note_reuse(&mut self, compacted: Revision, now: SystemTime) {
         self.reused_until = self.reused_until.max(unix_seconds(now + REUSE_PERIOD));
+        self.is_reusing = true;
         self.note_compaction(compacted, now);
+    }
+
+    /// Once the period of reuse is over, raises the floor to `revision`, the last one of that period. Compactions may
+    /// lag by more than the period, so they alone don't pass the reused revisions. Returns whether the summary changed.
+    pub fn end_reuse(&mut self, revision: Revision, now: impl FnOnce() -> SystemTime) -> bool {
+        let ends = self.is_reusing && self.reuse_left(now()).is_zero();
+        if ends {
+            self.is_reusing = false;
+            self.raise_floor(revision);
+        }
+        ends
+    }
+
+    /// Returns the fact that tells readers of reused revisions, if there have been any.
+    #[must_use]
+    pub fn reuse_fact(&self, compacted: Revision) -> Option<Fact> {
+        (self.reused_until > 0).then_some(Fact::Reused { compacted, floor: self.floor, until: self.reused_until })
+    }
+
+    /// Adopts a source's [`Fact::Reused`].
+    pub fn adopt_reuse(&mut self, floor: Revision, until: u64) {
+        self.raise_floor(floor);
+        self.reused_until = self.reused_until.max(until);
     }
 
     /// Returns how much longer compactions will keep raising the floor.
@@ -161,14 +187,15 @@ impl From<&DeleteSummary> for wire::DeleteSummary {
             start: Bytes::copy_from_slice(start),
             revision: revision.0,
         });
-        Self { intervals: intervals.collect(), floor: summary.floor.0, reused_until: summary.reused_until }
+        let DeleteSummary { floor, reused_until, is_reusing, .. } = *summary;
+        Self { intervals: intervals.collect(), floor: floor.0, reused_until, is_reusing }
     }
 }
 
 impl From<wire::DeleteSummary> for DeleteSummary {
-    fn from(wire::DeleteSummary { intervals, floor, reused_until }: wire::DeleteSummary) -> Self {
+    fn from(wire::DeleteSummary { intervals, floor, reused_until, is_reusing }: wire::DeleteSummary) -> Self {
         let intervals = intervals.iter().map(|interval| (interval.start[..].into(), Revision(interval.revision)));
-        Self { intervals: intervals.collect(), floor: Revision(floor), reused_until }
+        Self { intervals: intervals.collect(), floor: Revision(floor), reused_until, is_reusing }
     }
 }
 

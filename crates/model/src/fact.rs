@@ -26,6 +26,15 @@ pub enum Fact {
     Downgrade(String),
     /// The table of cells in a multi-cell cluster.
     Cells(Arc<CellTable>),
+    /// Revisions may have been used twice. The source repeats this with each compaction.
+    Reused {
+        /// As in [`Fact::Compacted`], which is all that earlier releases read of this fact.
+        compacted: Revision,
+        /// The [floor](crate::DeleteSummary::floor) of the source's delete summary.
+        floor: Revision,
+        /// Each compaction raises the floor until this Unix time, in seconds.
+        until: u64,
+    },
 }
 
 impl Fact {
@@ -33,7 +42,7 @@ impl Fact {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let held = match self {
-            Self::Compacted(_) | Self::Leader(..) => 0,
+            Self::Compacted(_) | Self::Leader(..) | Self::Reused { .. } => 0,
             Self::Auth(auth) => auth.users.iter().chain(&auth.roles).map(|message| message.len() + 64).sum(),
             Self::Alarms(alarms) => alarms.len() * size_of::<Alarm>(),
             Self::Members(members) => members.iter().map(Member::memory_bytes).sum(),
@@ -57,7 +66,7 @@ impl Fact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatestFacts {
     /// One slot per variant of [`Fact`], in declaration order.
-    places: [Option<Fact>; 8],
+    places: [Option<Fact>; 9],
 }
 
 impl LatestFacts {
@@ -73,6 +82,7 @@ impl LatestFacts {
                 Fact::ClusterVersion(_) => 5,
                 Fact::Downgrade(_) => 6,
                 Fact::Cells(_) => 7,
+                Fact::Reused { .. } => 8,
             };
             // Ignore an older table of cells. A newer one may have arrived early; see `Fact::for_catch_up`.
             if let (Fact::Cells(table), Some(Fact::Cells(known))) = (fact, &self.places[place])

@@ -132,7 +132,7 @@ pub struct Config {
     progress_interval: Duration,
     progress_pace: Duration,
     resumes_quiet_watches: bool,
-    /// Whether a new store must expect watchers of an earlier store at the same address.
+    /// Whether watchers may come from an earlier store at the same address, or from before a rollback.
     pub(crate) expects_earlier_watchers: bool,
     raft_log_bytes: u64,
     cache_bytes: usize,
@@ -353,6 +353,7 @@ impl Config {
             skip_unreadable_entries: self.skip_unreadable_entries,
             learners_max: self.learners_max,
             strict_reconfig_check: self.strict_reconfig_check,
+            expects_rollbacks: self.expects_earlier_watchers,
             heartbeat_interval: self.heartbeat_interval,
             election_ticks: self.election_ticks,
             request_bytes_max: self.request_bytes_max,

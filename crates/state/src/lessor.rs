@@ -15,6 +15,9 @@ use crate::machine::LeaseChange;
 const EXPIRE_MAX: usize = 500;
 /// Maximum number of checkpoints per proposal, as in etcd.
 const CHECKPOINT_MAX: usize = 1000;
+/// Maximum number of leases whose times are handed over. They take about 3 MB, which fits in a peer's queue of urgent
+/// messages.
+const HAND_OVER_MAX: usize = 250_000;
 /// Seconds between checkpoints of a lease, as in etcd. A lease with less time left isn't checkpointed.
 const CHECKPOINT_SECONDS: i64 = 300;
 /// A lease ends this many ticks after its TTL, because the first two ticks after a renewal may take no time at all: one
@@ -61,7 +64,7 @@ pub enum Renewal {
     Expiring(oneshot::Receiver<()>),
     /// The lease doesn't exist.
     Unknown,
-    /// This member is no longer the leader.
+    /// This member is no longer the leader, or has handed its timers over.
     NotLeader,
 }
 
@@ -85,6 +88,8 @@ pub struct Lessor {
     primary: bool,
     /// Whether the cell is a mirror, in which case the source etcd decides when leases expire.
     is_resting: bool,
+    /// Whether another member may go on from these timers. They then stand still, and no lease is renewed.
+    is_handed_over: bool,
 }
 
 impl Lessor {
@@ -101,6 +106,7 @@ impl Lessor {
             spare_ticks: SPARE_TICKS,
             primary: false,
             is_resting: false,
+            is_handed_over: false,
         }
     }
 
@@ -150,23 +156,47 @@ impl Lessor {
         }
     }
 
-    /// Called when this member becomes the leader. Each lease gets its checkpointed time or its full TTL, plus an
-    /// election timeout, because the old leader may have renewed it without a log entry. Leases with equal times keep
-    /// their order.
-    pub fn promote(&mut self, election_ticks: u64) {
+    /// Called when this member becomes the leader. A lease in `handed_over` gets those milliseconds; see
+    /// [`Lessor::hand_over`]. Any other gets its checkpointed time or its full TTL, plus an election timeout, because
+    /// the old leader may have renewed it without a log entry. Leases with equal times keep their order.
+    pub fn promote(&mut self, election_ticks: u64, handed_over: &BTreeMap<LeaseId, u64>) {
         self.demote();
         self.primary = true;
         for id in self.ids() {
-            let lease = &self.leases[&id];
-            let left = if lease.checkpointed > 0 { lease.checkpointed.min(lease.ttl) } else { lease.ttl };
-            self.schedule(id, self.now.saturating_add(self.ticks(left)).saturating_add(election_ticks));
+            let Lease { ttl, checkpointed, .. } = self.leases[&id];
+            let ticks = match handed_over.get(&id) {
+                Some(left_ms) => left_ms.div_ceil(self.tick_ms).min(self.ticks(ttl)),
+                None if checkpointed > 0 => self.ticks(checkpointed.min(ttl)).saturating_add(election_ticks),
+                None => self.ticks(ttl).saturating_add(election_ticks),
+            };
+            self.schedule(id, self.now.saturating_add(ticks));
         }
+    }
+
+    /// Stops the timers and all renewals until [`Lessor::take_back`] or [`Lessor::demote`]. Returns the most
+    /// milliseconds that each lease may have left, or `None` if this member's timers don't count. Leaves out the leases
+    /// that have a pending keepalive, and the last to expire if there are too many.
+    pub fn hand_over(&mut self) -> Option<Vec<(LeaseId, u64)>> {
+        if !self.primary || self.is_resting {
+            return None;
+        }
+        self.is_handed_over = true;
+        let left_ms =
+            |expiry: u64| expiry.saturating_add(self.spare_ticks).saturating_sub(self.now).saturating_mul(self.tick_ms);
+        let idle = self.by_expiry.iter().filter(|(_, _, id)| !self.has_keepalive(*id));
+        Some(idle.take(HAND_OVER_MAX).map(|(expiry, _, id)| (*id, left_ms(*expiry))).collect())
+    }
+
+    /// Undoes [`Lessor::hand_over`]. The caller must have made sure that no member will use those times.
+    pub fn take_back(&mut self) {
+        self.is_handed_over = false;
     }
 
     /// Called when this member stops being the leader. Callers waiting for a revocation must retry with the next
     /// leader.
     pub fn demote(&mut self) {
         self.primary = false;
+        self.is_handed_over = false;
         self.by_checkpoint.clear();
         for lease in self.leases.values_mut() {
             lease.checkpoint = None;
@@ -179,13 +209,15 @@ impl Lessor {
     /// source etcd handled the renewals during the pause.
     pub fn set_resting(&mut self, is_resting: bool, election_ticks: u64) {
         if std::mem::replace(&mut self.is_resting, is_resting) && !is_resting && self.primary {
-            self.promote(election_ticks);
+            self.promote(election_ticks, &BTreeMap::new());
         }
     }
 
     /// Advances the timers by one tick.
     pub fn tick(&mut self) {
-        self.now += 1;
+        if !self.is_handed_over {
+            self.now += 1;
+        }
     }
 
     /// Returns a bounded number of expired leases that aren't being revoked yet, and marks them as expiring. A lease is
@@ -199,9 +231,9 @@ impl Lessor {
             if expiry.saturating_add(self.spare_ticks) > self.now || expired.len() == EXPIRE_MAX {
                 break;
             }
+            let may_be_renewed = self.has_keepalive(*id);
             let lease = self.leases.get_mut(id).expect("each scheduled lease is known");
             let proposed = lease.expiring.is_some_and(|at| self.now - at < retry_ticks);
-            let may_be_renewed = self.announced.get(id).is_some_and(|announced| announced.until > self.now);
             if !proposed && !may_be_renewed {
                 lease.expiring = Some(self.now);
                 expired.push(id.0);
@@ -247,7 +279,7 @@ impl Lessor {
 
     /// Renews a lease. The caller must have confirmed leadership.
     pub fn renew(&mut self, id: LeaseId) -> Renewal {
-        if !self.primary {
+        if !self.primary || self.is_handed_over {
             return Renewal::NotLeader;
         }
         let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Unknown };
@@ -280,6 +312,11 @@ impl Lessor {
     /// Returns all lease IDs in order of expiry.
     pub fn ids(&self) -> Vec<LeaseId> {
         self.by_expiry.iter().map(|(_, _, id)| *id).collect()
+    }
+
+    /// Whether a pending keepalive can still renew the lease.
+    fn has_keepalive(&self, id: LeaseId) -> bool {
+        self.announced.get(&id).is_some_and(|announced| announced.until > self.now)
     }
 
     fn ticks(&self, seconds: i64) -> u64 {

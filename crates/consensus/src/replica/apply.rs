@@ -70,6 +70,10 @@ pub(crate) struct Applier {
     installed: Position,
     /// The latest leader update published to the tail.
     leader: Option<Fact>,
+    /// The latest [`Fact::Reused`] published to the tail.
+    reused: Option<Fact>,
+    /// Whether an entry of this round has suspended quiet watches.
+    has_suspended: bool,
     /// The last term in which this process was the leader.
     led: Option<Term>,
     /// Membership changes from entries that haven't been written yet.
@@ -113,6 +117,8 @@ impl Applier {
             peers,
             installed: Position(0),
             leader: None,
+            reused: None,
+            has_suspended: false,
             led: None,
             cells: Vec::new(),
             facts: Vec::new(),
@@ -138,6 +144,7 @@ impl Applier {
         let mut facts = self.machine.facts();
         self.shared.note_auth(&facts, &self.machine);
         facts.append(&mut self.facts);
+        facts.extend(self.events.reuse_fact());
         let tail = Tail::new(config, cursor(state), facts).knowing(self.log.terms());
         // Sending fails only if startup was abandoned.
         let _ = self.tail_made.send(tail.clone());
@@ -277,6 +284,10 @@ impl Applier {
             Some(Command::Alarm(request)) => self.shared.quota.automatic_after(&self.machine, caller.as_ref(), request),
             _ => None,
         };
+        if matches!(&command, Some(Command::LeaseExpire(request)) if request.may_reuse_revisions) {
+            self.events.note_reused_revisions();
+            self.has_suspended = true;
+        }
         let may_change_table = matches!(command, Some(Command::Cells(_)));
         let cost = command.as_ref().map_or(0, quota::cost);
         let began = waiter.as_ref().filter(|waiter| waiter.work.is_heavy() && self.has_clock).map(|_| Instant::now());
@@ -361,6 +372,7 @@ impl Applier {
             let mut facts = output.facts;
             self.shared.note_auth(&facts, &self.machine);
             facts.append(&mut self.facts);
+            facts.extend(self.take_reuse());
             {
                 let mut lessor = self.shared.lessor.lock();
                 for change in output.leases {
@@ -421,6 +433,16 @@ impl Applier {
         Ok(())
     }
 
+    /// After a write, returns the [`Fact::Reused`] if readers don't have it yet.
+    fn take_reuse(&mut self) -> Option<Fact> {
+        if std::mem::take(&mut self.has_suspended) {
+            // A replay after a crash would begin the suspension again.
+            self.shared.upkeep.want_flush();
+        }
+        let known = std::mem::replace(&mut self.reused, self.events.reuse_fact());
+        self.reused.clone().filter(|fact| Some(fact) != known.as_ref())
+    }
+
     /// Switches to a copied state that is ahead of the current state, and updates everything derived from it.
     fn install(&mut self, staged: Staged) -> Result<Result<(), InstallError>, MachineError> {
         // Changes applied so far belong to the old state.
@@ -469,6 +491,7 @@ impl Applier {
                 let mut facts = self.machine.facts();
                 self.shared.note_auth(&facts, &self.machine);
                 facts.extend(self.leader.clone());
+                facts.extend(self.events.reuse_fact());
                 let terms: Vec<_> = self.machine.terms().iter().collect();
                 tail.restart_knowing(cursor(state), &facts, &terms);
             }

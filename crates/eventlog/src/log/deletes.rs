@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use prost::Message as _;
 use tailwater_api::tail as wire;
-use tailwater_model::DeleteSummary;
+use tailwater_model::{DeleteSummary, Fact};
 
 use super::engine::{Engine, Family};
 use super::{EventLog, LogState, StorageError, WriteBatch, format};
@@ -49,6 +49,7 @@ impl Deletes {
     /// Records a batch that follows `before`. Returns the summary's row if it must be stored with this batch.
     pub(super) fn note(&mut self, before: &LogState, batch: &WriteBatch) -> Option<Vec<u8>> {
         self.summary.note(&batch.events);
+        self.is_unsaved |= self.summary.end_reuse(before.revision, SystemTime::now);
         let after = &batch.log_state;
         if !std::mem::take(&mut self.is_unsaved)
             && (before.compacted, before.history) == (after.compacted, after.history)
@@ -77,6 +78,14 @@ impl EventLog {
         let state = current.state();
         let summary = current.deletes.lock().summary.clone();
         stored(&summary, &state)
+    }
+
+    /// See [`DeleteSummary::reuse_fact`].
+    #[must_use]
+    pub fn reuse_fact(&self) -> Option<Fact> {
+        let current = self.current();
+        let compacted = current.state().compacted;
+        current.deletes.lock().summary.reuse_fact(compacted)
     }
 
     /// Records that revisions already seen by clients may now be reused for other events. The next write persists this.

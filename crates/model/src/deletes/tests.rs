@@ -86,3 +86,16 @@ fn the_floor_follows_compactions_for_a_day_after_revisions_are_reused() {
     summary.note_compaction(Revision(30), hours(26));
     assert_eq!(summary.floor(), Revision(20));
 }
+
+/// With a retention of several days, no compaction of the first day reaches a reused revision.
+#[test]
+fn the_floor_passes_all_revisions_of_that_day_also_without_a_compaction() {
+    let hours = |hours: u64| move || UNIX_EPOCH + Duration::from_secs(hours * 3600);
+    let mut summary = DeleteSummary::default();
+    summary.note_reuse(Revision(10), hours(2)());
+    let mut summary = DeleteSummary::from(wire::DeleteSummary::from(&summary));
+    assert!(!summary.end_reuse(Revision(40), hours(25)));
+    assert!(summary.end_reuse(Revision(50), hours(26)));
+    assert!(!summary.end_reuse(Revision(60), hours(27)));
+    assert_eq!(summary.floor(), Revision(50));
+}

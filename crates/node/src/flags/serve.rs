@@ -162,7 +162,7 @@ pub struct Flags {
     /// Minimum time between the extra progress notifications for a client that polls, as kube-apiserver does; at most 100ms; 0: none, as in etcd
     #[arg(long, default_value = format!("{}ms", defaults::PROGRESS_PACE.as_millis()))]
     pub(crate) watch_progress_pace: String,
-    /// Accept a watch from a compacted revision if its keys haven't changed since; false: cancel it, as etcd does [default: true, except on a new cluster's first day]
+    /// Accept a watch from a compacted revision if its keys haven't changed since; false: cancel it, as etcd does [default: true, except for a day after a cold start]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) resume_quiet_watches: Option<bool>,
     /// Minimum interval between a client's pings; clients that ping more often are disconnected; over TLS only if given; 0: no limit

@@ -81,6 +81,23 @@ fn a_restored_store_resumes_quiet_watches_only_if_its_revision_came_from_a_clock
     assert_eq!([&clock, &fixed, &ahead].map(resumes_a_quiet_watch), [true, false, false]);
 }
 
+/// The member can't tell a restart from a rollback of its disk. The fanout keeps running, and sees no revision fall.
+#[test]
+fn a_restart_of_the_only_member_suspends_quiet_watches_at_all_nodes() {
+    let home = tempfile::tempdir().unwrap();
+    let mut server = Server::start_in(home.path(), &["--resume-quiet-watches=true"]);
+    let peer = server.arguments.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=")).unwrap();
+    let fanout = Server::start_bare(&["--roles=fanout", &format!("--upstream={peer}")]);
+    assert_eq!([&server, &fanout].map(resumes_a_quiet_watch), [true; 2]);
+    server.signal("TERM");
+    server.wait();
+    server.arguments.retain(|flag| !flag.starts_with("--resume-quiet-watches"));
+    let mut server = server.again(home.path().join("log"));
+    server.wait_ready();
+    tailwater_testkit::wait_until("the fanout serves", || fanout.command("put /back 1").is_ok());
+    assert_eq!([&server, &fanout].map(resumes_a_quiet_watch), [false; 2]);
+}
+
 #[test]
 fn a_flag_wins_over_its_variable() {
     let [named, exported] = [(); 2].map(|()| Server::start(&[]));

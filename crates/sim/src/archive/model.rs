@@ -161,7 +161,7 @@ impl State {
                 if world.chance(500) {
                     Command::LeaseRevoke(pb::LeaseRevokeRequest { id })
                 } else {
-                    Command::LeaseExpire(LeaseExpire { ids: vec![id] })
+                    Command::LeaseExpire(LeaseExpire { ids: vec![id], ..Default::default() })
                 }
             }
             10..14 => {

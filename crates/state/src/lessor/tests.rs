@@ -10,7 +10,7 @@ const A: LeaseId = LeaseId(1);
 /// Returns a leader's lessor with 100 ms ticks and lease A.
 fn leading(ttl: i64) -> Lessor {
     let mut lessor = Lessor::new(100);
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     lessor.apply(LeaseChange::Granted(A, ttl));
     lessor
 }
@@ -50,7 +50,7 @@ fn an_expiry_that_was_lost_is_proposed_again() {
 #[test]
 fn a_pending_keepalive_blocks_expiry_even_for_a_new_lease() {
     let mut lessor = Lessor::new(100);
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     // The lease is granted between two keepalives. When the first ends, the second must still protect the lease.
     lessor.announce(A, PATIENCE);
     lessor.apply(LeaseChange::Granted(A, 1));
@@ -85,7 +85,7 @@ fn a_keepalive_of_an_expiring_lease_learns_the_outcome_or_that_there_is_none() {
     assert!(matches!(lessor.renew(A), Renewal::NotLeader));
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0], "only a leader's clock counts");
     // The next term resets the lease's timer.
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     assert!(matches!(lessor.renew(A), Renewal::Renewed { .. }));
 }
 
@@ -93,7 +93,7 @@ fn a_keepalive_of_an_expiring_lease_learns_the_outcome_or_that_there_is_none() {
 fn a_new_leader_adds_an_election_timeout() {
     let mut lessor = leading(1);
     pass(&mut lessor, 9);
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     pass(&mut lessor, 21);
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
     lessor.tick();
@@ -117,7 +117,7 @@ fn long_leases_are_checkpointed_every_five_minutes_and_a_new_leader_starts_from_
     next.apply(LeaseChange::Checkpointed(A, 400));
     pass(&mut next, 5000);
     assert_eq!(next.take_checkpoints(), [], "only a leader makes them");
-    next.promote(10);
+    next.promote(10, &BTreeMap::new());
     assert_eq!(next.time_to_live(A), Some((1000, 400)));
 }
 
@@ -132,7 +132,7 @@ fn a_renewal_clears_the_checkpoint() {
     assert!(matches!(lessor.renew(A), Renewal::Renewed { checkpointed: true, .. }));
     lessor.apply(LeaseChange::Checkpointed(A, 0));
     assert!(matches!(lessor.renew(A), Renewal::Renewed { checkpointed: false, .. }));
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     assert_eq!(lessor.time_to_live(A), Some((1000, 1000)));
 }
 
@@ -175,7 +175,7 @@ fn leases_are_listed_by_expiry_then_by_grant_or_renewal_order() {
         lessor.apply(LeaseChange::Granted(LeaseId(id), ttl));
     }
     assert_eq!(ids(&lessor), [9, 7, 3, 5, 1]);
-    lessor.promote(10);
+    lessor.promote(10, &BTreeMap::new());
     assert_eq!(ids(&lessor), [9, 7, 3, 5, 1], "a new leader keeps the order");
     // The election timeout that a new leader adds is over.
     pass(&mut lessor, 10);
@@ -185,4 +185,39 @@ fn leases_are_listed_by_expiry_then_by_grant_or_renewal_order() {
     assert_eq!(ids(&lessor), [9, 5, 1, 3, 7], "a renewed lease comes after all that expire in the same tick");
     lessor.apply(LeaseChange::Gone(LeaseId(1)));
     assert_eq!(ids(&lessor), [9, 5, 3, 7]);
+}
+
+#[test]
+fn handed_over_times_hold_at_a_member_with_other_ticks() {
+    let mut old = leading(10);
+    pass(&mut old, 70);
+    let times = old.hand_over().unwrap().into_iter().collect();
+    let mut next = Lessor::new(1000);
+    next.apply(LeaseChange::Granted(A, 10));
+    next.promote(10, &times);
+    // 3 s and the old leader's spare ticks make four ticks. The new leader has its own spare ticks.
+    pass(&mut next, 5);
+    assert_eq!(next.take_expired(RETRY), [0i64; 0]);
+    next.tick();
+    assert_eq!(next.take_expired(RETRY), [1]);
+}
+
+#[test]
+fn timers_that_were_handed_over_stand_still_and_renew_nothing() {
+    let mut lessor = leading(1);
+    assert_eq!(lessor.hand_over(), Some(vec![(A, 1200)]));
+    pass(&mut lessor, 100);
+    assert_eq!(lessor.take_expired(RETRY), [0i64; 0]);
+    assert!(matches!(lessor.renew(A), Renewal::NotLeader));
+    lessor.take_back();
+    assert!(matches!(lessor.renew(A), Renewal::Renewed { .. }));
+}
+
+#[test]
+fn no_time_is_handed_over_for_a_pending_keepalive_or_by_a_mirror() {
+    let mut lessor = leading(1);
+    lessor.announce(A, PATIENCE);
+    assert_eq!(lessor.hand_over(), Some(Vec::new()));
+    lessor.set_resting(true, 10);
+    assert_eq!(lessor.hand_over(), None);
 }

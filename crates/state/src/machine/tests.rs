@@ -327,7 +327,7 @@ fn keys_are_attached_to_and_detached_from_leases_as_in_etcd() {
     assert_eq!(world.revision(), before);
     // Expiry creates one revision per lease with keys, and skips leases that are already gone.
     world.run(leased("e", 3)).unwrap();
-    world.run(Command::LeaseExpire(write::LeaseExpire { ids: vec![3, 1, 2] })).unwrap();
+    world.run(Command::LeaseExpire(write::LeaseExpire { ids: vec![3, 1, 2], ..Default::default() })).unwrap();
     let deleted: Vec<_> = world.last.write.events.iter().map(|event| (event.key(), event.revision().0)).collect();
     assert_eq!(deleted, [(&b"e"[..], before + 2), (&b"d"[..], before + 3)]);
     assert!(world.machine.leases().is_empty());

@@ -132,8 +132,13 @@ pub(super) fn sealed(mut frame: wire::Frame) -> wire::Frame {
 
 pub(super) fn fact_out(fact: &Fact) -> wire::Fact {
     use wire::fact::Fact as Wire;
+    let mut reuse = None;
     let fact = match fact {
         Fact::Compacted(revision) => Wire::CompactedRevision(revision.0),
+        Fact::Reused { compacted, floor, until } => {
+            reuse = Some(wire::Reuse { floor: floor.0, until: *until });
+            Wire::CompactedRevision(compacted.0)
+        }
         Fact::Auth(auth) => Wire::Auth(auth.clone().into()),
         Fact::Alarms(alarms) => Wire::Alarms(wire::Alarms { alarms: alarms.iter().map(alarm_out).collect() }),
         Fact::Members(members) => Wire::Members(wire::Members { members: members.iter().map(member_out).collect() }),
@@ -144,13 +149,18 @@ pub(super) fn fact_out(fact: &Fact) -> wire::Fact {
         Fact::Downgrade(target) => Wire::DowngradeTarget(target.clone()),
         Fact::Cells(table) => Wire::Cells(table.message().clone()),
     };
-    wire::Fact { fact: Some(fact) }
+    wire::Fact { fact: Some(fact), reuse }
 }
 
 pub(super) fn fact_in(fact: wire::Fact) -> Result<Fact, CodecError> {
     use wire::fact::Fact as Wire;
     Ok(match fact.fact.ok_or(CodecError::Missing("fact"))? {
-        Wire::CompactedRevision(revision) => Fact::Compacted(Revision(revision)),
+        Wire::CompactedRevision(revision) => match fact.reuse {
+            Some(wire::Reuse { floor, until }) => {
+                Fact::Reused { compacted: Revision(revision), floor: Revision(floor), until }
+            }
+            None => Fact::Compacted(Revision(revision)),
+        },
         Wire::Auth(auth) => Fact::Auth(auth.into()),
         Wire::Alarms(alarms) => Fact::Alarms(alarms.alarms.iter().map(alarm_in).collect::<Result<_, _>>()?),
         Wire::Members(members) => Fact::Members(members.members.into_iter().map(member_in).collect()),

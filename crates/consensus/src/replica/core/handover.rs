@@ -24,6 +24,13 @@ impl ReplicaCore {
         self.handover = Some(Handover { candidates, term: self.node.raft.term, until });
     }
 
+    /// Whether this leader's first entry directly follows the entry with this index and term.
+    pub(crate) fn leads_directly_after(&self, index: u64, term: u64) -> bool {
+        let raft = &self.node.raft;
+        let has = |index, term| term > 0 && raft.raft_log.match_term(index, term);
+        term < raft.term && has(index, term) && has(index + 1, raft.term)
+    }
+
     pub(super) fn is_handing_over(&self) -> bool {
         self.handover.is_some() || self.node.raft.lead_transferee.is_some()
     }

@@ -126,7 +126,7 @@ impl ReplicaCore {
     }
 
     /// Whether this member has heard from member `id` within the last election timeout.
-    pub(super) fn is_active(&self, id: MemberId) -> bool {
+    pub(crate) fn is_active(&self, id: MemberId) -> bool {
         id == self.config.member_id
             || self.heard.get(&id.0).is_some_and(|at| self.ticks - at <= self.config.election_ticks as u64)
     }

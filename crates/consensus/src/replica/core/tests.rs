@@ -107,6 +107,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, is_recovering: bool) -> Node {
         now: 0,
         bootstrapped: true,
         strict_reconfig_check: true,
+        expects_rollbacks: false,
         run_id: id,
         is_recovering: is_recovering || recovered.doubtful,
         lost_commit,

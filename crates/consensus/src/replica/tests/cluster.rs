@@ -349,6 +349,22 @@ impl Cluster {
         }
     }
 
+    /// Asks the leader to hand over, and returns its request to the successor without delivering it.
+    pub(super) fn begin_transfer(&mut self, leader: u64, to: u64) -> Bytes {
+        self.ticks(1);
+        self.node(leader).consensus.shared.inbox.lock().move_leader = Some(vec![MemberId(to)]);
+        self.node(leader).turn(0);
+        self.mail.lock().pop_back().unwrap().2
+    }
+
+    /// Transfers leadership, without advancing time after the request.
+    pub(super) fn transfer(&mut self, leader: u64, to: u64) {
+        let request = self.begin_transfer(leader, to);
+        self.node(to).consensus.receive(&request);
+        self.settle();
+        assert_eq!(self.leading(), Some(to));
+    }
+
     pub(super) fn ticks(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.nodes.values_mut().for_each(|node| node.work(true));

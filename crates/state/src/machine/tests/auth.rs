@@ -175,7 +175,7 @@ fn writes_are_checked_where_they_are_applied() {
     assert_eq!(world.by("u", Command::Put(pb::PutRequest { prev_kv: true, ..put("c", "1") })), DENIED);
     assert_eq!(world.by("u", Command::DeleteRange(delete("c", ""))), DENIED);
     assert_eq!(world.by("u", Command::Compact(pb::CompactionRequest::default())), DENIED);
-    let lonely = Command::LeaseExpire(write::LeaseExpire { ids: vec![1] });
+    let lonely = Command::LeaseExpire(write::LeaseExpire { ids: vec![1], ..Default::default() });
     assert_eq!(world.by("root", lonely), DENIED);
     assert!(world.last.write.events.is_empty());
 }

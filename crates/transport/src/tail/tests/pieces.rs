@@ -45,6 +45,9 @@ fn fact() -> impl Strategy<Value = Fact> {
         }),
         ".{0,9}".prop_map(Fact::ClusterVersion),
         ".{0,9}".prop_map(Fact::Downgrade),
+        any::<(i64, i64, u64)>().prop_map(|(compacted, floor, until)| {
+            Fact::Reused { compacted: Revision(compacted), floor: Revision(floor), until }
+        }),
     ]
 }
 

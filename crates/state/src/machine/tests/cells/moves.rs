@@ -102,7 +102,10 @@ fn neither_copy_changes_during_the_freeze() {
     let (mut home, mut target, kvs) = copied();
     sealed(&mut home, &mut target);
     assert_eq!(home.put_leased("a1", 0), Err(ApplyError::OtherCell));
-    assert_eq!(home.run(Command::LeaseExpire(write::LeaseExpire { ids: vec![1] })), Err(ApplyError::OtherCell));
+    assert_eq!(
+        home.run(Command::LeaseExpire(write::LeaseExpire { ids: vec![1], ..Default::default() })),
+        Err(ApplyError::OtherCell)
+    );
     assert!(target.advance(carry(&kvs[..1])).is_err());
     home.put("b", "other keys are served");
     home.advance(Move::Thaw("late".into())).unwrap();
