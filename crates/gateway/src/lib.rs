@@ -108,7 +108,7 @@ pub use metrics::tell_whether_ready;
 pub use route::ExpectedCell;
 pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Cells, Forwarder, ReplicaInfo};
-pub use service::api_server::{ApiServer, Asking, ChooseUrls, ListedUrls, Members};
+pub use service::api_server::{ApiServer, Asking, ListedTier, ListedUrls, Members};
 #[doc(hidden)]
 pub use service::auth::DelegatedJwts;
 pub use service::auth::{
@@ -130,6 +130,7 @@ pub use service::tenants::{AuditLevel, Auditor, CallRecord, Effect, Operation, T
 pub use wire::batch::{PATH as BATCH_PATH, serve_batch};
 pub use wire::cors::{AccessControl, OverTls};
 pub use wire::identity::PeerIdentity;
+pub use wire::lasting::is_lasting;
 pub use wire::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
 pub use wire::open_watches::OpenWatches;
 pub use wire::sender::{is_forwarded, is_forwarded_for_client};

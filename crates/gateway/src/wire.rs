@@ -15,6 +15,7 @@ pub(crate) mod headers;
 pub(crate) mod identity;
 pub(crate) mod inflate;
 pub(crate) mod json;
+pub(crate) mod lasting;
 pub(crate) mod marks;
 pub(crate) mod methods;
 pub(crate) mod node_header;

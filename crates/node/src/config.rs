@@ -582,7 +582,7 @@ fn progress_on_close(roles: Roles, flags: &Flags) -> Option<ProgressOnClose> {
         Some(true) => Some(ProgressOnClose::All),
         // A gateway can't have a tier, and is balanced by the age of its connections.
         Some(false) => (has_tier || roles == Roles::Gateway).then_some(ProgressOnClose::Asked),
-        None => has_tier.then_some(ProgressOnClose::All),
+        None => has_tier.then_some(ProgressOnClose::Asked),
     }
 }
 

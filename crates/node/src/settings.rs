@@ -101,6 +101,12 @@ impl Inheritance {
         self.read(|settings| Duration::from_millis(settings.election_timeout_ms.into()))
     }
 
+    /// Returns the members that the others no longer hear of.
+    pub(crate) fn members_down(&self) -> Vec<MemberId> {
+        // One silent member delays each round of questions by the timeout, and so the answers of all others.
+        self.heard.lock().silent_for(self.config.link().connect_timeout + 2 * asking::PERIOD)
+    }
+
     /// Whether the members' clients may have certificates from the authority of their peers. Until the members have
     /// answered, they may.
     pub(crate) fn may_share_authority(&self) -> bool {

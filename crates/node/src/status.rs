@@ -128,7 +128,7 @@ pub struct Node {
     pub(crate) problems: Vec<Problem>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tier: Option<Tier>,
-    /// With `--advertise-tier`: an ID that all nodes have in common which may list each other.
+    /// On a fanout or gateway: an ID that all nodes have in common which may list each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) advertised_tier: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -34,7 +34,7 @@ use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use crate::wire::token_use::TokenUses;
 use answered::Answered;
-pub use members::{Asking, ChooseUrls, ListedUrls, Members};
+pub use members::{Asking, ListedTier, ListedUrls, Members};
 use tailwater_plane::{Plane, Proposal, ProposeError, Reply, Request, Response, flow_of};
 use tailwater_state::{Answer, Applied, ApplyError, check_limits};
 

@@ -19,13 +19,13 @@ use crate::wire::call::{Answering, call_of, with_prefix};
 use crate::wire::identity::PeerIdentity;
 use crate::wire::methods::{Kind, Method};
 use crate::wire::open_watches::OpenWatches;
-use crate::wire::origin::JsonCertificate;
+use crate::wire::origin::ShownCertificate;
 use crate::wire::status::{Code, Fault};
 
 mod answer;
 pub(crate) mod fuzzing;
 mod messages;
-mod routes;
+pub(super) mod routes;
 mod shapes;
 mod split;
 mod strict;
@@ -93,7 +93,7 @@ async fn answer_to(
         grpc_call.extensions_mut().insert(*peer);
     }
     if let Some(name) = head.extensions.get::<PeerIdentity>().and_then(|peer| peer.common_name.clone()) {
-        grpc_call.extensions_mut().insert(JsonCertificate(name));
+        grpc_call.extensions_mut().insert(ShownCertificate(name));
     }
     if let Some(open) = head.extensions.get::<OpenWatches>() {
         grpc_call.extensions_mut().insert(open.for_json());

@@ -50,7 +50,7 @@ macro_rules! methods {
                 }
             }
 
-            fn at(path: &str) -> Option<Self> {
+            pub(super) fn at(path: &str) -> Option<Self> {
                 match path {
                     $($path => Some(Self::$name),)*
                     _ => None,

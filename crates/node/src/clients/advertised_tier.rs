@@ -1,4 +1,4 @@
-//! Chooses the URLs that a node with `--advertise-tier` shows in the member list.
+//! Chooses the URLs that a fanout or gateway shows in the member list, in place of the members' client URLs.
 //!
 //! It lists itself, so that the client keeps its connection, and two of its ready neighbors. Neighbors are only asked
 //! while clients want the list.
@@ -31,7 +31,7 @@ const ROUND_AGE_MAX: Duration = Duration::from_secs(1);
 type Round = Shared<BoxFuture<'static, Vec<Result<String, String>>>>;
 
 pub(super) struct AdvertisedTier {
-    /// Appears in `/status`. An address may have passed to a node with other prefixes, or without the flag.
+    /// Appears in `/status`. An address may have passed to a node with other prefixes or flags.
     pub(super) id: String,
     /// The first is the one that neighbors know.
     own_urls: Vec<String>,
@@ -43,9 +43,9 @@ pub(super) struct AdvertisedTier {
 }
 
 impl AdvertisedTier {
-    /// Returns `None` unless the node has the flag.
+    /// Returns `None` on a member, and if the node has no URL for its neighbors.
     pub(super) fn of(config: &Config, neighbors: &Neighbors, health: &Health) -> Option<Self> {
-        let first_url = config.first_client_url.as_ref().filter(|_| config.advertises_tier)?;
+        let first_url = config.first_client_url.as_ref().filter(|_| !config.roles.is_member())?;
         // A client uses TLS for all of its endpoints, or for none.
         let scheme = first_url.split(':').next().unwrap_or_default();
         let digest = Sha256::digest(format!("{scheme} {}", group_of(config)));

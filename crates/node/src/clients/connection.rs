@@ -1,8 +1,10 @@
 //! Serves one client connection, from its first byte until it closes.
 
 mod buffers;
+mod ending;
 mod first_answer;
 mod gateway_watches;
+mod grace;
 mod options;
 mod renewals;
 mod unadmitted;
@@ -23,7 +25,9 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use socket2::SockRef;
-use tailwater_gateway::{HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, when_woken};
+use tailwater_gateway::{
+    HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, is_lasting, when_woken,
+};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -33,6 +37,7 @@ use tokio_util::task::TaskTracker;
 
 use self::buffers::{Buffers, Tuned};
 use self::gateway_watches::GatewayWatches;
+use self::grace::Grace;
 use self::unread::Unread;
 use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
@@ -121,7 +126,9 @@ pub(super) async fn serve(
     let end_streams = || front.end_streams_of(peer);
     let drain_turn = CancellationToken::new();
     let of_gateway = Arc::new(GatewayWatches::new(draining.clone(), tracker));
+    let grace = (!limits.age_max.is_zero()).then(Grace::default);
     let end = End {
+        grace: grace.clone(),
         of_gateway: of_gateway.clone(),
         peer,
         limits,
@@ -145,6 +152,7 @@ pub(super) async fn serve(
         open_watches,
         drain_turn,
         of_gateway,
+        grace,
     };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
@@ -198,6 +206,7 @@ struct Answering {
     /// See [`End::drain_turn`].
     drain_turn: CancellationToken,
     of_gateway: Arc<GatewayWatches>,
+    grace: Option<Grace>,
     watches: Option<Arc<Watches>>,
     open_watches: Option<OpenWatches>,
 }
@@ -232,6 +241,7 @@ impl Answering {
         let front = self.front.clone();
         let surface = self.surface;
         let hides_tenants = !is_kv && !matches!(surface, Surface::Metrics) && front.hides_tenants_from(&request);
+        let lasting = self.grace.as_ref().filter(|_| !is_kv && is_lasting(&request));
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
         let answer: Call<Body> = match surface {
             Surface::Client => front.serve(self.peer, request),
@@ -240,6 +250,9 @@ impl Answering {
             Surface::Metrics => Box::pin(async move { front.serve_metrics(request).await }),
             Surface::Full => Box::pin(async move { front.serve_full(request).await }),
         };
+        if let Some(grace) = lasting {
+            return grace.extend_for(answer);
+        }
         if hides_tenants { Box::pin(async move { tenants::hide(answer.await).await }) } else { answer }
     }
 }
@@ -256,6 +269,10 @@ impl Service<Body> for Answering {
         let answer = match &self.watches {
             Some(watches) => watches.clone().serve(request.map(Body::new), |request| self.answer(request)),
             None => self.answer(request.map(Body::new)),
+        };
+        let answer = match &self.grace {
+            Some(grace) => grace.limit(answer),
+            None => answer,
         };
         if is_of_gateway { self.of_gateway.spread(answer) } else { answer }
     }
@@ -351,6 +368,8 @@ struct End<F> {
     drain_turn: CancellationToken,
     send_away: SendAway,
     of_gateway: Arc<GatewayWatches>,
+    /// `None` if connections have no maximum age.
+    grace: Option<Grace>,
     /// A random number per connection, used for jitter.
     chance: u64,
     /// Ends the connection's watches.
@@ -368,7 +387,7 @@ enum Reason {
     GrownOld,
 }
 
-impl<F: FnOnce()> End<F> {
+impl<F: Fn()> End<F> {
     async fn wait_for_reason(&mut self) -> Reason {
         let rebalanced = OptionFuture::from(self.watches.as_ref().map(|watches| watches.rebalanced.cancelled()));
         let chance = self.chance;
@@ -393,7 +412,7 @@ impl<F: FnOnce()> End<F> {
         let grace = match reason {
             Err(ended) => return C::report(ended, self.peer),
             // No deadline, because some calls, such as snapshots and lock requests, can take arbitrarily long.
-            Ok(Reason::Rebalanced) => Duration::MAX,
+            Ok(Reason::Rebalanced) => None,
             Ok(Reason::Draining(within)) => {
                 let turn = if self.of_gateway.has_any() {
                     // Its streams end one by one, and must resume on another node.
@@ -410,13 +429,13 @@ impl<F: FnOnce()> End<F> {
                 }
                 self.drain_turn.cancel();
                 // Remaining clients are disconnected when the server's own grace period ends.
-                Duration::MAX
+                None
             }
             Ok(Reason::SentAway) => {
                 self.drain_turn.cancel();
-                Duration::MAX
+                None
             }
-            Ok(Reason::GrownOld) => self.limits.age_grace,
+            Ok(Reason::GrownOld) => self.grace.take(),
         };
         // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
         // that, or the client would resume them on this connection.
@@ -431,10 +450,29 @@ impl<F: FnOnce()> End<F> {
         if !self.watches.as_ref().is_some_and(|watches| watches.rebalanced.is_cancelled()) {
             (self.end_streams)();
         }
+        let (peer, period) = (self.peer, self.limits.age_grace);
         tokio::select! {
-            ended = connection.as_mut() => C::report(ended, self.peer),
-            () = tokio::time::sleep(grace) => tracing::debug!("closed a connection whose calls outlasted the grace period"),
+            ended = connection.as_mut() => C::report(ended, peer),
+            Some(()) = OptionFuture::from(grace.map(|grace| grace.pass(period))) => {
+                tracing::debug!("closed a connection whose calls outlasted the grace period");
+            }
+            never = self.end_lasting_calls() => match never {},
         }
+    }
+
+    /// Ends the calls that have stayed on an old or rebalanced connection, once the node drains or sends its clients
+    /// away.
+    async fn end_lasting_calls(&mut self) -> Infallible {
+        if !self.drain_turn.is_cancelled() {
+            let chance = self.chance;
+            tokio::select! {
+                within = drained(&mut self.draining) => tokio::time::sleep(part_of(within, chance)).await,
+                () = self.send_away.turn(move |spread| part_of(spread, chance)) => {}
+            }
+            self.drain_turn.cancel();
+            (self.end_streams)();
+        }
+        std::future::pending().await
     }
 }
 

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
-    AccessControl, ApiServer, BATCH_PATH, Cells, ChooseUrls, Code, Forwarder, ListedUrls, answer_probe, serve_batch,
+    AccessControl, ApiServer, BATCH_PATH, Cells, Code, Forwarder, ListedTier, ListedUrls, answer_probe, serve_batch,
     tell_whether_ready, version_without_store,
 };
 use tailwater_http2::Call;
@@ -215,16 +215,21 @@ impl Front {
 
     /// Returns what this node shows in the member list, unless it is a member.
     pub(crate) fn listed_urls(&self, config: &Config) -> ListedUrls {
-        let choose = |tier: Arc<AdvertisedTier>| -> ChooseUrls {
-            // The description holds the parts that will hold this function.
-            let description = Arc::downgrade(&self.description);
-            Box::new(move |peer| {
-                let (tier, description) = (tier.clone(), description.clone());
+        // The description holds the parts that will hold these functions.
+        let description = Arc::downgrade(&self.description);
+        let (tier, own, inheritance) =
+            (self.advertised_tier.clone(), config.client_urls.clone(), self.inheritance.clone());
+        let listed = ListedTier {
+            choose: Box::new(move |peer| {
+                let Some(tier) = tier.clone() else { return Box::pin(std::future::ready(own.clone())) };
+                let description = description.clone();
                 let cluster_id = move || description.upgrade()?.get()?().node.parsed_cluster_id();
                 Box::pin(async move { tier.urls_for(peer, cluster_id).await })
-            })
+            }),
+            members_down: Box::new(move || inheritance.members_down()),
+            replaces_members: config.advertises_tier,
         };
-        ListedUrls::new(config.client_urls.clone(), self.advertised_tier.clone().map(choose))
+        ListedUrls::new(config.client_urls.clone(), Some(listed))
     }
 
     /// Adds the state of the cells to `/status`.

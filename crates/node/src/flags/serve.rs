@@ -177,7 +177,7 @@ pub struct Flags {
     /// Age at which a connection is closed gracefully, with 10% jitter, so that new replicas get load; 0: never
     #[arg(long, default_value = "0s")]
     pub(crate) max_connection_age: String,
-    /// How long calls may continue after their connection reaches --max-connection-age
+    /// How long calls may continue after their connection reaches --max-connection-age; waiting locks, elections and lease renewals have no limit
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
     /// Which upstream a fanout follows. "ordered": the first fresh one that isn't the leader; "strict": the first fresh one; "equal": relays before followers, and among those the one with fewer readers [default: ordered]
@@ -186,10 +186,10 @@ pub struct Flags {
     /// A name for the fanouts behind one load balancer; one with far more watching connections than the others closes some, slowly
     #[arg(long, default_value = "")]
     pub(crate) rebalance_tier: String,
-    /// In the member list, show a few ready fanouts or gateways that have this flag, in place of the members; for clients that take their endpoints from that list
+    /// In the member list, show a few ready fanouts or gateways that have this flag, even if the members have client URLs; for clients that take their endpoints from that list
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) advertise_tier: bool,
-    /// Send watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction; --rebalance-tier implies it. With that flag or on a gateway, false limits it to watchers that asked for progress, and keeps connections whose watchers couldn't resume
+    /// Send all watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction. Otherwise a fanout with --rebalance-tier, or a gateway with false, sends it to watchers that asked for progress, and keeps connections whose watchers couldn't resume
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) progress_on_close: Option<bool>,
     /// How long a node may be behind the leader without progress, until it turns unready and ends its watches [default: 15s, or five election timeouts if that is longer]

@@ -70,6 +70,13 @@ impl Heard {
         self.answers().filter(move |answer| Some(answer.given + DOWN_AFTER) > newest)
     }
 
+    /// Returns the members whose last answer, if they gave any, is this much older than another member's.
+    pub(super) fn silent_for(&self, silence: Duration) -> Vec<MemberId> {
+        let newest = self.answers().map(|answer| answer.given).max();
+        let is_silent = |id: &MemberId| self.answers.get(id).map(|answer| answer.given + silence) < newest;
+        self.members.iter().map(|member| member.id).filter(is_silent).collect()
+    }
+
     /// Returns the median of the members' clocks, which no minority and no election can move. Returns `None` if a running
     /// member's clock is unknown.
     pub(super) fn clock_ms(&self, now: Instant) -> Option<u64> {
@@ -243,6 +250,17 @@ mod tests {
         assert_eq!(keys_after(2, 20, 2), [10, 20]);
         assert_eq!(keys_after(2, 20, 3), [20]);
         assert_eq!(keys_after(1, 10, 4), [10, 20]);
+    }
+
+    #[test]
+    fn a_member_is_silent_only_compared_with_another() {
+        let (mut heard, start, second) = (Heard::default(), Instant::now(), Duration::from_secs(1));
+        heard.set_members(members(&[1, 2]));
+        assert_eq!(heard.silent_for(second), []);
+        for (id, seconds, silent) in [(1, 0, &[2][..]), (2, 1, &[]), (2, 2, &[1]), (1, 2, &[])] {
+            heard.set_own(MemberId(id), &Settings::default(), members(&[1, 2]), start + seconds * second, 0);
+            assert_eq!(heard.silent_for(second).iter().map(|id| id.0).collect::<Vec<_>>(), silent);
+        }
     }
 
     #[test]

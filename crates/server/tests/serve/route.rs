@@ -37,13 +37,16 @@ impl Tier {
         Self::with_flags(&scopes.iter().map(|scope| format!("--prefixes={scope}")).collect::<Vec<_>>())
     }
 
-    /// Like `start`, with any one flag for each fanout.
+    /// Like `start`, with any flags for each fanout, separated by spaces.
     fn with_flags(flags: &[String]) -> Self {
         let peer = format!("http://127.0.0.1:{}", free_port());
         let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
         let member = Server::start(&[&listen[0], &listen[1], CHEAP_HASHES]);
         let upstream = format!("--upstream={peer}");
-        let fanout = |flag: &String| Server::start_bare(&["--roles=fanout,gateway", &upstream, flag, CHEAP_HASHES]);
+        let fanout = |flags: &String| {
+            let common = ["--roles=fanout,gateway", &upstream, CHEAP_HASHES];
+            Server::start_bare(&common.into_iter().chain(flags.split(' ')).collect::<Vec<_>>())
+        };
         let fanouts: Vec<_> = flags.iter().map(fanout).collect();
         let gateway = Server::start_bare(&["--roles=gateway", &upstream]);
         let tier = Self { member, fanouts, gateway };

@@ -46,17 +46,23 @@ pub trait Members: Any + Send + Sync {
 #[non_exhaustive]
 pub struct ListedUrls {
     pub(crate) own: Vec<String>,
-    pub(crate) tier: Option<ChooseUrls>,
+    pub(crate) tier: Option<ListedTier>,
 }
 
-/// Returns the URLs of a few ready nodes for the client at an address. There is at least one.
-#[doc(hidden)]
-pub type ChooseUrls = Box<dyn Fn(SocketAddr) -> BoxFuture<'static, Vec<String>> + Send + Sync>;
+/// What a node knows about the nodes like it, and about the members for which they stand.
+pub struct ListedTier {
+    /// Returns the URLs of a few ready nodes for the client at an address. There is at least one.
+    pub choose: Box<dyn Fn(SocketAddr) -> BoxFuture<'static, Vec<String>> + Send + Sync>,
+    /// Returns the members that are known to be down.
+    pub members_down: Box<dyn Fn() -> Vec<MemberId> + Send + Sync>,
+    /// Whether the tier is listed even if the members serve clients.
+    pub replaces_members: bool,
+}
 
 impl ListedUrls {
     /// Without a `tier`, the node lists its `own` URLs if the members serve no clients.
     #[must_use]
-    pub fn new(own: Vec<String>, tier: Option<ChooseUrls>) -> Self {
+    pub fn new(own: Vec<String>, tier: Option<ListedTier>) -> Self {
         Self { own, tier }
     }
 }

@@ -10,7 +10,7 @@ static BY_PATH: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
 });
 
 /// Returns the method for a path. `/v3beta/` is the old name of `/v3/`.
-pub(super) fn find(path: &str) -> Option<Method> {
+pub(crate) fn find(path: &str) -> Option<Method> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     BY_PATH.get(path).copied()
 }

@@ -4,18 +4,13 @@
 //! clients would resume at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
 
-use axum::body::{Body, HttpBody as _};
-use futures_util::stream;
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use tailwater_api::grpc;
-use tailwater_gateway::Fault;
+use axum::body::Body;
 use tailwater_http2::Call;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
+use super::ending::end_at;
 use super::{Draining, drained, part_of};
 
 /// The watch streams that a gateway has opened for its clients on one connection.
@@ -44,27 +39,6 @@ impl GatewayWatches {
             let within = drained(&mut draining).await;
             tokio::time::sleep(part_of(within, rand::random())).await;
         });
-        Box::pin(async move {
-            let response = answer.await;
-            if response.headers().contains_key(grpc::STATUS) {
-                response
-            } else {
-                response.map(|body| until(body, turn))
-            }
-        })
+        end_at(answer, turn)
     }
-}
-
-/// Ends `body` with UNAVAILABLE once `turn` has come and no more responses are ready.
-fn until(mut body: Body, turn: impl Future<Output = ()> + Send + 'static) -> Body {
-    let mut turn = Box::pin(turn);
-    Body::new(StreamBody::new(stream::poll_fn(move |cx| {
-        let frame = std::pin::Pin::new(&mut body).poll_frame(cx);
-        if frame.is_ready() || turn.as_mut().poll(cx).is_pending() {
-            return frame;
-        }
-        body = Body::empty();
-        let fault = Fault::Stopped;
-        Poll::Ready(Some(Ok(Frame::trailers(grpc::trailers(fault.status().0 as i32, fault.status().1)))))
-    })))
 }

@@ -22,7 +22,7 @@ async fn last_progress(watch: &mut Watch) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crowded_fanout_ends_watches_but_spares_gateways_lock_waits_and_other_tiers() {
-    let tier = Tier::with_flags(&["a", "a", "b"].map(|name| format!("--rebalance-tier={name}")));
+    let tier = Tier::with_flags(&["a", "a", "b"].map(|name| format!("--rebalance-tier={name} --progress-on-close")));
     let at = async |server: &Server| join_all((0..8).map(async |_| quiet_watch(server.channel().await).await)).await;
     let _spared = (at(&tier.gateway).await, at(&tier.fanouts[2]).await);
     for (fanout, connections) in tier.fanouts.iter().zip([0, 0, 8]) {
@@ -55,4 +55,19 @@ async fn quiet_watchers_learn_the_revision_before_a_fanout_stops_also_through_a_
     let written = tier.fanouts[0].kv().await.put(put("other", "")).await.unwrap().into_inner().header.unwrap().revision;
     tier.fanouts[0].signal("TERM");
     assert_eq!(join_all(watches.iter_mut().map(last_progress)).await, [written; 4]);
+}
+
+/// Some clients crash on a response without events.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fanout_with_a_tier_sends_its_last_progress_only_to_watchers_that_asked() {
+    let tier = Tier::with_flags(&["--rebalance-tier=a".into()]);
+    let mut unasked = quiet_watch(tier.fanouts[0].channel().await).await;
+    let mut asked = Watch::open(&tier.fanouts[0]).await;
+    let create = pb::WatchCreateRequest { key: "quiet".into(), progress_notify: true, ..Default::default() };
+    asked.send(RequestUnion::CreateRequest(create)).await;
+    assert!(asked.next().await.created);
+    let written = tier.fanouts[0].kv().await.put(put("other", "")).await.unwrap().into_inner().header.unwrap().revision;
+    tier.fanouts[0].signal("TERM");
+    assert_eq!(asked.try_next().await.unwrap().header.unwrap().revision, written);
+    assert_eq!(unasked.try_next().await.unwrap_err().code(), Code::Unavailable);
 }

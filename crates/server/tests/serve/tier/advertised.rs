@@ -1,4 +1,4 @@
-//! With `--advertise-tier`, clients that take their endpoints from the member list stay on the fanouts or gateways.
+//! With `--advertise-tier`, or if the members serve no clients, clients that take their endpoints from the member list stay on the fanouts or gateways.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,16 @@ use crate::support::request;
 
 const FLAG: &str = "--advertise-tier";
 
-/// Asks on a new connection, as a new client does.
-fn listed(node: &Server) -> BTreeSet<String> {
+/// Asks on a new connection, as a new client does. Returns `None` if the node refuses.
+fn try_listed(node: &Server) -> Option<BTreeSet<String>> {
     let body = request(node.port, "POST", "/v3/cluster/member/list", "").body;
     let list: Value = serde_json::from_str(body.lines().find(|line| line.starts_with('{')).unwrap()).unwrap();
-    let urls = list["members"].as_array().unwrap().iter().flat_map(|member| member["clientURLs"].as_array().unwrap());
-    urls.map(|url| url.as_str().unwrap().to_owned()).collect()
+    let urls = list["members"].as_array()?.iter().filter_map(|member| member["clientURLs"].as_array()).flatten();
+    Some(urls.map(|url| url.as_str().unwrap().to_owned()).collect())
+}
+
+fn listed(node: &Server) -> BTreeSet<String> {
+    try_listed(node).unwrap()
 }
 
 fn urls<'a>(nodes: impl IntoIterator<Item = &'a Server>) -> BTreeSet<String> {
@@ -69,6 +73,27 @@ fn the_list_is_short_and_varies_by_client() {
         seen.extend(list);
         seen == urls(&fanouts)
     });
+}
+
+/// `etcdctl endpoint health --cluster` asks each URL in the list, and must not call a dead member healthy.
+#[test]
+fn members_without_clients_share_the_tiers_urls_while_they_run() {
+    const NOWHERE: &str = "http://255.255.255.255:2379";
+    let mut members = Members::start(3);
+    let upstream = format!("--upstream={}", members.urls());
+    let tiers =
+        ["--roles=fanout", "--roles=gateway"].map(|role| [(); 2].map(|()| Server::start_bare(&[role, &upstream])));
+    let all_list = |more: &[&str]| {
+        tiers.iter().all(|tier| {
+            let expected: BTreeSet<_> = urls(tier).into_iter().chain(more.iter().map(|&url| url.to_owned())).collect();
+            tier.iter().all(|node| try_listed(node).as_ref() == Some(&expected))
+        })
+    };
+    wait_until("each node lists its tier", || all_list(&[]));
+    members.kill(2);
+    wait_until("the dead member leads nowhere", || all_list(&[NOWHERE]));
+    members.restart(2, &[]);
+    wait_until("it has a share again", || all_list(&[]));
 }
 
 #[test]
