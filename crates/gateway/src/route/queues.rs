@@ -8,6 +8,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::ready;
 
 use axum::body::Body;
@@ -55,7 +56,7 @@ impl Forwarder {
         let node = Arc::new(ForClient { forwarder: self.clone(), peer, _is_busy: is_busy });
         let answer = within(deadline, node.run(method, head, body, deadline).boxed()).await;
         // A gateway that stops exits as soon as its clients have their answers, so the clean-up must come first.
-        if answer.is_err() && !*self.shared.serving.borrow() {
+        if answer.is_err() && self.shared.is_draining.load(Ordering::SeqCst) {
             finished.await.ok();
         }
         answer.unwrap_or_else(|fault| refusal(&fault))
@@ -75,7 +76,7 @@ impl ForClient {
         let Some(mut begun) = Notes::new(self.clone(), method, &head, message.clone()).begin(deadline).await else {
             return Ok(self.forwarder.serve(self.peer, method, head, with_prefix(&message).into()).await);
         };
-        let answer = queue::serve(&Caller::of(self, &head), method, message, as_gateway).await;
+        let answer = queue::serve(&Caller::of(self, &head, begun.user()), method, message, as_gateway).await;
         begun.end_with(&answer);
         Ok(respond(answer?, deadline.filter(|_| method.kind() != Kind::Unary)))
     }
@@ -88,6 +89,10 @@ impl Node for ForClient {
     }
 
     fn is_draining(&self) -> bool {
+        self.forwarder.shared.is_draining.load(Ordering::SeqCst)
+    }
+
+    fn gives_up_calls(&self) -> bool {
         !*self.forwarder.shared.serving.borrow()
     }
 }

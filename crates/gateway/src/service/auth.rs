@@ -21,7 +21,7 @@ use crate::ApiServer;
 use crate::service::tenants::AuditNotes;
 use crate::wire::identity::{TOKEN, certificate_name, token_of};
 use crate::wire::methods::{Access, Method};
-use crate::wire::origin::{Origin, Via};
+use crate::wire::origin::{Origin, ShownCertificate, Via};
 use crate::wire::status::Fault;
 use crate::wire::token_use::{TokenKey, TokenUse};
 
@@ -232,12 +232,14 @@ impl ApiServer {
     }
 
     /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to a replica
-    /// that is too old for [forwarded](crate::wire::forwarded) names.
+    /// that is too old for [forwarded](crate::wire::forwarded) names. A waiting call gets none, because a token can
+    /// become outdated on its way.
     pub(crate) fn add_token_for_certificate(&self, head: &mut request::Parts) {
         let credentials = Credentials::of(head);
         let view = self.auth();
         if let (None, Some(user)) = (credentials.token, credentials.common_name)
             && view.rules.is_enabled()
+            && head.extensions.get::<ShownCertificate>().is_none()
             && let Ok(token) = self.tokens().assign(&view.rules, &user)
             && let Ok(token) = HeaderValue::try_from(token)
         {

@@ -2,17 +2,23 @@
 //!
 //! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
 //! forwarded in the same way.
+//!
+//! A call may wait for longer than its token lasts. So, like a running watch, it needs the token only to begin. Its later
+//! steps carry the user's name instead, which nodes [pass on](crate::wire::forwarded) as they do a certificate's.
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use http::{HeaderMap, Request, header, request};
 use prost::Message;
+use tailwater_state::ROOT;
 
 use crate::ApiServer;
 use crate::wire::answers::Answers;
 use crate::wire::call::{Answering, TIMEOUT, call_of, requires_leader, with_prefix};
+use crate::wire::identity::{PROXIED, PeerIdentity, TOKEN, certificate_name};
 use crate::wire::methods::Method;
+use crate::wire::origin::ShownCertificate;
 use crate::wire::position::POSITION_MIN;
 use crate::wire::routing_header;
 use crate::wire::status::Fault;
@@ -24,6 +30,11 @@ pub(crate) trait Node: Send + Sync {
 
     /// Whether this node is stopping.
     fn is_draining(&self) -> bool;
+
+    /// Whether a call that waits should go on at another node.
+    fn gives_up_calls(&self) -> bool {
+        self.is_draining()
+    }
 }
 
 /// Makes calls on behalf of a client.
@@ -32,22 +43,54 @@ pub(crate) struct Caller {
     node: Arc<dyn Node>,
     headers: HeaderMap,
     extensions: http::Extensions,
+    /// The user whom the credentials identified when the call arrived. Empty if there was none.
+    user: Arc<str>,
+    /// The name in the client's certificate. Empty if there is none.
+    certificate: Arc<str>,
 }
 
 impl Caller {
-    /// Creates a caller for the client that sent the given request.
-    pub(crate) fn of(node: Arc<dyn Node>, head: &request::Parts) -> Self {
+    /// Creates a caller for the client that sent the given request, whose credentials are those of `user`.
+    pub(crate) fn of(node: Arc<dyn Node>, head: &request::Parts, user: &str) -> Self {
         let mut headers = head.headers.clone();
         // These headers describe the original call, not its client.
         for name in [header::CONTENT_LENGTH, TIMEOUT, POSITION_MIN, routing_header::ROUTING_HEADER] {
             headers.remove(name);
         }
-        Self { node, headers, extensions: head.extensions.clone() }
+        let shown = head.extensions.get().map(|ShownCertificate(name)| name.clone());
+        let certificate = shown.or_else(|| certificate_name(head)).unwrap_or_default();
+        Self { node, headers, extensions: head.extensions.clone(), user: user.into(), certificate }
     }
 
-    /// Whether this node is stopping, so that the client must go on at another one.
+    /// Returns the caller for the steps after one that has accepted the credentials. Only the user's current
+    /// permissions matter for them.
+    pub(crate) fn admitted(&self) -> Self {
+        if self.user.is_empty() { self.clone() } else { self.named(self.user.clone()) }
+    }
+
+    /// Returns a caller that may undo the call's own write, after its user has lost the permission.
+    pub(crate) fn as_root(&self) -> Self {
+        self.named(ROOT.into())
+    }
+
+    fn named(&self, user: Arc<str>) -> Self {
+        let mut named = self.clone();
+        for name in [TOKEN, header::AUTHORIZATION, PROXIED] {
+            named.headers.remove(name);
+        }
+        named.extensions.insert(PeerIdentity { common_name: Some(user) });
+        named.extensions.insert(ShownCertificate(self.certificate.clone()));
+        named
+    }
+
+    /// Whether this node is stopping.
     pub(crate) fn is_draining(&self) -> bool {
         self.node.is_draining()
+    }
+
+    /// Whether the client must go on at another node.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.node.gives_up_calls()
     }
 
     /// Whether the client would rather get an error than wait without a leader.

@@ -14,6 +14,7 @@ use crate::wire::call::decode;
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
 
+mod clean_up;
 mod outage;
 mod waiter;
 mod watching;
@@ -62,6 +63,11 @@ pub(crate) struct Queue {
 impl Queue {
     pub(crate) fn new(caller: &Caller, name: &[u8]) -> Self {
         Self { caller: caller.clone(), prefix: [name, b"/"].concat() }
+    }
+
+    /// Goes on without the token, after a step has accepted it; see [`Caller::admitted`].
+    pub(crate) fn admit(&mut self) {
+        self.caller = self.caller.admitted();
     }
 
     /// Returns the queue key for a lease.

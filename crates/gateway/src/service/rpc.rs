@@ -29,7 +29,7 @@ use crate::wire::call::{CLIENT_VERSION, Decoded, Input, decode, mark_as_grpc, re
 use crate::wire::headers;
 use crate::wire::marks::KNOWS_FORWARDER;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{JsonCertificate, Origin, Via};
+use crate::wire::origin::{Origin, ShownCertificate, Via};
 use crate::wire::request_id;
 use crate::wire::sender::Sender;
 use crate::wire::status::Fault;
@@ -193,7 +193,7 @@ impl ApiServer {
         by: &Credentials,
         message: Bytes,
     ) -> Result<Answer, Fault> {
-        let client = || Caller::of(Arc::new(self.clone()), &on_behalf(head, by.origin));
+        let client = || Caller::of(Arc::new(self.clone()), &on_behalf(head, by.origin), &self.user_of(by));
         let member = || named_member(&head.headers);
         Ok(match method {
             Method::Range | Method::Put | Method::Txn | Method::Watch | Method::LeaseKeepAlive => {
@@ -280,7 +280,7 @@ impl ApiServer {
 /// Returns the request head for the calls that an election or a lock makes on its client's behalf.
 fn on_behalf(head: &Parts, origin: Origin) -> Parts {
     let mut head = head.clone();
-    if let Some(certificate) = JsonCertificate::of(&head, origin) {
+    if let Some(certificate) = ShownCertificate::of(&head, origin) {
         head.extensions.insert(certificate);
     }
     head.extensions.insert(origin);

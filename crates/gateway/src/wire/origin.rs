@@ -13,7 +13,7 @@ use tailwater_model::fair::Flow;
 use crate::wire::headers;
 
 /// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls. An optional second value
-/// holds the [`JsonCertificate`] in base64, and an optional last one the
+/// holds the [`ShownCertificate`] in base64, and an optional last one the
 /// [`TokenUse`](crate::wire::token_use::TokenUse). Nodes of every release replace all values of this header, so a client
 /// can't forge any.
 pub(crate) const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
@@ -33,12 +33,13 @@ pub(crate) enum Via {
     Node,
 }
 
-/// A request extension for JSON calls: the name in the client's certificate. It is only for the audit log, and must
-/// never authenticate the call, because browsers send certificates automatically.
+/// A request extension: the name in the client's certificate, if that isn't what authenticates the call. It is only for
+/// the audit log. JSON calls have it, because browsers send certificates automatically. So do the later steps of a
+/// waiting call, which name their user as a certificate would. It is empty there if the client has shown none.
 #[derive(Clone)]
-pub(crate) struct JsonCertificate(pub(crate) Arc<str>);
+pub(crate) struct ShownCertificate(pub(crate) Arc<str>);
 
-impl JsonCertificate {
+impl ShownCertificate {
     pub(crate) fn of(head: &Parts, origin: Origin) -> Option<Self> {
         let forwarded = || {
             let text = head.headers.get_all(REMOTE).iter().nth(1).filter(|_| origin.via == Via::Forwarded)?;

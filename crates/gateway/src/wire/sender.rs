@@ -19,6 +19,7 @@
 //!
 //! A client can't choose its user either. That is the user of its token, which must be valid. Without a token, it is
 //! the common name of its verified certificate, but only with `--client-cert-auth`, and never in the JSON API.
+//! The later steps of a [waiting call](crate::service::caller) name the user who began it in the same way.
 //!
 //! A gateway has neither secret for its own port, so it believes no claim at all.
 //!
@@ -35,7 +36,7 @@
 //! | `grpcgateway-accept` | a node has sent the call | the proof as its value, and `tailwater-position-min` | the sender is no [`Kind::Node`] |
 //! | `tailwater-remote` | the client's address, a JSON client's certificate, and the [uses of its token](crate::wire::token_use) | a [`Kind::Node`] | ignored |
 //! | no `tailwater-remote` | the call is the node's own, and has no client ([`Via::Node`]) | a [`Kind::Node`] | the call is the connection's |
-//! | `tailwater-cell-client` | the user in the client's certificate | a signature, or the routing header | ignored |
+//! | `tailwater-cell-client` | the user in the client's certificate, or of a waiting call | a signature, or the routing header | ignored |
 //! | `tailwater-client-signature` | a node has set that name | the forwarding secret | refused if the call needs the name |
 //! | `tailwater-cell`, the routing header | the call is for this cell, at a revision floor | the table's secret | refused |
 //! | `tailwater-propose`, `tailwater-settle` | the write has a request ID | the proof as their value, and a [`Kind::Node`] | refused if the call is marked as forwarded, or else ignored |
@@ -87,7 +88,7 @@ use tailwater_plane::route::Step;
 use crate::wire::forwarded::{NameKey, SIGNATURE, believe_name, name_client};
 use crate::wire::identity::{certificate_name, token_of};
 use crate::wire::node_header::NODE;
-use crate::wire::origin::{JsonCertificate, Origin, REMOTE, Via, name_peer};
+use crate::wire::origin::{Origin, REMOTE, ShownCertificate, Via, name_peer};
 use crate::wire::position::{MAY_REFUSE, POSITION_MIN, Place};
 use crate::wire::routing_header::{self, ROUTING_HEADER};
 use crate::wire::{headers, request_id};
@@ -241,7 +242,7 @@ fn check_routing(head: &mut Parts, table: Option<&CellTable>) -> Claim<Routing> 
 pub(crate) fn name_sender(head: &mut Parts, peer: SocketAddr) {
     let user = certificate_name(head);
     name_peer(&mut head.headers, peer);
-    JsonCertificate::pass_on(head);
+    ShownCertificate::pass_on(head);
     headers::take(&mut head.headers, &ROUTING_HEADER);
     name_client(&mut head.headers, user.as_deref());
 }

@@ -14,7 +14,7 @@ use crate::wire::call_notes::{self, CallNote};
 use crate::wire::forwarded::{self, SIGNATURE};
 use crate::wire::marks::KNOWS_FORWARDER;
 use crate::wire::methods::Method;
-use crate::wire::origin::{JsonCertificate, Origin, REMOTE, name_peer};
+use crate::wire::origin::{Origin, REMOTE, ShownCertificate, name_peer};
 use crate::wire::request_id::TO_SETTLE;
 use crate::wire::status::Code;
 use crate::{AuditLevel, Auditor, CallRecord, Forwarder, PeerIdentity};
@@ -51,8 +51,8 @@ fn address(text: &str) -> SocketAddr {
 fn request(path: &'static str, sent: Sent, body: bytes::Bytes) -> Request<Body> {
     let (mut head, body) = call_of(path, body.into()).into_parts();
     name_peer(&mut head.headers, address(CLAIMED));
-    head.extensions.insert(JsonCertificate("browser".into()));
-    JsonCertificate::pass_on(&mut head);
+    head.extensions.insert(ShownCertificate("browser".into()));
+    ShownCertificate::pass_on(&mut head);
     head.extensions.clear();
     head.extensions.insert(PeerIdentity { common_name: Some("own".into()) });
     let mut request = Request::from_parts(head, body);
@@ -86,7 +86,7 @@ async fn only_a_node_can_name_a_clients_address_or_a_json_clients_certificate() 
     ];
     for (sent, remote, certificate) in rows {
         let record = believed(&fanout, put(sent)).await.0.unwrap();
-        assert_eq!((record.remote, record.json_certificate.as_deref()), (address(remote), certificate), "{sent:?}");
+        assert_eq!((record.remote, record.shown_certificate.as_deref()), (address(remote), certificate), "{sent:?}");
     }
     fanout.stop();
 }

@@ -96,6 +96,11 @@ impl Notes {
 }
 
 impl Begun {
+    /// Returns the user whom the replica has found. Empty if there is none.
+    pub(super) fn user(&self) -> &str {
+        &self.user
+    }
+
     /// As at a member, a stream is recorded when it opens.
     pub(super) fn end_with(&mut self, answer: &Result<Answer, Fault>) {
         self.outcome = Some(answer.as_ref().map(Answer::start).map_err(Fault::clone));

@@ -82,6 +82,7 @@ impl Observer {
             Err(fault) if revision.is_some() && fault.status().0 == Code::OutOfRange => return Ok(Next::Read(None)),
             found => found?,
         };
+        self.queue.admit();
         let revision = revision.unwrap_or_else(|| found.header.map_or(0, |header| header.revision));
         let leader = found.kvs.into_iter().next();
         let key = leader.as_ref().map(|kv| kv.key.clone());

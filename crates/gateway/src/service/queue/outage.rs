@@ -1,4 +1,4 @@
-//! Lets a waiting call outlive the loss of another node. Its reads, watches and clean-up are safe to repeat.
+//! Lets a waiting call outlive the loss of another node. Its reads and watches are safe to repeat.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Outage {
     /// Returns `fault` if the call should end with it.
     pub(super) async fn bear(&mut self, caller: &Caller, fault: Fault) -> Result<(), Fault> {
         let is_asked_for = caller.requires_leader() && fault.status() == Fault::NoLeader.status();
-        if fault.status().0 != Code::Unavailable || is_asked_for || caller.is_draining() {
+        if fault.status().0 != Code::Unavailable || is_asked_for || caller.is_given_up() {
             return Err(fault);
         }
         match self.since {

@@ -18,7 +18,7 @@ use tailwater_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::etcdserverpb::response_op::Response;
 
-use super::outage::repeat;
+use super::clean_up::CleanUp;
 use super::{Queue, delete, found, is_created_at, put, range};
 use crate::wire::methods::Method;
 use crate::wire::status::{Code, Fault};
@@ -54,20 +54,15 @@ struct Joined {
     clean_up: CleanUp,
 }
 
-/// A guard that sends its txn, if it has one, when it is dropped.
-struct CleanUp {
-    queue: Queue,
-    txn: Option<pb::TxnRequest>,
-}
-
 impl Waiter {
     pub(crate) fn new(queue: Queue, lease: i64, purpose: Purpose) -> Self {
         Self { key: queue.key(lease), queue, lease, purpose }
     }
 
     /// Waits until the key is the first. Leaves the queue on an error, or if the future is dropped.
-    pub(crate) async fn acquire(self) -> Result<Held, Fault> {
+    pub(crate) async fn acquire(mut self) -> Result<Held, Fault> {
         let Joined { mut header, create_revision, is_known_first, mut clean_up } = self.join().await?;
+        self.queue.admit();
         let mut is_held = true;
         if !is_known_first {
             self.queue.wait_for_first(create_revision - 1).await?;
@@ -112,7 +107,7 @@ impl Waiter {
         let writing = tokio::spawn(async move {
             let done: pb::TxnResponse = waiter.queue.caller.unary(Method::Txn, &txn).await?;
             let txn = done.succeeded.then(|| waiter.leave(revision_of(&done), existing));
-            Ok((done, CleanUp { queue: waiter.queue, txn }))
+            Ok((done, CleanUp { caller: waiter.queue.caller.admitted(), txn }))
         });
         writing.await.unwrap_or(Err(Fault::Stopped))
     }
@@ -200,17 +195,4 @@ fn is_known_first(done: &pb::TxnResponse) -> bool {
 
 fn revision_of(done: &pb::TxnResponse) -> i64 {
     done.header.as_ref().map_or(0, |header| header.revision)
-}
-
-impl Drop for CleanUp {
-    fn drop(&mut self) {
-        let (Some(txn), Ok(runtime)) = (self.txn.take(), tokio::runtime::Handle::try_current()) else { return };
-        let caller = self.queue.caller.clone();
-        runtime.spawn(async move {
-            // If this fails, the key is deleted when its lease expires or is revoked.
-            if let Err(fault) = repeat::<pb::TxnResponse>(&caller, Method::Txn, &txn).await {
-                tracing::debug!(reason = fault.status().1, "failed to delete an abandoned lock or election key");
-            }
-        });
-    }
 }

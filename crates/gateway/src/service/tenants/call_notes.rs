@@ -16,7 +16,7 @@ use crate::service::body::{framed, streaming};
 use crate::wire::call::{decode, refusal, requires_leader};
 use crate::wire::call_notes::{ADDED_BYTES_MAX, CallEnd, CallNote, Noted};
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::JsonCertificate;
+use crate::wire::origin::ShownCertificate;
 use crate::wire::sender::Sender;
 use crate::wire::status::{Code, Fault};
 
@@ -92,9 +92,9 @@ impl NotedCall<'_> {
     }
 
     fn describe(&self, user: String) -> CallRecord {
-        let certificate = JsonCertificate::of(&self.head, self.credentials.origin);
+        let certificate = ShownCertificate::of(&self.head, self.credentials.origin);
         CallRecord {
-            json_certificate: certificate.map(|certificate| certificate.0),
+            shown_certificate: certificate.map(|certificate| certificate.0),
             traceparent: self.head.headers.get("traceparent").cloned(),
             ..CallRecord::new(self.method, &self.credentials, user, self.request.len())
         }

@@ -37,7 +37,7 @@ impl Credentials {
 
 impl ApiServer {
     /// The authenticated user; empty if there is none.
-    pub(super) fn user_of(&self, credentials: &Credentials) -> String {
+    pub(crate) fn user_of(&self, credentials: &Credentials) -> String {
         self.identify(&self.auth(), credentials).unwrap_or_default().user
     }
 }

@@ -17,7 +17,7 @@ use crate::metrics::Meter;
 use crate::service::auth::Credentials;
 use crate::service::body::Answer;
 use crate::wire::methods::{Kind, Method};
-use crate::wire::origin::{JsonCertificate, Origin, Via};
+use crate::wire::origin::{Origin, ShownCertificate, Via};
 use crate::wire::status::{Code, Fault};
 
 /// Requests and responses larger than this are always counted for `top`, not sampled. A long response is counted in
@@ -86,7 +86,7 @@ impl Observation {
             },
         );
         if observation.wanted.is_some() && observation.server.tenants().auditor.get().is_some() {
-            let certificate = JsonCertificate::of(head, origin).map(|certificate| certificate.0);
+            let certificate = ShownCertificate::of(head, origin).map(|certificate| certificate.0);
             observation.credentials.notes = Some(Arc::new(AuditNotes::new(certificate)));
         }
         observation

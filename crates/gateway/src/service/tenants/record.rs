@@ -37,9 +37,9 @@ pub struct CallRecord {
     pub user: String,
     /// The common name of the client's certificate; empty if there is none.
     pub certificate: String,
-    /// Like `certificate`, but for a JSON call, where the certificate isn't used for authentication. Only set on a node
-    /// with an audit log.
-    pub json_certificate: Option<Arc<str>>,
+    /// Like `certificate`, but for a JSON call or a later step of a waiting call, which no certificate authenticates.
+    /// Only set on a node with an audit log.
+    pub shown_certificate: Option<Arc<str>>,
     /// The keys that were read or written. Includes the keys of both branches of a txn if it isn't known which one ran.
     pub keys: Vec<KeyRange>,
     /// For a txn, the operation on each of `keys`. Empty for other calls.
@@ -95,7 +95,7 @@ impl CallRecord {
             remote: (by.origin.ip(), by.origin.peer.port()).into(),
             user,
             certificate: by.common_name().unwrap_or_default().to_owned(),
-            json_certificate: by.notes.as_ref().and_then(|notes| notes.certificate.clone()),
+            shown_certificate: by.notes.as_ref().and_then(|notes| notes.certificate.clone()),
             keys: Vec::new(),
             operations: Vec::new(),
             compared: Vec::new(),

@@ -47,7 +47,7 @@ pub(super) fn of_call(call: &CallRecord, is_audited: impl Fn(&KeyRange) -> bool)
     let (request, fields_omitted) = arguments(call, is_change);
     let missing = |keys: &[Option<Value>]| keys.iter().filter(|key| key.is_none()).count();
     let omitted = json!({ "keys": missing(keys), "compared": missing(compared), "request": fields_omitted });
-    let certificate = call.json_certificate.as_deref().unwrap_or(&call.certificate);
+    let certificate = call.shown_certificate.as_deref().unwrap_or(&call.certificate);
     let fields = json!({
         "user": readable(call.user.as_bytes()),
         "certificate": readable(certificate.as_bytes()),

@@ -1,5 +1,7 @@
 //! Locks and elections in front of the members.
 
+mod lasting;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use futures_util::future::join_all;
@@ -277,10 +279,10 @@ async fn call_all(member: &Server, channel: Channel, is_watched: impl Fn(&str) -
     let expire = async {
         until("the call waits", async || is_watched(r#""keys":[{"key":"/a/w/holder""#)).await;
         revoke_tokens(member).await;
-        run_all(member, "del /a/w/ --prefix --user=root:hunter2");
+        run_all(member, "del /a/w/holder --user=root:hunter2");
     };
     let (late, ()) = tokio::join!(locks.lock(lock("/a/w")), expire);
-    assert_eq!(late.unwrap_err().message(), "etcdserver: invalid auth token");
+    assert_eq!(late.unwrap().into_inner().key, b"/a/w/7");
 }
 
 /// Makes the tokens of `u` invalid, by setting the same password again.
@@ -322,14 +324,15 @@ async fn a_gateway_causes_the_audit_lines_of_a_member() {
             |keys: &str| of_client().iter().any(|line| line.contains(keys) && line.contains("Watch/Watch"));
         call_all(&member, from_address(if is_direct { &member } else { &gateway }, 7).await, is_watched).await;
         let count = |part: &str| of_client().iter().filter(|line| line.contains(part)).count();
-        // The denied calls are two locks, the txn of one, and the read and the clean-up of the other.
+        // The denied calls are a lock and its txn.
         until("all lines are written", async || {
-            count(r#""Lock/"#) + count(r#""Election/"#) == 9 && count("denied") == 5
+            count(r#""Lock/"#) + count(r#""Election/"#) == 9 && count("denied") == 2
         })
         .await;
         assert!(
             of_client().iter().filter(|line| line.contains(r#""Lock/"#)).all(|line| line.contains(r#""user":"u""#))
         );
+        assert_eq!(count("certificate"), 0);
         logs.push(of_client());
     }
     assert_eq!(logs[0], logs[1]);
