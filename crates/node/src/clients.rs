@@ -9,6 +9,7 @@ pub(crate) mod front;
 pub(crate) mod gate;
 pub(crate) mod listener;
 pub(crate) mod neighbors;
+mod proxy_pages;
 pub(crate) mod rebalance;
 pub(crate) mod send_away;
 pub(crate) mod watching;

@@ -142,7 +142,9 @@ fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Result<Pars
     if let Some(variable) = environment.unreadable.iter().find(|variable| etcd_name::sets_flag(variable)) {
         return Err(etcd_name::refuse(&format!("the value of {variable} is not UTF-8")));
     }
-    let asked = match proxy::start(arguments) {
+    let started = proxy::start(arguments);
+    let is_proxy = started.is_some();
+    let asked = match started {
         Some(Started::Serve(line)) => Asked::Serve(line, Vec::new()),
         Some(Started::Exit(code)) => return Err(code),
         None => etcd_name::read(arguments, &environment.variables, |path| std::fs::read(path)),
@@ -170,6 +172,7 @@ fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Result<Pars
                 Ok(Command::Serve(mut flags)) => {
                     // Tools that read etcd's log expect JSON, even on a terminal.
                     flags.log_format.get_or_insert_with(|| "json".to_owned());
+                    flags.follow.is_proxy = is_proxy;
                     Ok(Parsed { command: Command::Serve(flags), notes, as_etcd: true })
                 }
                 Ok(_) => unreachable!("the line begins with serve"),

@@ -5,9 +5,10 @@ use std::process::Stdio;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tailwater_client::{Client, TlsFiles};
-use tailwater_testkit::{async_command, free_port, until};
+use tailwater_testkit::{PATIENCE, async_command, free_port, until};
 use tailwater_tests::cluster::Mirrored;
 use tailwater_tests::{Kind, program};
+use tailwater_transport::{LinkConfig, fetch_text};
 use tokio::process::Child;
 
 use crate::mirror::support::*;
@@ -53,13 +54,26 @@ async fn the_grpc_proxy_mirrors_an_etcd_that_requires_certificates() {
     ];
     let mut etcd = Mirrored::new_etcd(1, &flags.each_ref().map(String::as_str)).await.unwrap();
     etcd.launch(0).unwrap();
-    let tls = ["--cacert=ca.pem", "--cert=cert.pem", "--key=key.pem"];
-    let (_proxy, address) = start(home.path(), &[&["grpc-proxy", "start", "--endpoints", &secure][..], &tls].concat());
+    let metrics_url = format!("http://127.0.0.1:{}", free_port());
+    let given = ["--cacert=ca.pem", "--cert=cert.pem", "--key=key.pem", "--metrics-addr", &metrics_url];
+    let (_proxy, address) =
+        start(home.path(), &[&["grpc-proxy", "start", "--endpoints", &secure][..], &given].concat());
     let (front, direct) = (client([format!("http://{address}")]), Client::builder([format!("https://{secure}")]));
     until("the proxy serves", async || front.range(everything()).await.is_ok()).await;
     write_every_kind(&front, "through").await;
     assert_equal(&front, &direct.tls(files).build().unwrap()).await;
     assert!(home.path().join("default.proxy/IDENTITY").exists());
+
+    let page = async |url: &str, path: &str| fetch_text(url, path, PATIENCE, &LinkConfig::default()).await;
+    for url in [&format!("http://{address}"), &metrics_url] {
+        let (etcds, own) = (page(url, "/metrics").await.unwrap(), page(url, "/proxy/metrics").await.unwrap());
+        assert!(etcds.contains("etcd_server_has_leader 1") && !etcds.contains("tailwater_"), "{etcds}");
+        assert!(own.contains("tailwater_mirror_problem"), "{own}");
+        assert!(page(url, "/proxy/health?serializable=true").await.unwrap().contains(r#""health":"true""#));
+    }
+    etcd.kill(0).unwrap();
+    assert!(page(&metrics_url, "/metrics").await.unwrap_err().to_string().contains("500"));
+    page(&metrics_url, "/proxy/metrics").await.unwrap();
     etcd.finish();
 }
 

@@ -240,10 +240,12 @@ impl Answering {
         }
         let front = self.front.clone();
         let surface = self.surface;
+        let from_etcd = front.proxy_pages.as_ref().and_then(|pages| pages.route(&mut request));
         let hides_tenants = !is_kv && !matches!(surface, Surface::Metrics) && front.hides_tenants_from(&request);
         let lasting = self.grace.as_ref().filter(|_| !is_kv && is_lasting(&request));
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
         let answer: Call<Body> = match surface {
+            _ if let Some(answer) = from_etcd => answer,
             Surface::Client => front.serve(self.peer, request),
             Surface::Grpc => front.serve_one(self.peer, request, true),
             Surface::Http => front.serve_one(self.peer, request, false),

@@ -26,6 +26,7 @@ use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
 use crate::clients::advertised_tier::AdvertisedTier;
 use crate::clients::gate::Gate;
+use crate::clients::proxy_pages::ProxyPages;
 use crate::clients::rebalance;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::Watching;
@@ -86,6 +87,7 @@ pub(crate) struct Front {
     pub(super) addresses: Addresses,
     audit: Arc<AuditLog>,
     pub(super) gate: Arc<Gate>,
+    pub(super) proxy_pages: Option<Arc<ProxyPages>>,
     /// Settings for connections to peer URLs.
     peers: Arc<LinkConfig>,
 }
@@ -139,6 +141,7 @@ impl Front {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),
             gate: shared.gate.clone(),
+            proxy_pages: ProxyPages::of(config).map(Arc::new),
             peers: Arc::new(config.link()),
             api_server,
             forwarder: Arc::default(),

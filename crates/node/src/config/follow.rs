@@ -20,6 +20,8 @@ pub(crate) struct Follow {
     pub(crate) tls_files: TlsConfig,
     /// `None` if no password is set.
     pub(crate) login: Option<Login>,
+    /// Whether this mirror stands in for `etcd grpc-proxy`.
+    pub(crate) is_proxy: bool,
 }
 
 impl Follow {
@@ -53,7 +55,7 @@ impl Follow {
         if has_files && !urls.is_empty() {
             tls.check().map_err(|error| format!("can't use the TLS files for --follow-etcd: {error}"))?;
         }
-        Ok(Self { urls, tls, tls_files: config, login: login(flags)? })
+        Ok(Self { urls, tls, tls_files: config, login: login(flags)?, is_proxy: flags.is_proxy })
     }
 
     /// Whether the etcd admits this node by a certificate.

@@ -29,4 +29,7 @@ pub struct FollowFlags {
     /// Accept any certificate from that etcd and the standby; for tests only
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) follow_etcd_insecure_skip_tls_verify: bool,
+    /// Whether the program was started as `etcd grpc-proxy`.
+    #[arg(skip)]
+    pub is_proxy: bool,
 }
