@@ -1,4 +1,4 @@
-//! `tailwater snapshot restore --from`.
+//! `tailwater snapshot restore` from a running etcd, or from its directory.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -64,5 +64,33 @@ async fn an_etcd_with_auth_is_copied_with_its_users() {
     let server = serve(&data).await;
     let as_root = |url: &str| Client::builder([url]).user("root", "secret").build().unwrap();
     assert_equal(&as_root(server.url()), &as_root(etcd.url(0))).await;
+    etcd.finish();
+}
+
+/// etcd acknowledges a write before its database has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directory_of_a_killed_etcd_is_refused_until_its_database_has_all_writes() {
+    let Some(_turn) = turn("a killed etcd").await else { return };
+    let mut etcd = start_etcd(1, &["--backend-batch-interval=1h"]).await;
+    let (home, directory) = (tempfile::tempdir().unwrap(), etcd.data(0).to_owned());
+    put(&client(etcd.urls()), "only in the log", "").await;
+    etcd.kill(0).unwrap();
+    let run = async |source: &Path, name: &str, flags: &[&str]| {
+        let mut command = async_command(program(Kind::Tailwater).unwrap());
+        command.args(["snapshot", "restore"]).arg(source).arg("--data-dir").arg(home.path().join(name));
+        printed(&command.args(own_peer_flags().split(' ')).args(flags).output().await.unwrap())
+    };
+    for (source, flags) in [(&directory, &[][..]), (&directory.join("member/snap/db"), &["--skip-hash-check"])] {
+        let refused = refusal(run(source, "data", flags).await);
+        assert!(refused.contains("only in etcd's log: 1.") && refused.contains("--accept-loss"), "{refused}");
+        assert!(!home.path().join("data").exists());
+    }
+    run(&directory, "lossy", &["--accept-loss"]).await.unwrap();
+
+    etcd.heal().await.unwrap();
+    etcd.stop(0).await.unwrap();
+    run(&directory, "data", &[]).await.unwrap();
+    let server = serve(&home.path().join("data")).await;
+    assert_eq!(client([server.url()]).range(everything()).await.unwrap().count, 1);
     etcd.finish();
 }

@@ -7,6 +7,7 @@ use tailwater_node::telemetry::{self, LogConfig};
 
 use crate::commands::snapshot::flags::SnapshotCommand;
 
+mod etcd_log;
 mod export;
 mod file;
 pub(crate) mod flags;

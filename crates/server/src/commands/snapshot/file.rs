@@ -4,10 +4,11 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_node::data_dir::{ETCD_DATABASE, IDENTITY_FILE};
 use tailwater_snapshot::{Limits, SnapshotError, SnapshotReader};
 
+use super::etcd_log;
 use crate::commands::print::remark;
 
 /// An open file, which may not have been checked yet.
@@ -57,6 +58,32 @@ impl SnapshotFile {
             Ok(self.reader.bolt().check()?)
         });
         checked.as_ref().copied().map_err(|damage| anyhow!("{}: {damage}", self.name()))
+    }
+
+    /// Fails if this is the database of an etcd whose log has later writes.
+    pub(in crate::commands) fn check_etcd_log(&self) -> anyhow::Result<()> {
+        let path = std::path::absolute(&self.path)?;
+        let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db"));
+        let Some(log) = member.map(|member| member.join("wal")).filter(|log| log.is_dir()) else { return Ok(()) };
+        let applied = self.reader.facts()?.consistent_index;
+        let writes = etcd_log::writes_after(&log, applied).with_context(|| format!("can't read {}", log.display()))?;
+        ensure!(
+            writes == 0,
+            "{} lacks writes that are only in etcd's log: {writes}. Start that etcd with its other members, keep \
+             clients away, and stop it with SIGTERM",
+            self.name()
+        );
+        Ok(())
+    }
+
+    /// Like [`SnapshotFile::check_etcd_log`], for a command that has the flag `--accept-loss`.
+    pub(super) fn require_etcd_log(&self, accepts_loss: bool) -> anyhow::Result<()> {
+        match self.check_etcd_log() {
+            Err(lack) if accepts_loss => tracing::warn!("{lack:#}"),
+            Err(lack) => bail!("{lack:#}. To restore the database as it is, add --accept-loss"),
+            Ok(()) => {}
+        }
+        Ok(())
     }
 
     /// Runs `work` while another thread checks the file. Damage is reported in place of any error that it may have

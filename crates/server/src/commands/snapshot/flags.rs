@@ -44,7 +44,7 @@ pub(crate) struct SaveFlags {
     /// In a cluster of several cells: leave out this one, such as a lost one; may be repeated
     #[arg(long, value_name = "CELL", value_parser = crate::commands::cells::flags::name)]
     pub(crate) without: Vec<String>,
-    /// Through a fanout or gateway without a quorum: save the store of the member that is furthest ahead
+    /// Without a quorum: save a member's store as it is. A fanout or gateway takes the member that is furthest ahead
     #[arg(long, group = "state", conflicts_with = "without")]
     pub(crate) allow_stale: bool,
     /// At a fanout without a quorum: save the keys in its memory, for `tailwater restore --snapshot`
@@ -96,8 +96,8 @@ pub(crate) struct RestoreFlags {
     /// With --cell: a file with the ranges of all cells, to split the snapshot [default: the cells that it was taken of]
     #[arg(long, value_name = "FILE", requires = "cell")]
     pub(crate) layout: Option<PathBuf>,
-    /// With --layout: restore the cell even if the snapshot lacks some of its ranges
-    #[arg(long, requires = "layout")]
+    /// Restore even if the snapshot lacks a cell or a range, or etcd's database lacks writes that are in its log
+    #[arg(long, conflicts_with = "from")]
     pub(crate) accept_loss: bool,
     #[command(flatten, next_help_heading = "For a separate cluster, which gets only these keys and no history")]
     pub(crate) spans: SpanFlags,

@@ -39,6 +39,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
         (Some(path), _) => {
             let file = SnapshotFile::open(path, flags.skip_hash_check)?;
+            file.require_etcd_log(flags.accept_loss)?;
             file.while_checking(|| restore_file(flags, &file, &config.data_dir, founding))?
         }
         (None, _) if founding.members.len() > 1 => bail!(
@@ -170,6 +171,12 @@ fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::R
             flags.cell.as_ref() != Some(&cell.name),
             "the snapshot was saved without the cell {}; use a snapshot that includes it, or replace the cell with \
              an empty cluster",
+            cell.name
+        );
+        ensure!(
+            flags.accept_loss || flags.cell.is_some() || !flags.spans.spans().is_empty() && !flags.except,
+            "the snapshot was saved without the cell {}, so the cluster would lack its keys. Use a snapshot of all \
+             cells, restore one cell with --cell, or add --accept-loss",
             cell.name
         );
         tracing::warn!(cell = cell.name, "the snapshot was saved without this cell's keys");

@@ -44,11 +44,11 @@ struct Download {
     _client: Client,
 }
 
-/// Saves a snapshot from the first up-to-date endpoint, falling back to the first one that provides a snapshot. The
-/// file gets its final name only once it is complete and durable.
+/// Saves a snapshot from the first up-to-date endpoint. If a flag asks for an older state, it comes from the endpoint
+/// that is furthest ahead. The file gets its final name only once it is complete and durable.
 ///
 /// # Errors
-/// Fails if no endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
+/// Fails if no such endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (source, version) = runtime.block_on(async {
@@ -137,7 +137,13 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Download)> {
     }
     others.sort_by_key(|source| std::cmp::Reverse(source.header.map(|header| header.revision)));
     for source in others {
+        // Ask for a snapshot in any case, because a node that refuses gives the better reason.
         match source.begin(flags).await {
+            Ok(_) if state(flags).is_none() => failures.push(format!(
+                "{} can't confirm that it has every acknowledged write, so nothing was saved. Use an endpoint that \
+                 reaches a quorum, or add --allow-stale to save its store as it is",
+                source.connection.urls().join(",")
+            )),
             Ok(download) => return Ok((source, download)),
             Err(error) => failures.push(error.to_string()),
         }

@@ -1,4 +1,4 @@
-//! Tests that a snapshot through a fanout is current, or says that it isn't.
+//! Tests that a snapshot is current, unless a flag asks for an older state.
 
 use tailwater_testkit::wait_until;
 
@@ -41,6 +41,17 @@ fn a_snapshot_never_comes_from_a_member_that_is_behind() {
             saved.is_some()
         });
     }
+}
+
+#[test]
+fn a_member_without_a_quorum_saves_only_on_request() {
+    let mut members = Members::start(3);
+    let revision = put_soon(&members.servers[0], "key");
+    members.kill(1);
+    members.kill(2);
+    let (errors, saved) = save(&members.servers[0], &[]);
+    assert!(saved.is_none() && errors.contains("or add --allow-stale"), "{errors}");
+    assert_eq!(save(&members.servers[0], &["--allow-stale"]).1, Some(revision));
 }
 
 #[test]
