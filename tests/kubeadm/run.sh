@@ -85,7 +85,7 @@ stop_witness() {
 undisturbed() {
   local node name=step-$SECONDS
   for node in $(seq "$NODES"); do start_witness "$node" "$name-cp$node" --undisturbed; done
-  follow "$1"
+  follow "$@"
   # Longer than the interval of progress notifications, and than the API server's lease.
   sleep 16
   for node in $(seq "$NODES"); do stop_witness "$name-cp$node"; done
@@ -121,7 +121,8 @@ move() {
   follow 'Start the mirror'
   follow 'Point the clients at the mirror'
   follow 'Start a standby'
-  undisturbed Move
+  # The plan still sees the API servers' last writes at etcd, and there is no terminal to confirm that.
+  undisturbed Move $'at 12379 move\n' $'at 12379 move --yes\n'
   expect_fenced_pod
 }
 

@@ -221,6 +221,10 @@ async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
         (Action::Move, Phase::Moved) => attempt::prove_move(shared).await,
         (Action::Undo, Phase::Moved) => attempt::hand_back(shared).await,
         (Action::FindClients, Phase::Following) => clients::find(shared, &*plan::session(shared).await?).await,
+        (Action::FindClients, Phase::Moved) => {
+            upkeep::check_old_etcd(shared, &state).await;
+            Ok(())
+        }
         (Action::FindClients, _) => {
             clients::warn_of_problems(shared);
             Ok(())

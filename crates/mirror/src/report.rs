@@ -150,9 +150,9 @@ impl Shared {
     fn running_job(&self) -> &'static str {
         match self.jobs.newest().filter(|job| job.outcome() == Outcome::Running).map(|job| job.action()) {
             None => "",
-            Some(Action::Move) => " A move is running; `tailwater move --cancel` stops it.",
+            Some(Action::Move | Action::FindClients) => " A move is running; `tailwater move --cancel` stops it.",
             Some(Action::Undo) => " An undo is running; `tailwater move --cancel` stops it.",
-            Some(Action::Plan | Action::FindClients) => " A plan is running.",
+            Some(Action::Plan) => " A plan is running.",
             Some(Action::Defragment) => " The etcd is being defragmented.",
             Some(_) => " A `tailwater move` job is running.",
         }

@@ -59,7 +59,7 @@ async fn two_mirrors_never_both_take_over() {
         until_status(other.endpoint(), "A move is running").await;
         etcd.resume(0).unwrap();
     };
-    let (first, second, ()) = tokio::join!(steer(&one, &[]), steer(&other, &[]), resume);
+    let (first, second, ()) = tokio::join!(steer(&one, &["--yes"]), steer(&other, &["--yes"]), resume);
     assert!(first.is_err() || second.is_err());
     if first.is_err() && second.is_err() {
         until("no fence is left", async || client(etcd.urls()).put(put_request("k", "", 0)).await.is_ok()).await;
@@ -72,7 +72,7 @@ async fn an_etcd_that_a_move_has_fenced_is_neither_followed_nor_copied() {
     let Some(_turn) = turn("a fenced etcd").await else { return };
     let etcd = start_etcd(1, QUICK).await;
     let ((moved, _), (left, front)) = (mirror_of(etcd.url(0)).await, mirror_of(etcd.url(0)).await);
-    steer(&moved, &[]).await.unwrap();
+    steer(&moved, &["--yes"]).await.unwrap();
     let tailwater_flags = vec![format!("--follow-etcd={}", etcd.url(0))];
     let mut late = Cluster::new(Setup { tailwater_flags, ..Setup::new(Kind::Tailwater, 1) }).await.unwrap();
     late.launch(0).unwrap();
@@ -141,7 +141,11 @@ async fn forgotten_clients_are_named_and_keep_their_locks() {
     printed(&quota.output().unwrap()).unwrap();
     put(&front, "full/1", "").await;
     put(&front, "full/2", "").await;
-    let moved = steer(&node, &[]).await.unwrap();
+    let refused = refusal(steer(&node, &[]).await);
+    assert!(refused.contains("than this mirror: 1.") && refused.contains("or add --yes"), "{refused}");
+    old.put(put_request("lock\n", "not fenced", direct.lease())).await.unwrap();
+    let moved = steer(&node, &["--yes"]).await.unwrap();
+    assert!(steer(&node, &[]).await.unwrap().contains("took over at revision"), "a second run needs no consent");
     assert!(moved.contains("Warning: the quota of \"full/\" is full"), "{moved}");
     let before = moved.split("took over").next().unwrap();
     assert!(before.contains("most recently \"lock\\n\"") && before.contains("than this mirror: 1."), "{moved}");
@@ -159,7 +163,7 @@ async fn forgotten_clients_are_named_and_keep_their_locks() {
     })
     .await;
     until_status(node.endpoint(), "raised again").await;
-    assert!(steer(&node, &["--finish"]).await.unwrap().contains("No client has written"));
+    assert!(steer(&node, &["--finish", "--yes"]).await.unwrap().contains("No client has written"));
     etcd.finish();
 }
 

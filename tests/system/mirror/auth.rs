@@ -105,7 +105,7 @@ async fn move_and_undo(members: usize, by_certificate: bool) {
         check().await;
     }
     add_user(&login(&etcd.raw(), "root").await, "late").await;
-    assert!(run("move").await.unwrap().contains("The data was equal at the move"));
+    assert!(run("move --yes").await.unwrap().contains("The data was equal at the move"));
     login(&fanout.raw(), "late").await;
     check().await;
     assert_eq!(read(&login(&etcd.raw(), "wrong").await, "a").await, errors::PERMISSION_DENIED, "under the fence");

@@ -19,7 +19,7 @@ async fn every_kind_of_write_moves_over_and_back() {
     assert!(plan.contains("The data is equal: keys and history") && plan.contains("writes a second"), "{plan}");
     let moved_at = write_every_kind(&old, "planned").await;
 
-    let moved = mirrored.steer(&[]).await.unwrap();
+    let moved = mirrored.steer(&["--yes"]).await.unwrap();
     assert!(moved.contains(&format!("took over at revision {moved_at}.")), "{moved}");
     assert!(moved.contains("The data was equal at the move"), "{moved}");
     assert_equal(&front, &old).await;
@@ -52,7 +52,7 @@ async fn every_kind_of_write_moves_over_and_back() {
     let front = client(mirrored.fanout_urls());
     assert_eq!(put(&front, "restarted", "").await, contents(&new).await.unwrap().revision);
 
-    mirrored.steer(&[]).await.unwrap();
+    mirrored.steer(&["--yes"]).await.unwrap();
     assert!(mirrored.steer(&["--finish"]).await.unwrap().contains("is finished"));
     assert!(refusal(mirrored.steer(&["--undo"]).await).contains("can't be undone"));
     put(&front, "finished", "").await;
@@ -69,7 +69,7 @@ async fn leases_get_their_whole_time_after_a_move_and_then_expire() {
     let session = old.session(4).await.unwrap();
     old.put(put_request("leased", "", session.lease())).await.unwrap();
     tokio::time::sleep(Duration::from_secs(6)).await;
-    mirrored.steer(&[]).await.unwrap();
+    mirrored.steer(&["--yes"]).await.unwrap();
     assert_eq!(front.lease_keep_alive(session.lease()).await.unwrap().ttl, 4);
     drop(session);
     until("the lease has expired", async || front.range(everything()).await.unwrap().count == 0).await;

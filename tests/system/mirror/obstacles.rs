@@ -38,11 +38,11 @@ async fn each_obstacle_to_a_move_is_named() {
     let alarm = pb::AlarmMember { member_id: 7, alarm: pb::AlarmType::Corrupt as i32 };
     set_alarm(&old, AlarmAction::Activate, alarm).await;
     assert!(front.put(put_request("k", "", 0)).await.unwrap_err().to_string().contains("corrupt cluster"));
-    assert!(refusal(mirrored.steer(&[]).await).contains("A CORRUPT alarm is raised"));
+    assert!(refusal(mirrored.steer(&["--yes"]).await).contains("A CORRUPT alarm is raised"));
     set_alarm(&front, AlarmAction::Deactivate, alarm).await;
     put(&front, "k", "").await;
 
-    mirrored.steer(&[]).await.unwrap();
+    mirrored.steer(&["--yes"]).await.unwrap();
     assert!(refusal(mirrored.steer(&["--undo"]).await).contains("There is no standby"));
 
     // An etcd with other data is never written to.
@@ -67,7 +67,11 @@ async fn each_obstacle_to_a_move_is_named() {
     let shown =
         printed(&status.args(["status", "--endpoints", mirrored.cluster.url(3)]).output().await.unwrap()).unwrap();
     assert!(shown.contains("has taken writes") && !shown.contains("stray key"), "{shown}");
-    let finished = mirrored.steer(&["--finish"]).await.unwrap();
+    for action in ["--finish", "--undo"] {
+        let refused = refusal(mirrored.steer(&[action]).await);
+        assert!(refused.contains("for example to \"stray key\"") && refused.contains("or add --yes"), "{refused}");
+    }
+    let finished = mirrored.steer(&["--finish", "--yes"]).await.unwrap();
     assert!(finished.contains("for example to \"stray key\"") && finished.contains("Stop the old etcd"), "{finished}");
     other.finish();
     mirrored.finish();

@@ -91,6 +91,8 @@ impl Round {
     }
 
     async fn steer_and_kill(&mut self, arguments: &[&str], other: Option<&mut Cluster>) -> (String, String) {
+        // A killed leader's watch may still be counted at etcd.
+        let arguments = &[arguments, &["--yes"]].concat();
         let random = self.random.as_mut().unwrap();
         let victims = [Victim::Leader, Victim::Leader, Victim::Follower, Victim::Fanout, Victim::Etcd, Victim::Command];
         let moments = [Moment::Planning, Moment::Holding, Moment::Holding, Moment::Afterwards];

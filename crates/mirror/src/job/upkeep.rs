@@ -42,7 +42,8 @@ pub(super) async fn drop_standby(shared: &Shared, state: &State) -> Result<(), F
     Ok(())
 }
 
-pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed> {
+/// Reports whether the old etcd has taken writes since the move, and its other problems.
+pub(super) async fn check_old_etcd(shared: &Shared, state: &State) {
     let written = async {
         let etcd = shared.connect_source(state).await?;
         guard::keep_fenced(shared, state, &etcd).await?;
@@ -56,6 +57,10 @@ pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed>
         Err(trouble) => format!("Can't check whether the old etcd has taken writes since the move: {trouble}."),
     });
     clients::warn_of_problems(shared);
+}
+
+pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed> {
+    check_old_etcd(shared, state).await;
     shared.jobs.commit()?;
     shared.step(state, Change::Finish(Empty {})).await?;
     shared.jobs.say(

@@ -56,7 +56,7 @@ pub(crate) struct MoveFlags {
     /// Copy the etcd at --follow-etcd although it is another cluster; the mirror keeps a snapshot of its old data
     #[arg(long, group = "action")]
     accept_new_etcd: bool,
-    /// On a terminal, go on without asking even if there are warnings
+    /// Go on despite warnings. Otherwise the command asks, or fails without a terminal
     #[arg(long, short)]
     yes: bool,
     /// Client URLs of an etcd that was restored from a recent snapshot; from now on it repeats every write, as the way back
@@ -151,32 +151,52 @@ impl Leader {
     }
 
     async fn perform(&mut self, flags: &MoveFlags, standby_urls: Vec<String>) -> anyhow::Result<()> {
-        if [Action::Move, Action::Undo, Action::Finish].contains(&flags.action())
-            && !flags.yes
-            && question::is_terminal()
-        {
-            let (_, found) = self.follow(Action::FindClients, &[], false).await?;
-            let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with(WARNING_PREFIX)).collect();
-            warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
-            ensure!(
-                warnings.is_empty() || question::confirm("Continue anyway?").await?,
-                "cancelled; nothing was changed"
-            );
+        if [Action::Move, Action::Undo, Action::Finish].contains(&flags.action()) && !flags.yes {
+            self.confirm(flags.action()).await?;
         }
-        for tries in 1.. {
-            let (report, job) = self.follow(flags.action(), &standby_urls, true).await?;
-            if job.outcome() == Outcome::Interrupted && tries < TRIES_MAX {
-                print(&format!("Trying again: {}.", job.reasons.join(" ")));
-                continue;
-            }
-            print_state(&report, &job.reasons);
-            match job.outcome() {
-                Outcome::Blocked => bail!("{}", job.reasons.join(" ")),
-                Outcome::Interrupted => bail!("gave up after {tries} attempts: {}", job.reasons.join(" ")),
-                _ => break,
-            }
+        let (report, job) = self.complete(flags.action(), &standby_urls, true).await?;
+        print_state(&report, &job.reasons);
+        check_outcome(&job)
+    }
+
+    /// Looks for warnings, and fails unless `action` may go on.
+    async fn confirm(&mut self, action: Action) -> anyhow::Result<()> {
+        let (report, found) = self.complete(Action::FindClients, &[], false).await?;
+        let changes_nothing = match phase(&report) {
+            Phase::Finished => true,
+            Phase::Moved => action == Action::Move,
+            Phase::Copying | Phase::Following => action != Action::Move,
+            _ => false,
+        };
+        if changes_nothing {
+            return Ok(());
         }
-        Ok(())
+        // A search that has failed proves nothing.
+        check_outcome(&found).inspect_err(|_| print_state(&report, &found.reasons))?;
+        let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with(WARNING_PREFIX)).collect();
+        if warnings.is_empty() {
+            return Ok(());
+        }
+        warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
+        question::confirm("Continue anyway?", Some("Point all clients at the mirror and solve what else it names"))
+            .await
+    }
+
+    /// Runs a job, and runs it again if it is interrupted.
+    async fn complete(
+        &mut self,
+        action: Action,
+        standby_urls: &[String],
+        prints: bool,
+    ) -> anyhow::Result<(MoveResponse, Job)> {
+        for _ in 1..TRIES_MAX {
+            let (report, job) = self.follow(action, standby_urls, prints).await?;
+            if job.outcome() != Outcome::Interrupted {
+                return Ok((report, job));
+            }
+            print(&format!("Trying again: {}.", job.reasons.join(" ")));
+        }
+        self.follow(action, standby_urls, prints).await
     }
 
     /// Repeats a request until its job has ended. If `prints` is set, prints each new line. A new leader restarts the
@@ -259,6 +279,14 @@ impl Leader {
             None => print("The leader may still be running the job. See `tailwater move --status`."),
         }
         INTERRUPTED.into()
+    }
+}
+
+fn check_outcome(job: &Job) -> anyhow::Result<()> {
+    match job.outcome() {
+        Outcome::Blocked => bail!("{}", job.reasons.join(" ")),
+        Outcome::Interrupted => bail!("gave up after {TRIES_MAX} attempts: {}", job.reasons.join(" ")),
+        _ => Ok(()),
     }
 }
 

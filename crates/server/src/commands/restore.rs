@@ -7,7 +7,6 @@ pub(super) mod put_back;
 mod writes;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ use super::connection::plain;
 use super::history::AFTER_A_MOVE;
 use super::history::replay::replay_all;
 use super::print::remark;
-use super::snapshot::UNKNOWN_TTL;
+use super::snapshot::{SnapshotFile, UNKNOWN_TTL};
 use crate::commands::restore::flags::PutBackFlags;
 
 /// How long the search for earlier deletes may delay a restore.
@@ -48,9 +47,13 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
     let put_back = PutBack::connect(&flags.keys, &flags.cluster).await?;
     let plan = match (&flags.snapshot, flags.revision) {
         (Some(path), revision) => {
-            let (earlier, origin) = of_snapshot(path, revision, &put_back.scope, flags.keys.missing)?;
-            let plan = put_back.preview(earlier).await?;
-            origin.warn_if_foreign(&put_back, &plan).await;
+            let file = SnapshotFile::open(path, false)?;
+            let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, flags.keys.missing)?;
+            let mut plan = put_back.preview(earlier).await?;
+            origin.warn_if_foreign(&put_back, &mut plan).await;
+            if let Err(lack) = file.check_etcd_log() {
+                plan.warn(&format!("{lack:#}"));
+            }
             plan
         }
         (None, Some(revision)) => {
@@ -93,20 +96,19 @@ async fn deleted_until(put_back: &PutBack<'_>, prefixes: &[String], revision: i6
         anyhow::Ok(())
     };
     if !matches!(timeout(SEARCH_MAX, search).await, Ok(Ok(()))) {
-        remark("Warning: the search for keys that were deleted earlier failed; try `tailwater history --prefix`.");
+        remark("note: the search for keys that were deleted earlier failed; try `tailwater history --prefix`");
     }
     deleted
 }
 
 fn of_snapshot(
-    path: &Path,
+    file: &SnapshotFile,
     revision: Option<i64>,
     scope: &Scope,
     only_creates: bool,
 ) -> anyhow::Result<(Earlier, Origin)> {
-    let file = super::snapshot::SnapshotFile::open(path, false)?;
     file.check()?;
-    let (name, reader) = (file.name(), file.reader);
+    let (name, reader) = (file.name(), &file.reader);
     let mut incomplete = None;
     if let Some(mut table) = reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)? {
         if let Some(held) = held_copy(&table).cloned() {
@@ -127,11 +129,11 @@ fn of_snapshot(
                 "{lack}. Restoring would delete them; select different keys, or add --missing to restore only keys \
                  that no longer exist"
             );
-            remark(&format!("Warning: {lack}."));
+            remark(&format!("note: {lack}"));
         }
     }
     let facts = reader.facts()?;
-    let shape = Shape::of(&reader, &facts)?;
+    let shape = Shape::of(reader, &facts)?;
     let revision = revision.unwrap_or(shape.revision);
     let oldest = shape.compacted.max(1);
     ensure!(

@@ -78,7 +78,8 @@ fn variables_give_a_script_a_login_but_never_another_cluster() {
     assert_eq!(ask(&server, "get /b --user=root:secret"), "");
 
     let (code, errors) = run(&format!("--endpoints={}", address(&other)), &[]);
-    assert!(code == Some(0) && errors.contains("warning: the archive belongs to cluster"), "{errors}");
+    assert!(code == Some(1) && errors.contains("warning: the archive belongs to cluster"), "{errors}");
+    assert_eq!(ask(&other, "get /a"), "");
 }
 
 #[test]
@@ -112,11 +113,13 @@ fn a_lagging_archive_an_unused_prefix_and_missing_rights_are_named() {
         .chain(["user grant-role u r", "put /new 1", "auth enable"])
         .for_each(|words| drop(ask(&server, words)));
     let (archive, address) = (format!("--archive=file://{}", copy.path().display()), address(&server));
-    let run = |prefix| {
-        outcome(tailwater(&["archive", "restore", "--latest", &archive, "--endpoints", &address, "--user=u:x", prefix]))
-            .1
+    let run = |flags: &[&str]| {
+        let restore = ["archive", "restore", "--latest", &archive, "--endpoints", &address, "--user=u:x"];
+        outcome(tailwater(&[&restore, flags].concat())).1
     };
-    assert!(run("--prefix=/typo").contains("no key has this prefix"));
-    let errors = run("--prefix=/new");
-    assert!(errors.contains("get --rev=4") && errors.contains("cannot write /new, so nothing was written"), "{errors}");
+    assert!(run(&["--prefix=/typo"]).contains("no key has this prefix"));
+    let errors = run(&["--prefix=/new"]);
+    assert!(errors.contains("get --rev=4") && errors.contains("or add --yes"), "{errors}");
+    let errors = run(&["--prefix=/new", "--yes"]);
+    assert!(errors.contains("cannot write /new, so nothing was written"), "{errors}");
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::ensure;
 use bytes::Bytes;
 use tailwater_archive::{Sink, Target};
-use tailwater_ctl::complain;
 use tailwater_model::{Event, KeyRange, Scope, StorageError};
 use tokio::time::{Instant, sleep};
 
@@ -14,7 +13,7 @@ use super::Chosen;
 use super::cells::describe;
 use crate::commands::connection::flags::ClusterFlags;
 use crate::commands::restore::flags::KeysFlags;
-use crate::commands::restore::plan::Version;
+use crate::commands::restore::plan::{Plan, Version};
 use crate::commands::restore::put_back::{Earlier, PutBack};
 
 pub(super) const FINDS_CELLS: &str =
@@ -50,13 +49,14 @@ pub(super) async fn run(
         ttls: replayed.state()?.leases.iter().map(|lease| (lease.id.0, lease.ttl)).collect(),
         ..Earlier::default()
     };
-    let plan = put_back.preview(earlier).await?;
+    let mut plan = put_back.preview(earlier).await?;
+    plan.has_warning |= !replayed.warnings.is_empty();
     match archived_id.filter(|archived| *archived != put_back.cluster_id) {
-        Some(other) => complain(&format!(
-            "warning: the archive belongs to cluster {other:x}, but {} is cluster {:x}",
+        Some(other) => plan.warn(&format!(
+            "the archive belongs to cluster {other:x}, but {} is cluster {:x}",
             put_back.endpoints, put_back.cluster_id
         )),
-        None => warn_of_unarchived(archive, plan.newest_replaced()).await?,
+        None => warn_of_unarchived(archive, &mut plan).await?,
     }
     put_back.finish(&plan).await
 }
@@ -69,15 +69,16 @@ fn covering(scope: &Scope) -> KeyRange {
     }
 }
 
-/// Warns if the archive ends before revision `newest`, because the archive then can't be used to undo this restore.
-async fn warn_of_unarchived(archive: &Chosen<'_>, newest: i64) -> anyhow::Result<()> {
+/// Warns if the archive lacks values that `plan` replaces, because the archive then can't be used to undo this restore.
+async fn warn_of_unarchived(archive: &Chosen<'_>, plan: &mut Plan) -> anyhow::Result<()> {
+    let newest = plan.newest_replaced();
     let deadline = Instant::now() + LAG_MAX;
     while let end = archive.highest_revision().await?
         && end.0 < newest
     {
         if Instant::now() >= deadline {
-            complain(&format!(
-                "warning: the archive ends at revision {end}, so it lacks some of the values that this restore \
+            plan.warn(&format!(
+                "the archive ends at revision {end}, so it lacks some of the values that this restore \
                  replaces. Until the next compaction, `tailwater get --rev={newest}` reads them; `tailwater status` \
                  says why the archive lags"
             ));

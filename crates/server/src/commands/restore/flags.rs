@@ -25,7 +25,7 @@ pub(crate) struct KeysFlags {
     /// Only show what would change
     #[arg(long, requires = "keys")]
     pub(crate) dry_run: bool,
-    /// Don't ask before writing. The command only asks on a terminal
+    /// Don't ask before writing. Without a terminal, this is needed after a warning
     #[arg(long, requires = "keys")]
     pub(crate) yes: bool,
 }

@@ -5,13 +5,15 @@
 
 use tailwater_api::cells::Cell;
 use tailwater_client::api;
-use tailwater_ctl::complain;
 use tailwater_snapshot::Member;
 
 use super::plan::Plan;
 use super::put_back::PutBack;
 use crate::commands::connection::reason;
 use crate::commands::print::escaped;
+
+/// A cluster that is this far ahead of a rescued file has had its revision raised.
+const RAISED_MIN: i64 = 1_000_000_000;
 
 /// What a snapshot says about its cluster.
 pub(super) struct Origin {
@@ -24,16 +26,14 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) async fn warn_if_foreign(&self, cluster: &PutBack<'_>, plan: &Plan) {
+    pub(super) async fn warn_if_foreign(&self, cluster: &PutBack<'_>, plan: &mut Plan) {
         // A file from a fanout's memory names no members. If that fanout was ahead, its keys are meant to differ.
-        if self.members.is_empty() && self.revision > cluster.revision {
+        // Once the survivor has raised its revision, there is no way to tell whether it was.
+        if self.members.is_empty() && !(0..RAISED_MIN).contains(&(cluster.revision - self.revision)) {
             return;
         }
         if let Some(doubt) = self.doubt_about_members(cluster).await.or_else(|| self.doubt_about_keys(plan)) {
-            complain(&format!(
-                "warning: {} may be from another cluster than {}: {doubt}",
-                self.name, cluster.endpoints
-            ));
+            plan.warn(&format!("{} may be from another cluster than {}: {doubt}", self.name, cluster.endpoints));
         }
     }
 

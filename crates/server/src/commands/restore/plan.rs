@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_archive::Difference;
+use tailwater_ctl::complain;
 use tailwater_model::{LeaseId, Lock};
 
 use crate::commands::print::{escaped, say};
@@ -19,6 +20,8 @@ pub(in crate::commands) struct Plan {
     pub(super) left_out: LeftOut,
     /// Of the cluster's keys that differ from the earlier state, the one that was written first, with its revision.
     pub(super) oldest_difference: Option<(i64, Bytes)>,
+    /// Whether the plan needs consent even in a script.
+    pub(in crate::commands) has_warning: bool,
 }
 
 #[derive(Default)]
@@ -75,6 +78,12 @@ impl Repair {
 }
 
 impl Plan {
+    /// Prints why this plan may write the wrong data, or lose some.
+    pub(in crate::commands) fn warn(&mut self, text: &str) {
+        complain(&format!("warning: {text}"));
+        self.has_warning = true;
+    }
+
     pub(super) fn leave_out(&mut self, reason: Reason, is_affected: impl Fn(&Bytes, &Repair) -> bool) {
         for (key, _) in self.repairs.extract_if(.., |key, repair| is_affected(key, repair)) {
             self.left_out.add(reason, key);

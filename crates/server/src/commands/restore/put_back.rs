@@ -13,6 +13,7 @@ use tailwater_api::mvccpb::KeyValue;
 use tailwater_client::{Client, Error, api};
 use tailwater_ctl::complain;
 use tailwater_model::{KeyRange, Scope};
+use tailwater_text::prefix::Doubt;
 
 use super::plan::{Plan, Reason, Repair, Version};
 use super::writes::{self, CALLS_MAX};
@@ -101,9 +102,10 @@ impl<'a> PutBack<'a> {
         }
         let chosen = earlier.keys.len();
         let mut plan = self.compare(&mut earlier).await.map_err(plain).context("cannot read from the cluster")?;
-        // Only warn, because an earlier run may already have deleted the keys.
+        plan.has_warning = self.flags.prefix.iter().any(|prefix| Doubt::about(prefix).next().is_some());
+        // This is no error, because an earlier run may already have deleted the keys.
         if chosen == 0 && plan.repairs.is_empty() {
-            complain("warning: no key has this prefix or name, either now or at that point");
+            plan.warn("no key has this prefix or name, either now or at that point");
         }
         let is_named = |key: &Bytes| self.flags.single.iter().any(|named| key == named);
         plan.leave_out(Reason::Lock, |key, repair| repair.changes_lock(key) && !is_named(key));
@@ -117,7 +119,7 @@ impl<'a> PutBack<'a> {
         ensure!(!are_all_left_out, "none of the selected keys can be restored");
         if let Some((first, revision)) = earlier.deleted.iter().min_by_key(|(_, revision)| **revision) {
             complain(&format!(
-                "warning: keys that were deleted earlier don't come back: {}. The first, {}, went at revision \
+                "note: keys that were deleted earlier don't come back: {}. The first, {}, went at revision \
                  {revision}; `tailwater history --prefix` lists them",
                 earlier.deleted.len(),
                 escaped(first)
@@ -135,14 +137,15 @@ impl<'a> PutBack<'a> {
         Ok(plan)
     }
 
-    /// Asks for confirmation if there is a terminal, then applies the plan.
+    /// Applies the plan, if [`question::confirm`] allows it.
     pub(in crate::commands) async fn finish(&self, plan: &Plan) -> anyhow::Result<()> {
         let Plan { name, repairs, .. } = plan;
         if self.flags.dry_run {
             return say(&format!("Keys that differ from {name}: {}. Nothing was written.", repairs.len()));
         }
-        if question::is_terminal() && !self.flags.yes && !repairs.is_empty() {
-            ensure!(question::confirm("Write these changes?").await?, "cancelled; nothing was written");
+        if !self.flags.yes && !repairs.is_empty() {
+            let safe_way = plan.has_warning.then_some("Check the cluster, the backup and the keys that you have named");
+            question::confirm("Write these changes?", safe_way).await?;
         }
         let unwritten = writes::apply(&self.client, plan).await?;
         unwritten.print()?;

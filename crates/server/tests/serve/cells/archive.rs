@@ -162,8 +162,9 @@ fn a_removed_cell_is_restored_from_the_end_of_its_archive_and_keeps_its_history(
     let history = run("history b --values").unwrap();
     let changes: Vec<_> = history.lines().map(|line| line[40..].to_owned()).collect();
     assert_eq!(changes, ["put  0", "removed with the cell b", "put  1"]);
-    home.ok(&format!("restore --time={time} --prefix=b {archive}"));
+    home.refuses(&format!("restore --time={time} --prefix=b {archive}"), "or add --yes");
+    home.ok(&format!("restore --time={time} --prefix=b --yes {archive}"));
     assert_eq!(home.all(), "a 4 b 0");
-    home.ok(&format!("restore --revision={revision} --prefix=a --prefix=b {archive}"));
+    home.ok(&format!("restore --revision={revision} --prefix=a --prefix=b --yes {archive}"));
     assert_eq!(home.all(), "a 2 b 0");
 }

@@ -75,7 +75,7 @@ fn a_lease_that_ends_after_the_preview_does_not_stop_the_rest() {
 }
 
 #[test]
-fn a_snapshot_of_another_cluster_or_history_is_named() {
+fn a_snapshot_of_another_cluster_or_history_is_named_and_needs_consent() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup").display().to_string();
     let start = |token| {
@@ -90,6 +90,15 @@ fn a_snapshot_of_another_cluster_or_history_is_named() {
     assert_eq!(warnings(&own, &restore), "");
     assert!(warnings(&twin, &restore).contains("the cluster wrote /a at revision 2, and the file lacks that write"));
     assert!(warnings(&stranger, &restore).contains("no member in common"));
+
+    let restore = format!("restore --snapshot={file} --prefix=/");
+    for (server, before) in [(&twin, "/a twin"), (&stranger, "")] {
+        assert!(server.command(&restore).unwrap_err().contains("or add --yes"));
+        assert_eq!(all(server), before);
+        server.command(&format!("{restore} --yes")).unwrap();
+    }
+    own.command(&restore).unwrap();
+    assert_eq!([&own, &twin, &stranger].map(all), ["/a own"; 3]);
 }
 
 #[test]
