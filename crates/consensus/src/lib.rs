@@ -70,6 +70,7 @@ pub use tailwater_state::machine::{ANY_USER, part_rows, quota_in_the_way, quota_
 pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
 pub use tailwater_state::machine::{MOVES_LEVEL, fuzzing, measuring};
+pub use tailwater_state::revision_clock;
 pub use tailwater_state::{
     AUTH_BYTES_MAX, Answer, Applied, ApplyError, Auth, AuthError, Authenticated, LeaseKeys, LimitError, LoginMark,
     MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, ROOT, RestoredState, Right, Shown, StoredLease, StoredRow,

@@ -7,13 +7,15 @@
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
 //! * `enqueue`: how a command gets to the replica thread. `shared`: the state shared by all threads.
 //! * `quota`: the storage quota and its alarm. `garbage`: when disk space is freed. `merge_rate`: how fast.
+//! * `bootstrap`: the first command of a history.
 //! * `leader_report`: reports the leader's commit index to lagging members.
 //! * `outcomes`: what became of the latest writes.
-//! * `wall_clock`: wall-clock time, for hints and term numbers.
+//! * `wall_clock`: wall-clock time, for hints, term numbers and the first revision after a restore.
 //! * `work`: how much work a command may cause.
 
 pub(crate) mod apply;
 mod apply_metrics;
+pub(crate) mod bootstrap;
 pub(crate) mod cells;
 pub(crate) mod core;
 pub(crate) mod driver;

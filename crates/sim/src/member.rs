@@ -229,7 +229,7 @@ impl Member {
         let Beginning { founds, members, .. } = self.begun.clone().expect("a member starts once it has begun");
         let config = ConsensusConfig { founding: founds, initial_members: members, ..config(&self.dir, self.id, plan) };
         let (consensus, parts, waiting) =
-            assemble_at(config, Arc::new(self.disk.clone()), Arc::new(wire), chosen, now)?;
+            assemble_at(config, Arc::new(self.disk.clone()), Arc::new(wire), chosen, now.saturating_mul(1000))?;
         self.run += 1;
         self.running = Some(Running {
             served: Vec::new(),

@@ -17,7 +17,7 @@
 //! | `machine/tenants.rs` | quotas by prefix and by user, and their use |
 //!
 //! [`lessor`] holds the leader's lease timers, which aren't replicated. [`check_limits`] validates a command before it
-//! is proposed.
+//! is proposed. [`revision_clock`] chooses the revision at which a restored or forced cluster begins.
 
 mod answer;
 mod auth;
@@ -26,6 +26,7 @@ pub mod entry;
 pub mod lessor;
 mod limits;
 pub mod machine;
+pub mod revision_clock;
 mod stored;
 
 pub use answer::{Answer, Applied, ApplyError};

@@ -23,6 +23,7 @@ mod level;
 pub mod measuring;
 mod members;
 mod mirror;
+mod new_history;
 pub mod quota;
 mod range;
 pub(crate) mod rows_of;
@@ -46,6 +47,7 @@ use tailwater_model::{
     Term, TermTable,
 };
 
+use crate::revision_clock::PendingRaise;
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 pub use attached_keys::AttachedKeys;
@@ -64,7 +66,7 @@ pub use level::{
     REPAIRS_LEVEL, USUAL_LEVEL,
 };
 pub use members::{Cell, conf_state_of, member_message};
-pub use rows_of::{part_rows, quota_rows, quotas_in, table_in};
+pub use rows_of::{part_rows, quota_rows, quotas_in, raise_row, table_in};
 pub use tenants::{ANY_USER, quota_in_the_way};
 
 /// See [`JOURNAL_LEVEL`].
@@ -156,6 +158,8 @@ pub struct Machine {
     revisions_reused: bool,
     /// Digest of the backup that the store was restored from; empty if none.
     restored: Vec<u8>,
+    /// See [`Machine::pending_raise`].
+    pending_raise: Option<PendingRaise>,
     mirror: mirror::Mirror,
     cells: cells::Cells,
     journal: journal::Journal,
@@ -206,6 +210,7 @@ impl Machine {
             compacted_at_zero: false,
             revisions_reused: false,
             restored: Vec::new(),
+            pending_raise: None,
             mirror: mirror::Mirror::default(),
             cells: cells::Cells { membership: None, delta: state.applied.into() },
             journal: journal::Journal::default(),
@@ -399,7 +404,7 @@ impl Machine {
             Command::MemberPromote(request) => Ok(self.member_promote(&request)?),
             Command::MemberReplace(request) => Ok(self.member_replace(*request)?),
             Command::MemberUpdate(request) => Ok(self.member_update(request)?),
-            Command::ForceNewCluster(request) => Ok(self.force_new_cluster(&request)),
+            Command::ForceNewCluster(request) => self.force_new_cluster(&request),
             command if !changes_auth(&command) => Err(MachineError::Unknown),
             // A mirror issues its own tokens.
             command @ Command::AuthTokenSecret(_) if self.mirrors_auth() => Ok(self.auth(command)?),

@@ -301,8 +301,8 @@ recovery:
   mode: ""
   # The number at the end of the survivor's name.
   survivor: null
-  # A restore raises the snapshot's revision by this much. It must end above every revision that clients have seen.
-  bumpRevision: 1000000000
+  # A restore raises the snapshot's revision by the clock, and by at least this much.
+  bumpRevision: 0
 
 # Separate clusters behind the same API server, by --etcd-servers-overrides: NOTES prints the flag. Prefer cell, above.
 # - resources: [/events, coordination.k8s.io/leases]

@@ -18,7 +18,7 @@ async fn snapshots_of_older_releases_keep_history_leases_and_users() {
     let path = format!("{}:{}", etcdctl.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/older_etcd");
     for version in ["3.4.23", "3.5.16"] {
-        let server = restored(Kind::Tailwater, &folder.join(format!("{version}.db")), &[]).await;
+        let server = restored(Kind::Tailwater, &folder.join(format!("{version}.db")), &["--bump-revision=0"]).await;
         let mut read = command(folder.join("read.sh"));
         let output = read.env("PATH", &path).env("ETCDCTL_ENDPOINTS", server.url()).output().unwrap();
         assert!(output.status.success(), "{version}: {}", String::from_utf8_lossy(&output.stderr));

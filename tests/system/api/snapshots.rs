@@ -192,7 +192,7 @@ async fn there_and_back(origin: Server) {
         }
     }
     for (kind, file) in [(Kind::Etcd, &first), (Kind::Tailwater, &second)] {
-        let copy = restored(kind, file, &[]).await;
+        let copy = restored(kind, file, &["--bump-revision=0"]).await;
         assert_eq!(view(copy.url(), oldest, oldest + 5).await, wanted, "restored by {kind:?}");
         // The copy continues from the original's revision.
         let mut kv = KvClient::new(channel(copy.url()));
@@ -323,7 +323,7 @@ async fn an_etcd_data_directory_can_be_restored() {
     // etcd's database lags its log by up to 100 ms.
     tokio::time::sleep(Duration::from_secs(1)).await;
     origin.kill().unwrap();
-    let copy = restored(Kind::Tailwater, &origin.data(), &[]).await;
+    let copy = restored(Kind::Tailwater, &origin.data(), &["--bump-revision=0"]).await;
     assert_eq!(view(copy.url(), oldest, oldest + 5).await, wanted);
 }
 
@@ -404,7 +404,8 @@ async fn a_restored_cluster_accepts_a_new_member() {
     }
     let get = pb::RangeRequest { key: b"k".to_vec().into(), ..Default::default() };
     let found = KvClient::new(channel(cluster.url(1))).range(get).await.unwrap().into_inner();
-    assert_eq!((found.header.unwrap().revision, &found.kvs[0].value[..]), (2, &b"v"[..]));
+    assert_eq!((found.kvs[0].mod_revision, &found.kvs[0].value[..]), (2, &b"v"[..]));
+    assert!(found.header.unwrap().revision > 1 << 40, "the first leader has raised the revision");
     // Replace one member with an empty one. The raft log doesn't contain the restored data.
     let mut members = ClusterClient::new(channel(cluster.url(1)));
     let all = members.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members;

@@ -56,8 +56,8 @@ async fn a_restored_part_is_added_after_a_lease_has_ended_in_the_home() {
     put_leased(whole.url(), "b2", 2).await;
     ask(whole.url(), &["user", "add", "reader", "--no-password"]);
     ask(whole.url(), &["snapshot", "save", file.to_str().unwrap()]);
-    let home = restored(Kind::Tailwater, &tailwater, &file, &["--prefix=b", "--except"]).await;
-    let cell = restored(Kind::Tailwater, &tailwater, &file, &["--prefix=b"]).await;
+    let home = restored(Kind::Tailwater, &tailwater, &file, &["--prefix=b", "--except", "--bump-revision=0"]).await;
+    let cell = restored(Kind::Tailwater, &tailwater, &file, &["--prefix=b", "--bump-revision=0"]).await;
     ask(home.url(), &["lease", "revoke", "1"]);
     put_leased(cell.url(), "b3", 3).await;
     assert_refused(add(home.url(), cell.url(), "b"), "would lose the key \"b3\"");

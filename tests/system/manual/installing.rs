@@ -52,7 +52,7 @@ fn members_installed_by_the_manual_refuse_a_client_on_the_peer_port() -> anyhow:
 fn the_recovery_steps_work_in_the_shells_of_the_installation() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let Some(printed) = run("recovering.sh", folder.path())? else { return Ok(()) };
-    for wanted in ["Revision 3 is the last before", "+ /app/colour", "~ /app/colour", "Restore no other member"] {
+    for wanted in ["Revision 3 is the last before", "+ /app/colour", "~ /app/colour", "it raises the revision"] {
         assert!(printed.contains(wanted), "{wanted:?} is missing:\n{printed}");
     }
     assert!(!printed.contains("may be from another cluster"), "{printed}");

@@ -89,10 +89,19 @@ add_a_member() {
   run "until $promote --command-timeout=60s; do sleep 0.2; done" workstation
 }
 
+# restore_each_member HEADING: runs step 2 of that section on each member, with its own name and peer URL.
+restore_each_member() {
+  local number
+  for number in 1 2 3; do
+    run "$(step backup.md "$1" 2 | sed "/--name/ { s/m1/m$number/; s/0\.1:/0.$number:/ }")" "m$number"
+  done
+}
+
 restore_the_snapshot() {
+  local number
   empty_data_directories m1 m2 m3
-  cp workstation/backup.db m1/
-  run "$(step backup.md 'Restore a snapshot' 2)" m1
+  for number in 1 2 3; do cp workstation/backup.db "m$number/"; done
+  restore_each_member 'Restore a snapshot'
   run 'sudo systemctl start tailwater' m1 m2 m3
   expect /app/colour blue
   expect_three_voters
@@ -104,9 +113,7 @@ convert_the_folder_of_etcdutl() {
   run 'tailwater put /app/colour red' workstation
   for number in 1 2 3; do install -D workstation/backup.db "m$number/lib/tailwater/member/snap/db"; done
   empty_data_directories m1 m2 m3
-  for number in 1 2 3; do
-    run "$(step backup.md 'A restore with etcdutl' 2 | sed "/--name/ { s/m1/m$number/; s/0\.1:/0.$number:/ }")" "m$number"
-  done
+  restore_each_member 'A restore with etcdutl'
   run 'sudo systemctl start tailwater' m1 m2 m3
   expect /app/colour blue
   expect_three_voters

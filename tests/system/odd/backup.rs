@@ -21,7 +21,7 @@ pub(crate) async fn check(url: &str, wanted: &State, compacted: i64, kind: Kind)
     let prepare = |data: &Path, peer: &str| {
         let tool = if kind == Kind::Etcd { tool("etcdutl")? } else { program(Kind::Tailwater)? };
         let mut command = tailwater_testkit::command(tool);
-        command.args(["snapshot", "restore", "--name=default", "--data-dir"]).arg(data).arg(&file);
+        command.args(["snapshot", "restore", "--bump-revision=0", "--name=default", "--data-dir"]).arg(data).arg(&file);
         command.arg(format!("--initial-cluster=default={peer}")).arg(format!("--initial-advertise-peer-urls={peer}"));
         run(&mut command)
     };

@@ -6,8 +6,9 @@ use prost::Message as _;
 use tailwater_api::archive::Mark;
 use tailwater_eventlog::Founder;
 use tailwater_model::{Event, Revision, StorageError};
-use tailwater_state::RestoredState;
-use tailwater_state::machine::{part_rows, quota_rows};
+use tailwater_state::machine::{part_rows, quota_rows, raise_row};
+use tailwater_state::revision_clock::PendingRaise;
+use tailwater_state::{RestoredState, StoredRow};
 
 use super::{Replayed, Sink, unreadable};
 use crate::seal::sha256;
@@ -44,23 +45,32 @@ impl Sink for Directory {
 impl Replayed<Directory> {
     /// Makes the store durable, raising its revision by `bump`, and returns the new revision. Members can found a cell
     /// together only if they restored the same point and raised it by the same amount. In a multi-cell cluster, the
-    /// cell starts out detached.
+    /// cell starts out detached. With `pending`, the first leader raises the revision.
     ///
     /// # Errors
     /// Fails if the store can't be written, or the revision can't be raised that far.
-    pub fn finish(self, bump: u64) -> Result<Revision, StorageError> {
+    pub fn finish(self, bump: u64, pending: Option<PendingRaise>) -> Result<Revision, StorageError> {
         let revision = raised(self.mark.revision, bump)?;
         let Mark { history_id, notes, .. } = self.mark;
         let term = self.merged.as_ref().map_or(0, |merged| merged.slots);
         let point = Mark { history_id, notes, term, revision: self.mark.revision, position: bump, ..Mark::default() };
-        self.finish_at(revision, &sha256(&point.encode_to_vec())).map(|()| revision)
+        let raise = pending.as_ref().map(raise_row);
+        let mut identity = point.encode_to_vec();
+        identity.extend(raise.iter().flat_map(|(key, _)| key));
+        self.finish_at(revision, &sha256(&identity), raise).map(|()| revision)
     }
 
-    pub(super) fn finish_at(self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn finish_at(
+        self,
+        revision: Revision,
+        digest: &[u8],
+        raise: Option<StoredRow>,
+    ) -> Result<(), StorageError> {
         let stored = self.state()?;
         let state =
             RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };
         let mut rows = state.to_rows().map_err(unreadable)?;
+        rows.extend(raise);
         rows.extend(quota_rows(&self.quotas()?));
         rows.extend(
             self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),

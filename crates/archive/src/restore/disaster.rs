@@ -10,6 +10,7 @@ use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 use tailwater_api::archive::{Life, Origin};
 use tailwater_model::{KeyRange, Revision};
+use tailwater_state::revision_clock::Backup;
 
 use super::directory::raised;
 use super::revisions::{BUMP, bump_above};
@@ -95,7 +96,12 @@ impl Archive {
             // Add one bump for each incarnation since the restored one, because an incarnation that has archived
             // nothing may still have served clients.
             let bump = bump_above(Revision(replayed.mark.revision), highest, BUMP * (number - replayed.life));
-            let revision = raised(replayed.mark.revision, bump)?.0;
+            // The clock also passes the revisions of a restored cluster that never used this archive. A cell is raised
+            // when it gets its place.
+            let backup = Backup { revision: Revision(replayed.mark.revision), archived: highest, ..Backup::default() };
+            let is_cell = replayed.part()?.is_some();
+            let by_clock = backup.raise_at(now_ms()).ok().filter(|raise| raise.is_from_clock && !is_cell);
+            let revision = raised(replayed.mark.revision, by_clock.map_or(bump, |raise| raise.amount.max(bump)))?.0;
             let origin =
                 Origin { life: replayed.life, mark: Some(replayed.mark), revision, founders: founders.clone() };
             self.begin_incarnation(&Life {
@@ -120,7 +126,7 @@ impl Archive {
         };
         let revision = Revision(origin.revision);
         let warnings = std::mem::take(&mut replayed.warnings);
-        replayed.finish_at(revision, &digest_of(&incarnation))?;
+        replayed.finish_at(revision, &digest_of(&incarnation), None)?;
         Ok(Founded { life: incarnation.number, restored: mark.into(), revision, warnings })
     }
 

@@ -47,6 +47,8 @@ impl Running {
         let group = format!("m1={}", place.peer);
         let mut command = Command::new(tool);
         command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(data.path().join("m1"));
+        // Both servers must restore the whole history.
+        command.arg("--bump-revision=0");
         command.args(["--name", "m1", "--initial-cluster", &group, "--initial-advertise-peer-urls", &place.peer]);
         run(&mut command).await?;
         self.start_second(place, data, &group, "new")

@@ -5,10 +5,13 @@
 //! member serves anything, it applies the log up to the new entry and flushes the state, so a crash can't bring back
 //! the old cell or the old history. Nothing changes until the new entry is durable. If a restarted member finds that
 //! entry above its applied position, it finishes the work.
+//!
+//! The entry also raises the revision above those that the lost members may have used. The log is then dropped, so new
+//! members copy the state. An older release would apply the entry without the raise.
 
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};
-use tailwater_eventlog::EventLog;
+use tailwater_eventlog::{EventLog, LogState};
 use tailwater_model::{Position, Term};
 use tailwater_raft_log::{LogPoint, RaftLog, RaftLogError, RaftLogView, Recovered};
 use tailwater_state::entry::{commands, one_command, readable_commands, unreadable};
@@ -31,7 +34,7 @@ pub(crate) fn go_on_alone(
     events: &EventLog,
     config: &ConsensusConfig,
     chosen: Chosen,
-    now: u64,
+    now_ms: u64,
 ) -> Result<(), StartError> {
     let view = log.view();
     let skips = config.skip_unreadable_entries;
@@ -40,8 +43,9 @@ pub(crate) fn go_on_alone(
         return Err(StartError::Config("--force-new-cluster found no cluster data for this member".to_owned()));
     }
     let last_term = view.term(recovered.last_index).map_err(raft_log_error)?;
-    let term = next_term(recovered.hard_state.term.max(last_term), now, chosen.seed);
-    let forced = write::ForceNewCluster { history_id: chosen.history_id, member_id: config.member_id.0 };
+    let term = next_term(recovered.hard_state.term.max(last_term), now_ms / 1000, chosen.seed);
+    let revision = machine.forced_revision(now_ms).map_or(0, |revision| revision.0);
+    let forced = write::ForceNewCluster { history_id: chosen.history_id, member_id: config.member_id.0, revision };
     let command = write::Command { command: Some(Command::ForceNewCluster(forced)), ..Default::default() };
     let entry = Entry { index: recovered.last_index + 1, term, data: one_command(&command), ..Default::default() };
     let hard_state = HardState { term, vote: config.member_id.0, commit: entry.index };
@@ -58,44 +62,57 @@ pub(crate) fn go_on_alone(
     log.settle().map_err(raft_log_error)?;
     recovered.hard_state = hard_state;
     recovered.doubtful = false;
-    finish(&view, recovered, machine, events, skips)?;
-    if skips {
-        // New members would fail on the same unreadable entries. Dropping the log makes them copy the state instead.
-        let point = LogPoint { index: recovered.last_index, term };
-        log.reset_to_snapshot(point).map_err(raft_log_error)?;
-        recovered.first_index = point.index + 1;
+    if revision > 0 {
+        tracing::info!(
+            from = machine.state().revision.0,
+            revision,
+            "raising the revision, so every watcher lists again"
+        );
     }
-    Ok(())
+    finish(log, recovered, machine, events, skips)
 }
 
 /// Finishes a `--force-new-cluster` start that was killed midway: applies the log up to the newest `ForceNewCluster`
 /// entry above the applied position, if there is one. Durable on return.
 pub(crate) fn finish(
-    view: &RaftLogView,
-    recovered: &Recovered,
+    log: &mut RaftLog,
+    recovered: &mut Recovered,
     machine: &mut Machine,
     events: &EventLog,
     skips: bool,
 ) -> Result<(), StartError> {
+    let view = log.view();
     let applied = machine.state().applied.0;
     let committed = recovered.hard_state.commit.min(recovered.last_index);
-    let decided = (applied + 1..=committed).rev().find_map(|index| decides(view, index).transpose());
-    if let Some(index) = decided.transpose().map_err(raft_log_error)? {
-        replay(machine, events, view, index, skips)?;
+    let decided = (applied + 1..=committed).rev().find_map(|index| forced_at(&view, index).transpose());
+    if let Some((index, _)) = decided.transpose().map_err(raft_log_error)? {
+        replay(machine, events, &view, index, skips)?;
         events.flush()?;
+    }
+    let LogState { applied: Position(index), applied_term: Term(term), .. } = machine.state();
+    if index != recovered.last_index || index < recovered.first_index {
+        return Ok(());
+    }
+    // New members would also fail on the same unreadable entries.
+    if forced_at(&view, index).map_err(raft_log_error)?.is_some_and(|(_, forced)| skips || forced.revision > 0) {
+        log.reset_to_snapshot(LogPoint { index, term }).map_err(raft_log_error)?;
+        recovered.first_index = index + 1;
     }
     Ok(())
 }
 
-/// Returns `index` if that entry is a `ForceNewCluster`. Such an entry is always the first of its term. A leader's
+/// Returns `index` and the command if that entry is a `ForceNewCluster`. Such an entry is always the first of its term. A leader's
 /// first entry is empty, so the two can't be confused.
-fn decides(view: &RaftLogView, index: u64) -> Result<Option<u64>, RaftLogError> {
+fn forced_at(view: &RaftLogView, index: u64) -> Result<Option<(u64, write::ForceNewCluster)>, RaftLogError> {
     if view.term(index - 1).ok() == Some(view.term(index)?) {
         return Ok(None);
     }
     let entries = view.entries(index, index + 1, None)?;
     let all = entries.first().and_then(|entry| commands(entry).ok()).unwrap_or_default();
-    Ok(all.iter().any(|command| matches!(command.command, Some(Command::ForceNewCluster(_)))).then_some(index))
+    Ok(all.into_iter().find_map(|command| match command.command {
+        Some(Command::ForceNewCluster(forced)) => Some((index, forced)),
+        _ => None,
+    }))
 }
 
 /// Applies the log up to and including `to`, as the apply thread would. The result is not yet durable on return. If

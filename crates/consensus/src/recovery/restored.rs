@@ -51,7 +51,7 @@ pub fn bootstrap_restored(data_dir: &Path, founding: &Founding) -> Result<(), St
         cluster_id: founding.identity.cluster_id,
         members: founding.members.iter().map(listed).collect(),
         restored: restored_digest(&events)?,
-        source_urls: Vec::new(),
+        ..Bootstrap::default()
     };
     machine.advance(at.applied, at.term);
     machine.apply(&events, None, Some(Command::Bootstrap(bootstrap)), false).map_err(start_error)?;

@@ -14,6 +14,9 @@ use tailwater_testkit::PATIENCE;
 use super::apply::ApplyJob;
 use crate::{AUTH_BYTES_MAX, Answer, Applied, Consensus, ConsensusConfig, NoPeers, ProposeError};
 
+/// How far `force_new_cluster` raises the revision of a member without a clock.
+const FORCED_RAISE: i64 = 1_000_000_000;
+
 fn config(dir: &Path) -> ConsensusConfig {
     let members = vec![Member { id: MemberId(7), ..Default::default() }];
     ConsensusConfig {

@@ -93,8 +93,8 @@ pub(super) async fn check_revisions(
             Ok(None) => return Ok(()),
             Ok(Some((highest, own))) => anyhow::bail!(
                 "this member was restored to revision {own}, but according to the archive {}, clients have seen \
-                 revision {highest} and would miss writes. Restore again with --bump-revision=auto and the same \
-                 --archive. If this cluster is meant to be a copy, use a different --archive or omit the flag",
+                 revision {highest} and would miss writes. Restore again with the same --archive, and without \
+                 --bump-revision. If this cluster is meant to be a copy, use a different --archive or omit the flag",
                 archiving.url
             ),
             // The archive writer already reports object store errors.

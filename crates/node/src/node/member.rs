@@ -45,7 +45,8 @@ const ARCHIVE_CHECK_MAX: Duration = Duration::from_secs(5);
 fn restored_apart(consensus: &Consensus) -> String {
     let own = if consensus.log_history().restored.is_empty() { "was never restored" } else { "comes from a restore" };
     format!(
-        "the members were restored from different backups, or each with --bump-revision=auto; keep the data directory \
+        "the members were restored from different backups, with different values of --bump-revision, or each with \
+         --bump-revision=auto; keep the data directory \
          that you restored last, and move the others away. This member's data {own}, and is at revision {}",
         consensus.event_log().state().revision
     )

@@ -110,7 +110,7 @@ fn a_revision_comes_back_with_its_leases_and_users() {
     ask(&archived.server, "user delete reader");
     archived.write(5, "put /b three");
 
-    let earlier = archived.restore("earlier", "--revision=3");
+    let earlier = archived.restore("earlier", "--revision=3 --bump-revision=0");
     assert_eq!(ask(&earlier, "get / --prefix"), "/a\none\n/b\ntwo\n");
     assert!(ask(&earlier, &format!("lease timetolive {lease} --keys")).contains("TTL(5000s)"));
     assert_eq!(ask(&earlier, "user list"), "reader\n");
@@ -149,7 +149,7 @@ async fn a_watch_from_the_restored_revision_gets_its_events() {
     ask(&archived.server, "put /a one");
     ask(&archived.server, "put /b two");
     archived.write(4, "del / --prefix");
-    let restored = archived.restore("restored", "--latest");
+    let restored = archived.restore("restored", "--latest --bump-revision=0");
     let create =
         pb::WatchCreateRequest { key: "/".into(), range_end: "0".into(), start_revision: 4, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
@@ -172,6 +172,20 @@ fn a_quiet_watcher_lists_again_after_a_restore() {
         let next = restored.revision_of("get /quiet") + 1;
         restored.compact_past(next.max(5), "/other");
         assert_eq!((restored.resumes("/quiet", 5), restored.resumes("/quiet", next)), (false, bump == "auto"));
+    }
+}
+
+#[test]
+fn each_restore_with_default_flags_begins_above_the_one_before() {
+    let archived = Archived::start();
+    archived.write(2, "put /key 1");
+    archived.write(3, "del /key");
+    let mut seen = 3;
+    for name in ["first", "second"] {
+        let restored = archived.restore(name, "--revision=2");
+        assert!(restored.revision_of("get /key") > seen && !restored.resumes("/key", seen + 1));
+        assert_eq!(ask(&restored, "get /key"), "/key\n1\n");
+        seen = restored.revision_of("del /key");
     }
 }
 
@@ -291,6 +305,7 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept
     let mut second = Server::spawn(port, archived.path("second.log"), &arguments);
     second.wait_ready();
     assert_eq!(ask(&second, "get key"), "key\nkept\n");
+    assert!(second.revision_of("get key") > 1 << 40, "the revision comes from the clock");
     let mut first = archived.server;
     first.signal("CONT");
     first.wait_for("a different cluster has taken over this cluster's archive");

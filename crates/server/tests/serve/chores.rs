@@ -36,7 +36,8 @@ fn hash(server: &Server) -> serde_json::Value {
 fn restore_line(cluster: &Cluster, file: &Path) -> String {
     let (file, data, url) = (file.display(), cluster.data(0), &cluster.peer_urls[0][1]);
     format!(
-        "snapshot restore {file} --name=m0 --data-dir={} --initial-advertise-peer-urls={url} --initial-cluster=m0={url}",
+        "snapshot restore {file} --bump-revision=0 --name=m0 --data-dir={} --initial-advertise-peer-urls={url} \
+         --initial-cluster=m0={url}",
         data.display()
     )
 }

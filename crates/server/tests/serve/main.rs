@@ -30,6 +30,7 @@ mod leaving;
 mod lifecycle;
 mod limits;
 mod lists;
+mod new_history;
 mod open_files;
 mod other_sites;
 mod peer_guard;

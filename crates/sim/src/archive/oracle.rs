@@ -124,7 +124,7 @@ pub(super) async fn restore(world: &World, archive: &Archive, target: Target) ->
         Ok(replayed) => replayed,
         Err(error) => return Ok(Err(error)),
     };
-    replayed.finish(0).map_err(unreadable)?;
+    replayed.finish(0, None).map_err(unreadable)?;
     let opened = EventLog::open(&EventLogConfig { path, memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 });
     opened.and_then(|(log, _)| State::read(&log)).map(Ok).map_err(unreadable)
 }

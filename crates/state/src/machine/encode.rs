@@ -17,6 +17,7 @@
 //! | `downgrade` | UTF-8 text: the target version of a pending downgrade; no row if there is none |
 //! | `compacted_at_zero` | nothing; the row exists once a compaction at revision 0 was accepted |
 //! | `restored` | digest of the backup that the store was restored from |
+//! | `restored/a newer release wrote this: start that one` | what the first leader needs to raise the revision: the backup's revision, the archive's highest, the lowest result, the time of the backup's file in milliseconds or 0 (8 bytes each), and whether it has cells (1 byte); differs between members, and is deleted by the bootstrap |
 //! | `cluster_version/a newer release wrote this: start that one` | the format level (4 bytes), from 2 on |
 //! | `term/` + position (8 bytes) | the term of the entries from there on (8 bytes); from format level 2 on |
 //! | `mirror` | encoded `tailwater.mirror.v1.State`; from format level 3 on |
@@ -36,12 +37,13 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
 use tailwater_api::{archive, authpb, cells, mirror, tail, tenants};
-use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
+use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Revision, Term};
 
 use super::cells::Membership;
 use super::members::{member as decode_member, member_message};
 use super::{LeaseRecord, Machine};
 use crate::Auth;
+use crate::revision_clock::{Backup, PendingRaise};
 
 /// First byte of every value.
 pub(super) const FORMAT: u8 = 1;
@@ -51,6 +53,7 @@ pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 pub(super) const CONF_STATE: &[u8] = b"conf_state";
 pub(super) const COMPACTED_AT_ZERO: &[u8] = b"compacted_at_zero";
 pub(super) const RESTORED: &[u8] = b"restored";
+pub(super) const PENDING_RAISE: &[u8] = b"restored/a newer release wrote this: start that one";
 pub(super) const LEVEL: &[u8] = b"cluster_version/a newer release wrote this: start that one";
 pub(super) const MIRROR: &[u8] = b"mirror";
 pub(super) const CELLS: &[u8] = b"cells";
@@ -198,6 +201,12 @@ pub(super) fn conf_state(conf: &ConfState) -> Vec<u8> {
     out
 }
 
+pub(super) fn pending_raise(PendingRaise { backup, revision_min }: &PendingRaise) -> Vec<u8> {
+    let revisions = [backup.revision, backup.archived, *revision_min].map(|revision| revision.0.to_be_bytes());
+    let written_ms = backup.written_ms.unwrap_or(0).to_be_bytes();
+    [&[FORMAT][..], revisions.as_flattened(), &written_ms, &[u8::from(backup.has_cells)]].concat()
+}
+
 /// Loads one stored row into the machine. Returns `None` if the row can't be decoded.
 pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Option<()> {
     let (&FORMAT, mut value) = value.split_first()? else { return None };
@@ -250,6 +259,8 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         machine.compacted_at_zero = true;
     } else if key == RESTORED {
         machine.restored = value.to_vec();
+    } else if key == PENDING_RAISE {
+        machine.pending_raise = Some(load_pending_raise(value)?);
     } else if key == CONF_STATE {
         machine.conf_state = load_conf_state(value)?;
     } else if key == MIRROR {
@@ -275,4 +286,12 @@ fn load_conf_state(mut value: &[u8]) -> Option<ConfState> {
         (0..count).map(|_| value.try_get_u64().ok()).collect()
     };
     Some(ConfState { voters: ids()?, learners: ids()?, voters_outgoing: ids()?, learners_next: ids()?, auto_leave })
+}
+
+fn load_pending_raise(mut value: &[u8]) -> Option<PendingRaise> {
+    let mut next = || value.try_get_i64().ok().map(Revision);
+    let (revision, archived, revision_min) = (next()?, next()?, next()?);
+    let written_ms = Some(value.try_get_u64().ok()?).filter(|time| *time > 0);
+    let has_cells = value.try_get_u8().ok()? == 1;
+    Some(PendingRaise { backup: Backup { revision, archived, written_ms, has_cells }, revision_min })
 }

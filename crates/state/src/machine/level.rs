@@ -15,8 +15,9 @@
 //! | 10 | moves of key ranges between cells: their steps, and their fields in the table of cells |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`], or
-//! to level 9 if the cell has quotas. A mirror starts at level 3, and a cell moves to a higher level when it first uses
-//! a feature that requires it. The level never decreases, and a binary refuses to open a state whose level it doesn't
+//! to level 9 if the cell has quotas. A mirror starts at level 3, and a restored or forced cluster at level 4. A cell
+//! moves to a higher level when it first uses a feature that requires it.
+//! The level never decreases, and a binary refuses to open a state whose level it doesn't
 //! support.
 //!
 //! The table of terms starts at the position where the level became 2. At any given position, it is the same on all

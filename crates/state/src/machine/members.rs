@@ -46,6 +46,7 @@ impl Machine {
             self.put_member(member);
         }
         self.members_changed();
+        self.begin_at(Revision(request.revision))?;
         if !request.source_urls.is_empty() {
             for level in self.level() + 1..=MIRROR_LEVEL {
                 self.raise_level(&write::RaiseLevel { level })?;
@@ -56,10 +57,10 @@ impl Machine {
     }
 
     /// Shrinks the cell to a single member and starts a new history.
-    pub(super) fn force_new_cluster(&mut self, request: &write::ForceNewCluster) -> Answer {
+    pub(super) fn force_new_cluster(&mut self, request: &write::ForceNewCluster) -> Result<Answer, MachineError> {
         let survivor = MemberId(request.member_id);
         if !self.members.contains_key(&survivor) || request.history_id == 0 {
-            return Answer::Done;
+            return Ok(Answer::Done);
         }
         self.state.history = HistoryId(request.history_id);
         self.revisions_reused = true;
@@ -71,7 +72,8 @@ impl Machine {
         self.put_member(survivor);
         self.detach_if_forced();
         self.members_changed();
-        Answer::Done
+        self.begin_at(Revision(request.revision))?;
+        Ok(Answer::Done)
     }
 
     /// Updates a member's name and client URLs. Has no effect on a removed member.

@@ -12,6 +12,7 @@ use tailwater_model::{Alarm, AuthFacts, LeaseId, Revision, StorageError};
 
 use super::{LeaseRecord, encode};
 use crate::Auth;
+use crate::revision_clock::PendingRaise;
 
 /// Key and value.
 pub(crate) type Row = (Vec<u8>, Vec<u8>);
@@ -44,6 +45,12 @@ pub(crate) fn auth(auth: &AuthFacts) -> Result<Vec<Row>, DecodeError> {
 /// Returns the row that identifies the backup from which a store was restored.
 pub(crate) fn restored(digest: &[u8]) -> Row {
     (encode::RESTORED.to_vec(), [&[encode::FORMAT], digest].concat())
+}
+
+/// Returns the row that makes the first leader of a restored store raise the revision. Its key belongs in the backup's
+/// digest, because members must agree on whether there is a raise.
+pub fn raise_row(raise: &PendingRaise) -> (Vec<u8>, Vec<u8>) {
+    (encode::PENDING_RAISE.to_vec(), encode::pending_raise(raise))
 }
 
 /// Returns the digest of the backup that the store was restored from; empty if it wasn't restored.

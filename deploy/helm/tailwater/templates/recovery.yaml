@@ -67,8 +67,7 @@ spec:
         - snapshot
         - restore
         - /upload/snapshot
-        - --bump-revision={{ int64 (default 1000000000 $.Values.recovery.bumpRevision) }}
-        - --mark-compacted
+        - --bump-revision=min:{{ int64 (default 0 $.Values.recovery.bumpRevision) }}
         - --name={{ $name }}-{{ $i }}
         - --data-dir={{ include "tailwater.dataDir" $ }}
         - --initial-advertise-peer-urls={{ splitList "=" $member | last }}

@@ -44,7 +44,8 @@ fn a_lone_member_refuses_a_truncated_log_until_the_loss_is_accepted() {
     cluster.disks.insert(1, shortened);
     cluster.start(1, &all(1), |config| config.force_new_cluster = true);
     let forced = cluster.node(1).tail().end();
-    assert!(forced.revision > Revision(20) && forced.revision < end.revision, "{forced:?}");
+    let kept = Revision(forced.revision.0 - FORCED_RAISE);
+    assert!(kept > Revision(20) && kept < end.revision, "{forced:?}");
     assert_ne!(forced.history, end.history, "whoever has seen the lost writes must not go on from there");
     cluster.start(1, &all(1), |_| {});
     cluster.leader();

@@ -662,7 +662,7 @@ fn one_member_of_a_lost_cell_continues_alone_with_its_data() {
     (1..=3).for_each(|id| cluster.stop(id));
     cluster.start(survivor, &initial, |config| config.force_new_cluster = true);
     let forced = cluster.node(survivor).tail().end();
-    assert_eq!(forced.revision, Revision(2));
+    assert_eq!(forced.revision, Revision(2 + FORCED_RAISE));
     assert_ne!(forced.history, history);
     cluster.start(survivor, &initial, |_| {});
     assert_eq!(cluster.node(survivor).tail().end().history, forced.history, "from the first moment on");
@@ -673,7 +673,7 @@ fn one_member_of_a_lost_cell_continues_alone_with_its_data() {
     assert_eq!(cluster.leader(), survivor);
     cluster.put(survivor, "c");
     let end = cluster.node(survivor).tail().end();
-    assert_eq!((end.history, end.revision), (forced.history, Revision(4)));
+    assert_eq!((end.history, end.revision), (forced.history, Revision(4 + FORCED_RAISE)));
     let mut empty = Cluster::empty();
     let refused = empty.try_start(1, &initial, |config| config.force_new_cluster = true);
     assert!(refused.unwrap_err().to_string().contains("no cluster data"));
@@ -717,7 +717,22 @@ fn force_new_cluster_keeps_entries_not_known_to_be_committed() {
     // The survivor hasn't been told yet that this entry is committed.
     (1..=3).for_each(|id| cluster.stop(id));
     cluster.start(survivor, &all(3), |config| config.force_new_cluster = true);
-    assert_eq!(cluster.node(survivor).tail().end().revision, Revision(2));
+    assert_eq!(cluster.node(survivor).tail().end().revision, Revision(2 + FORCED_RAISE));
+}
+
+/// An older release would replay the entry without raising its revision.
+#[test]
+fn a_member_that_joins_a_forced_cluster_copies_the_state() {
+    let mut cluster = Cluster::new(1);
+    cluster.leader();
+    cluster.put(1, "a");
+    cluster.start(1, &all(1), |config| config.force_new_cluster = true);
+    cluster.leader();
+    cluster.ask(1, add(2, true)).unwrap();
+    cluster.start(2, &all(2), |config| config.founding = false);
+    cluster.ticks(30);
+    assert_eq!(cluster.node(1).consensus.status().format_level, crate::CELLS_LEVEL);
+    assert!(cluster.node(2).consensus.catch_up_wanted().borrow().is_some());
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn a_txn_that_a_released_version_nested_too_deep_is_applied() {
     assert!(matches!(refused, Err(ProposeError::TooLarge)), "{refused:?}");
     let flag = |config: &mut ConsensusConfig| config.force_new_cluster = true;
     cluster.start(1, &[member(1)], flag);
-    assert_eq!(cluster.node(1).tail().end().revision, Revision(4));
+    assert_eq!(cluster.node(1).tail().end().revision, Revision(4 + FORCED_RAISE));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn an_unreadable_entry_is_named_and_can_be_skipped() {
         config.force_new_cluster = true;
         config.skip_unreadable_entries = true;
     });
-    assert_eq!(cluster.node(1).tail().end().revision, Revision(3), "both keys are there");
+    assert_eq!(cluster.node(1).tail().end().revision, Revision(3 + FORCED_RAISE), "both keys are there");
     cluster.start(1, &[member(1)], |_| {});
     cluster.leader();
     cluster.put(1, "later");

@@ -12,7 +12,8 @@ use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
 use tailwater_model::{Alarm, AlarmKind, AuthFacts, CellTable, LeaseId, MemberId, Revision, Slot, StorageError};
 use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Sha256, Shape, SnapshotError, SnapshotReader};
-use tailwater_state::machine::{part_rows, quota_rows};
+use tailwater_state::machine::{part_rows, quota_rows, raise_row};
+use tailwater_state::revision_clock::PendingRaise;
 use tailwater_state::{RestoredState, StoredLease, StoredRow};
 use tailwater_text::progress::Progress;
 
@@ -24,6 +25,8 @@ pub struct Restoring<'a> {
     /// Amount to add to the newest revision. All earlier revisions are then compacted, so that clients that were
     /// watching the old cluster notice the restore. 0 leaves the revision unchanged.
     pub bump_revision: u64,
+    /// Set if the cluster's first leader raises the revision. The store then gets no history.
+    pub pending_raise: Option<PendingRaise>,
 }
 
 /// A predicate for the keys that belong in the store being restored.
@@ -82,6 +85,7 @@ pub struct Restoration {
     quotas: Vec<Quota>,
     /// The rows of a detached cell.
     part: Vec<StoredRow>,
+    raise: Option<StoredRow>,
     revision: Revision,
     compacted: Revision,
     rows: u64,
@@ -114,12 +118,16 @@ impl Restoration {
             Some(revision) if revision < i64::MAX >> 1 => revision,
             _ => return Err(RestoreError::Bump { revision: shape.revision, by: restoring.bump_revision }),
         };
-        let is_raised = restoring.bump_revision > 0 || part.is_some();
+        let raise = restoring.pending_raise.as_ref().map(raise_row);
+        let is_raised = restoring.bump_revision > 0 || raise.is_some() || part.is_some();
         let (compacted, fold_point) =
             if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
         let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
         let mut digest = Sha256::default();
         digest.update(restoring.bump_revision.to_be_bytes());
+        if let Some((key, _)) = &raise {
+            digest.update(key);
+        }
         let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest, put_bytes)?;
         let mut quotas = reader.quotas()?;
         quotas.retain(|quota| quota.prefix.is_empty() || part.is_none_or(|part| part(&quota.prefix)));
@@ -133,6 +141,7 @@ impl Restoration {
             state,
             quotas,
             part: Vec::new(),
+            raise,
             revision: Revision(revision),
             compacted: Revision(compacted),
             rows,
@@ -200,7 +209,7 @@ impl Restoration {
     /// # Errors
     /// See [`restore`].
     pub fn finish(self) -> Result<Restored, RestoreError> {
-        let rows = [self.state.to_rows()?, quota_rows(&self.quotas), self.part].concat();
+        let rows = [self.state.to_rows()?, quota_rows(&self.quotas), Vec::from_iter(self.raise), self.part].concat();
         let numbers = self.founder.finish(self.revision, self.compacted, &rows)?;
         let cut = self.is_cut.then_some(numbers.compacted);
         Ok(Restored { numbers, rows: self.rows, leases: self.state.leases.len() as u64, cut })

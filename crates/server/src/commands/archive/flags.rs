@@ -132,8 +132,8 @@ pub(crate) struct PointFlags {
     /// In a cluster of several cells: leave out this one; may be repeated
     #[arg(long, value_name = "CELL")]
     pub(crate) without: Vec<String>,
-    /// Raise the revision by at least this amount, and above every revision in the archive, so that clients don't mistake old data for new; "auto" takes the amount from the clock
-    #[arg(long, default_value = "0", value_parser = Bump::parse)]
+    /// How far to raise the revision, so that clients don't mistake old data for new. "min:N": the first leader raises it by the clock, and by at least N. "auto": this command raises it by the clock. A number: by at least that amount, and above every revision in the archive, but 0 keeps the revision
+    #[arg(long, default_value = "min:0", value_parser = Bump::parse)]
     pub(crate) bump_revision: Bump,
     #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]
     pub(crate) member: MemberFlags,

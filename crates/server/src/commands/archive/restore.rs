@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
+use tailwater_consensus::revision_clock::{Backup, Raise};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{CellTable, KeyRange, Revision};
 use tailwater_node::data_dir::{self, Restore};
@@ -13,9 +14,8 @@ use tailwater_node::peers::snapshots;
 use super::cells::describe;
 use super::{Chosen, escaped, prefix, remark, say};
 use crate::commands::archive::flags::PointFlags;
-use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
+use crate::commands::bump::{announce, plan, prepare_for_others};
 use crate::commands::cells::AWAITS_PLACE;
-use crate::commands::snapshot::flags::Bump;
 
 /// Size of the memtable, and of the block cache, for a store that is only read once.
 const STORE_MEMORY_BYTES: usize = 16 << 20;
@@ -36,28 +36,28 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         let state = scratch.join("state");
         let mut replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
-        let Raise { amount: asked, is_from_clock } = match flags.bump_revision {
-            Bump::By(amount) => Raise::fixed(amount),
-            Bump::Auto => {
-                let revision = Revision(replayed.mark.revision);
-                let archived = archive.highest_revision().await?.max(revision);
-                automatic(&Backup { revision, archived, ..Backup::default() })?
-            }
-        };
-        let bump = match replayed.part()?.filter(|_| flags.snapshot.is_none()) {
+        let (revision, highest) = (Revision(replayed.mark.revision), archive.highest_revision().await?);
+        let cell = replayed.part()?.filter(|_| flags.snapshot.is_none());
+        let has_leader = cell.is_none() && flags.snapshot.is_none();
+        let chosen = if has_leader { flags.bump_revision } else { flags.bump_revision.without_leader() };
+        let backup = Backup { revision, archived: highest.max(revision), ..Backup::default() };
+        let (Raise { amount: asked, is_from_clock }, pending) = plan(chosen, || Ok(backup))?;
+        let bump = match cell {
             // The cell's revision is raised again when it is added to the table of cells. Still raise it above the
             // archive's here, because the archive may be the only record of the cell's highest revision.
             Some(table) => {
                 remark(&format!("The cell {} {AWAITS_PLACE}.", escaped(table.message().part.as_bytes())));
-                bump_above(Revision(replayed.mark.revision), archive.highest_revision().await?, asked.max(CELL_BUMP))
+                bump_above(revision, highest, asked.max(CELL_BUMP))
             }
-            None => bump(archive, Revision(replayed.mark.revision), asked).await?,
+            None if pending.is_some() => 0,
+            None => bump(revision, highest, asked),
         };
         if is_from_clock && bump == asked {
             replayed.sink.note_unused_revisions();
         }
         let table = table_without(replayed.table()?, &flags.without);
-        let revision = replayed.finish(bump)?;
+        let revision = replayed.finish(bump, pending)?;
+        pending.iter().for_each(announce);
         let raised = if asked > 0 { format!(", raised to revision {revision},") } else { String::new() };
         anyhow::Ok((table, format!("Restored {restored}{raised}")))
     };
@@ -82,8 +82,7 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
 }
 
 /// Returns the amount by which to raise the restored revision, and tells the operator if `asked` is too low.
-async fn bump(archive: &Chosen<'_>, restored: Revision, asked: u64) -> anyhow::Result<u64> {
-    let highest = archive.highest_revision().await?;
+fn bump(restored: Revision, highest: Revision, asked: u64) -> u64 {
     let bump = if asked == 0 { 0 } else { bump_above(restored, highest, asked) };
     if bump > asked {
         remark(&format!(
@@ -92,10 +91,10 @@ async fn bump(archive: &Chosen<'_>, restored: Revision, asked: u64) -> anyhow::R
         ));
     } else if bump == 0 && highest > restored {
         remark(&format!(
-            "Warning: clients may have seen revision {highest}. If they will use this data, add --bump-revision=auto."
+            "Warning: clients may have seen revision {highest}. If they will use this data, restore with --bump-revision=auto."
         ));
     }
-    Ok(bump)
+    bump
 }
 
 /// Returns the table that records which cells were left out of a snapshot, if any were.

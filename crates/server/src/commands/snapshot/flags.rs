@@ -67,7 +67,7 @@ pub(crate) struct SnapshotStatusFlags {
     pub(crate) write_out: String,
 }
 
-/// Flags of `tailwater snapshot restore`. Names and defaults match etcdutl's.
+/// Flags of `tailwater snapshot restore`. Names and defaults match etcdutl's, except that the revision is raised.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreFlags {
     /// A snapshot file, an etcd data directory, or the file member/snap/db from such a directory
@@ -84,8 +84,8 @@ pub(crate) struct RestoreFlags {
     /// Don't verify the checksum at the end of the file; a database copied from a data directory has none
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
-    /// Increase the latest revision by this amount, so that clients don't mistake old data for new; "auto" goes above all that the clock and --archive can tell
-    #[arg(long, default_value = "0", value_parser = Bump::parse)]
+    /// How far to raise the revision, so that clients don't mistake old data for new. "min:N": the first leader raises it by the clock, and by at least N. "auto": this command raises it by the clock. A number: by that amount, where 0 keeps the revision and its history
+    #[arg(long, default_value = "min:0", value_parser = Bump::parse)]
     pub(crate) bump_revision: Bump,
     /// Compact all history below the raised revision, so that watchers notice; needed with an amount for --bump-revision
     #[arg(long)]
@@ -106,24 +106,34 @@ pub(crate) struct RestoreFlags {
     pub(crate) except: bool,
     #[command(flatten, next_help_heading = "With --from")]
     pub(crate) connect: ConnectFlags,
-    #[command(flatten, next_help_heading = "With --bump-revision=auto")]
+    #[command(flatten, next_help_heading = "To raise the revision above all that an archive has seen")]
     pub(crate) store: StoreFlags,
 }
 
 /// The value of `--bump-revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bump {
+    /// The command adds this amount.
     By(u64),
+    /// The command takes the revision from a clock.
     Auto,
+    /// The cluster's first leader takes the revision from a clock, and adds at least this amount.
+    AtLeast(u64),
 }
 
 impl Bump {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        if text == "auto" {
-            Ok(Self::Auto)
-        } else {
-            text.parse().map(Self::By).or(Err("expected a number or \"auto\""))
-        }
+        let parsed = match text.strip_prefix("min:") {
+            Some(amount) => amount.parse().map(Self::AtLeast),
+            None if text == "auto" => Ok(Self::Auto),
+            None => text.parse().map(Self::By),
+        };
+        parsed.or(Err("expected a number, \"auto\", or \"min:\" and a number"))
+    }
+
+    /// Returns what applies where no first leader raises the revision: to a cell, a file, or the copy of a running etcd.
+    pub(crate) fn without_leader(self) -> Self {
+        if let Self::AtLeast(amount) = self { Self::By(amount) } else { self }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::first_start::Founding;
+use tailwater_consensus::revision_clock::Backup;
 use tailwater_gateway::{Restoration, RestoreError, Restored, Restoring};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot};
 use tailwater_node::data_dir::{self, DataDir};
@@ -15,24 +16,28 @@ use tailwater_snapshot::{Shape, SnapshotReader};
 
 use self::online::Download;
 use crate::commands::archive;
-use crate::commands::bump::{Backup, Raise, automatic, prepare_for_others};
+use crate::commands::bump::{self, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
 use crate::commands::print::say;
 use crate::commands::snapshot::file::SnapshotFile;
 use crate::commands::snapshot::flags::{Bump, RestoreFlags};
 
-/// Creates the data directory. Each founding member is restored from the same file, unless the revision is raised
-/// automatically.
+/// Creates the data directory. Each founding member is restored from the same file, except with
+/// `--bump-revision=auto`.
 ///
 /// # Errors
 /// Fails if the flags conflict, the file is corrupt, or the directory can't be created.
 pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     match (flags.bump_revision, flags.mark_compacted) {
         (Bump::By(1..), false) => bail!("--mark-compacted required if --bump-revision > 0"),
-        (Bump::By(0), true) => bail!("--mark-compacted disallowed without --bump-revision"),
-        (Bump::By(_), _) => ensure!(flags.store.archive.is_empty(), "--archive requires --bump-revision=auto"),
-        (Bump::Auto, _) => {}
+        (Bump::By(0) | Bump::AtLeast(0), true) => bail!("--mark-compacted disallowed without --bump-revision"),
+        _ => {}
     }
+    ensure!(
+        flags.store.archive.is_empty() || !matches!(chosen_bump(flags), Bump::By(_)),
+        "--archive has no effect with --from, with an amount for --bump-revision, or with --cell unless \
+         --bump-revision=auto"
+    );
     flags.spans.warn();
     let config = flags.member.config()?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
@@ -50,7 +55,8 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         (None, endpoints) => {
             let download = Download::begin(endpoints.as_deref().unwrap_or_default(), &flags.connect, &config.data_dir)?;
             tracing::info!(data_dir = %config.data_dir.display(), "restoring snapshot");
-            let restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0 };
+            let restoring =
+                Restoring { state_dir: &config.data_dir.join("state"), bump_revision: 0, pending_raise: None };
             DataDir::found(&config.data_dir, founding, || download.restore(&restoring, flags.until_quiet))?
         }
     };
@@ -89,8 +95,8 @@ fn restore_file(
     founding: &Founding,
 ) -> anyhow::Result<Restored> {
     let reader = &file.reader;
-    let raise = bump(flags, reader, &file.path)?;
-    let restoring = Restoring { state_dir: &data_dir.join("state"), bump_revision: raise.amount };
+    let (raise, pending_raise) = bump::plan(chosen_bump(flags), || backup(flags, reader, &file.path))?;
+    let restoring = Restoring { state_dir: &data_dir.join("state"), bump_revision: raise.amount, pending_raise };
     warn_of_unknown_ttls(reader)?;
     tracing::info!(path = file.name(), data_dir = %data_dir.display(), "restoring snapshot");
     let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
@@ -122,6 +128,7 @@ fn restore_file(
         }
         let restored = restoration.finish().map_err(explain)?;
         prepare_for_others(flags.bump_revision, data_dir, founding)?;
+        pending_raise.iter().for_each(bump::announce);
         Ok(restored)
     })
 }
@@ -143,18 +150,24 @@ fn warn_of_unknown_ttls(reader: &SnapshotReader<File>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Decides how far to raise the revision of the snapshot at `path`.
-fn bump(flags: &RestoreFlags, reader: &SnapshotReader<File>, path: &Path) -> anyhow::Result<Raise> {
-    if let Bump::By(amount) = flags.bump_revision {
-        return Ok(Raise::fixed(amount));
+/// A cell is raised when it gets its place, and the copy of a running etcd lacks no revision.
+fn chosen_bump(flags: &RestoreFlags) -> Bump {
+    if flags.cell.is_some() || flags.from.is_some() {
+        flags.bump_revision.without_leader()
+    } else {
+        flags.bump_revision
     }
+}
+
+/// Returns what the clock needs to know about the snapshot at `path`.
+fn backup(flags: &RestoreFlags, reader: &SnapshotReader<File>, path: &Path) -> anyhow::Result<Backup> {
     let mut archived = Revision(0);
     if !flags.store.archive.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         archived = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
     }
     let written = path.metadata()?.modified()?.duration_since(UNIX_EPOCH);
-    automatic(&Backup {
+    Ok(Backup {
         revision: Revision(Shape::of(reader, &reader.facts()?)?.revision),
         archived,
         written_ms: written.ok().and_then(|time| u64::try_from(time.as_millis()).ok()),

@@ -78,7 +78,7 @@ fn each_restore_goes_above_the_last_and_archives_again_under_another_id() {
 fn another_cluster_gets_the_archive_only_by_hand_over() {
     let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
     archived.write(2, "put key first");
-    archived.command(&format!("restore --latest {}", archived.restore_flags("moved"))).unwrap();
+    archived.command(&format!("restore --latest --bump-revision=0 {}", archived.restore_flags("moved"))).unwrap();
     let moved = Server::start_in(&archived.path("moved"), &[&archived.flag, SHORTEST_CLOCK]);
     let mut old = std::mem::replace(&mut archived.server, moved);
     kill(&mut old);

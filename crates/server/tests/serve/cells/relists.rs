@@ -72,6 +72,13 @@ fn a_restore_whose_bump_is_too_small() {
 #[test]
 fn a_restore_without_a_bump() {
     let (mut cell, restore, start) = after_a_delete();
+    cell.restore(&format!("{restore} --bump-revision=0"));
+    cell.trusts_no_cursor(start, "other");
+}
+
+#[test]
+fn a_restore_with_default_flags() {
+    let (mut cell, restore, start) = after_a_delete();
     cell.restore(&restore);
     cell.trusts_no_cursor(start, "other");
 }

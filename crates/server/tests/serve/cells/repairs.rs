@@ -107,7 +107,7 @@ fn a_lost_cell_is_left_out_of_a_snapshot_and_replaced_and_detaches_when_it_retur
     std::fs::write(new.path("layout"), home.ok("cells show -w layout")).unwrap();
     let split = format!("{restore} --cell=b --layout={} --data-dir={}", new.path("layout"), new.path("b"));
     assert_refused(command(&split), "saved without the cell b");
-    new.restore(&restore);
+    new.restore(&format!("{restore} --bump-revision=0"));
     assert_eq!(new.all(), "a 1");
     home.refuses(&replace("b", &new), "already contains keys");
     new.ok("del a");

@@ -61,7 +61,7 @@ fn restored(file: &[u8], bump_revision: u64) -> Result<Found, RestoreError> {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("state");
     let reader = SnapshotReader::open(file, Limits::default())?;
-    let restored = restore(&reader, &Restoring { state_dir: &path, bump_revision })?;
+    let restored = restore(&reader, &Restoring { state_dir: &path, bump_revision, pending_raise: None })?;
     let config = EventLogConfig { path, memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let (log, _) = EventLog::open(&config).expect("it opens");
     let backup = log.backup(&BackupConfig::default()).expect("it is read");
@@ -179,7 +179,7 @@ fn different_files_have_different_digests() {
         let directory = tempfile::tempdir().expect("a directory");
         let reader = SnapshotReader::open(&file[..], Limits::default()).expect("a file");
         let path = directory.path().join("state");
-        restore(&reader, &Restoring { state_dir: &path, bump_revision: bump }).expect("restored");
+        restore(&reader, &Restoring { state_dir: &path, bump_revision: bump, pending_raise: None }).expect("restored");
         let config = EventLogConfig { path, memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
         let (log, _) = EventLog::open(&config).expect("it opens");
         log.state_get(b"restored").expect("a row").expect("a row")
