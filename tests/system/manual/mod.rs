@@ -4,6 +4,7 @@ mod commands;
 mod installing;
 mod links;
 mod reference;
+mod restoring;
 
 use std::path::{Path, PathBuf};
 
