@@ -78,12 +78,12 @@ fn a_running_member_whose_entry_was_lost_rules_out_no_rollback() {
     let (has_entry, lacks_entry) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let saved = cluster.disks[&leader].kill();
     cluster.cut_off(lacks_entry, true);
-    let _put = cluster.propose(leader, put("lost", 0));
+    let lost = cluster.propose(leader, put("lost", 0));
     // The follower never learns that the entry is committed.
     cluster.exchange();
     cluster.exchange();
     cluster.cut_off(has_entry, true);
-    cluster.settle();
+    cluster.wait(lost).unwrap();
     cluster.stop(leader);
     cluster.disks.insert(leader, saved);
     start(&mut cluster, 3, [leader]);
