@@ -49,6 +49,7 @@ func TestRunningMembersKeepTheirScheme(t *testing.T) {
 
 func TestOnlyTheNodesThatNeedItAllowSomethingUnsafe(t *testing.T) {
 	const plain = `{allowUnsafe: {plainArchive: true}, archive: {url: "s3://a"}}`
+	const restoring = `archive: {url: "s3://a", keySecret: key, restore: true}`
 	for _, test := range []struct {
 		objects []runtime.Object
 		wanted  map[string]string
@@ -59,6 +60,15 @@ func TestOnlyTheNodesThatNeedItAllowSomethingUnsafe(t *testing.T) {
 		{
 			installed(t, valuesOf(t, "relays-and-scopes", plain)),
 			map[string]string{"tailwater": "open-peers,plain-archive", "tailwater-relay": "open-peers,plain-archive"},
+		},
+		{
+			installed(t, valuesOf(t, "tls", "members: {replicas: 1, persistence: {enabled: false}}")),
+			map[string]string{"tailwater-fanout": "empty-cluster"},
+		},
+		{installed(t, valuesOf(t, "tls", "{"+restoring+"}")), nil},
+		{
+			installed(t, valuesOf(t, "tls", "{allowUnsafe: {emptyArchive: true}, "+restoring+"}")),
+			map[string]string{"tailwater": "empty-cluster"},
 		},
 		{kustomized(t, root+"/deploy/kustomize/overlays/tls"), nil},
 		{kustomized(t, root+"/deploy/kustomize/overlays/open"), map[string]string{"tailwater": "open-peers"}},

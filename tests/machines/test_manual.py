@@ -194,6 +194,7 @@ class Upgrades(Network):
         self.begin_with("0.4.0")
         self.member.sh(blocks("installing.md", "Move the data directory")[0].replace("mv -t", "cp -at"))
         self.check()
+        self.member.sh("echo TAILWATER_ALLOW_UNSAFE=old-data | sudo tee -a /etc/tailwater/tailwater.env")
         self.go_through(NEW)
         self.assertIn("TAILWATER_DATA_DIR asks for /mnt/data", self.member.sh("tailwater status"))
         self.member.refused(blocks("installing.md", "Empty a data directory")[0] + "sudo systemctl start tailwater")

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tailwater_model::{Member, MemberId, defaults};
+use tailwater_model::{HistoryId, Member, MemberId, defaults};
 
 /// Replica settings. Validated by [`crate::Consensus::start`].
 #[derive(Clone, Debug)]
@@ -132,6 +132,7 @@ pub struct Chosen {
 impl Chosen {
     pub(crate) fn random() -> Self {
         let any = || rand::random_range(1..=u64::MAX);
-        Self { salt: any(), proposer_id: any(), history_id: any(), seed: any() }
+        let history_id = rand::random_range(1..HistoryId::FOUNDED_EMPTY_MIN.0);
+        Self { salt: any(), proposer_id: any(), history_id, seed: any() }
     }
 }

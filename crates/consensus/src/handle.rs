@@ -28,6 +28,7 @@ mod healing;
 mod journal;
 mod leases;
 mod level;
+mod members;
 mod mirror;
 mod plane;
 mod propose;

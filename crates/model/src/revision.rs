@@ -39,7 +39,8 @@ number!(
     MemberId(u64)
 );
 number!(
-    /// A random ID generated at bootstrap, restore and force-new-cluster. A cursor with a different ID is rejected.
+    /// A random ID generated at bootstrap, restore and force-new-cluster. A cursor with a different ID is rejected. It
+    /// also tells whether the history [began without keys](HistoryId::is_founded_empty).
     HistoryId(u64)
 );
 
@@ -55,6 +56,24 @@ impl Term {
     #[must_use]
     pub fn elected_at(self) -> Option<u64> {
         Some(self.0 >> Self::RANDOM_BITS).filter(|seconds| *seconds >= Self::SECONDS_MIN)
+    }
+}
+
+impl HistoryId {
+    /// The IDs from this one on are reserved for cells that were founded empty.
+    pub const FOUNDED_EMPTY_MIN: Self = Self(0xffff << 48);
+
+    /// Returns the ID for a cell that is founded empty.
+    #[must_use]
+    pub fn into_founded_empty(self) -> Self {
+        Self(self.0 | Self::FOUNDED_EMPTY_MIN.0)
+    }
+
+    /// Whether the history began without keys, and not from a backup, a survivor or an etcd. Releases up to 0.6.0 drew
+    /// all bits at random, so one in 65,536 of their histories counts as such.
+    #[must_use]
+    pub fn is_founded_empty(self) -> bool {
+        self >= Self::FOUNDED_EMPTY_MIN
     }
 }
 

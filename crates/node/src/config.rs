@@ -40,7 +40,7 @@ pub(crate) use self::tls::{TlsSides, explain};
 use self::urls::Urls;
 pub(crate) use self::urls::{CLIENT_URL_DEFAULT, Listen, PEER_FLAG, Place, with_small_scheme};
 pub use self::urls::{authority, parse as check_urls};
-use crate::data_dir::{DataDir, Founding, Identity};
+use crate::data_dir::{DataDir, Founding, Identity, forced};
 use crate::etcd_name::table::has_flag;
 use crate::flags::{Flags, Given};
 use crate::telemetry::LogConfig;
@@ -103,6 +103,8 @@ pub struct Config {
     pub founding: Option<Founding>,
     /// A warning for each of the unit's settings that has no effect.
     pub ignored_settings: Vec<String>,
+    /// Whether the program runs under the name `etcd`.
+    pub is_named_etcd: bool,
     pub log: LogConfig,
     pub(crate) audit: Option<AuditConfig>,
     /// `None` if tracing is off.
@@ -114,6 +116,8 @@ pub struct Config {
     /// How often to look for a compaction that hasn't been checked. Zero disables the check.
     pub(crate) compact_check_interval: Duration,
     pub(crate) force_new_cluster: bool,
+    /// Whether `--force-new-cluster` is still set after it has acted. It then doesn't count.
+    pub(crate) has_left_force_flag: bool,
     skip_unreadable_entries: bool,
     learners_max: u32,
     strict_reconfig_check: bool,
@@ -228,6 +232,7 @@ impl Config {
         let listens = (client_side.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
         let source = urls::first_routed_address(&peer_urls).filter(|_| flags.set_member_localaddr);
         let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens, source)?;
+        let has_left_force_flag = flags.force_new_cluster && forced::has_acted(&data_dir);
         let config = Self {
             name: flags.name.clone(),
             roles,
@@ -257,6 +262,7 @@ impl Config {
             peer_urls,
             founding,
             ignored_settings: Vec::new(),
+            is_named_etcd: false,
             log: LogConfig::from_flags(flags)?,
             audit: AuditConfig::from_flags(roles, flags)?,
             traces: TraceConfig::from_flags(&flags.traces)?,
@@ -268,7 +274,8 @@ impl Config {
             } else {
                 Duration::ZERO
             },
-            force_new_cluster: flags.force_new_cluster,
+            force_new_cluster: flags.force_new_cluster && !has_left_force_flag,
+            has_left_force_flag,
             skip_unreadable_entries: skip_unreadable_entries(flags)?,
             learners_max: flags.max_learners,
             strict_reconfig_check: flags.strict_reconfig_check,
@@ -477,6 +484,10 @@ impl Config {
 
     /// Logs warnings about settings that are allowed but not recommended.
     pub(crate) fn warn(&self) {
+        if self.has_left_force_flag {
+            let advice = forced::advice(&self.data_dir);
+            tracing::warn!(advice, "ignoring --force-new-cluster, which has acted already");
+        }
         if self.requested_bytes_max > self.request_bytes_max {
             tracing::warn!(
                 max_request_bytes = self.requested_bytes_max,

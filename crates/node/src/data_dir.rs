@@ -8,7 +8,7 @@
 //! eight bytes of the SHA-1 of the JSON of `group`, in hex. `members` is the initial membership; later changes to the
 //! flags don't affect it. `LOCK` stays locked while the process runs, and has its own format. `raft/` and `state/`
 //! belong to the consensus and eventlog crates. `raft` may be a symlink (see `log_place`). For `ETCD_FOLDER`, see
-//! `etcd_folder`.
+//! `etcd_folder`; for `ETCD_MARKER` and `member/`, `etcd_marker`; and for `FORCED`, `forced`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -26,6 +26,8 @@ use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 mod access;
 pub(crate) mod choice;
 pub(crate) mod etcd_folder;
+pub(crate) mod etcd_marker;
+pub(crate) mod forced;
 pub(crate) mod kept;
 pub mod lock_file;
 pub(crate) mod log_label;
@@ -420,6 +422,14 @@ fn write(directory: &Path, file: &Path, beginning: &Beginning) -> std::io::Resul
     out.write_all(b"\n")?;
     out.sync_all()?;
     fs::rename(staged, file)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Creates a file in `directory`. It is durable on return.
+fn create_file(directory: &Path, name: &str, text: &str) -> std::io::Result<()> {
+    let mut file = File::create(directory.join(name))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
     File::open(directory)?.sync_all()
 }
 

@@ -1,8 +1,10 @@
 //! Starts a node of the configured kind, and runs it until it stops.
 
-use crate::config::Config;
+use anyhow::ensure;
+
 use crate::config::roles::Roles;
-use crate::data_dir::{self, DataDir, Locked, etcd_folder, log_label};
+use crate::config::{Config, Unsafe};
+use crate::data_dir::{self, DataDir, Locked, etcd_folder, etcd_marker, log_label};
 use crate::health::{Condition, Specifics};
 use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
@@ -44,6 +46,7 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
     let locked = DataDir::lock(&config.data_dir)?;
     if let Locked::Begun(data_dir) = &locked {
         etcd_folder::check(&config.data_dir)?;
+        check_reset(config, data_dir)?;
         log_label::check(&config.data_dir, data_dir.identity)?;
     }
     if let Some(place) = &config.wal_dir {
@@ -58,6 +61,17 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
         Ending::Removed => removed::go_on(config),
         ending => Ok(ending),
     }
+}
+
+/// Refuses data that was meant to be deleted in etcd's way. A member that was removed and added again may start,
+/// because it then moves its data aside without serving it.
+fn check_reset(config: &Config, data_dir: &DataDir) -> anyhow::Result<()> {
+    let is_reset = config.is_named_etcd && etcd_marker::is_deleted(&config.data_dir);
+    ensure!(
+        !is_reset || config.allowed.contains(&Unsafe::OldData) || removed::is_added_again(config, data_dir)?,
+        etcd_marker::refusal(&config.data_dir)
+    );
+    Ok(())
 }
 
 fn serve_fanout(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {

@@ -1,5 +1,6 @@
 //! What a node does before it starts serving: it checks system limits, then founds or joins a cluster.
 
+pub(crate) mod alone;
 pub mod bootstrap;
 pub(crate) mod copied_disk;
 pub(crate) mod first_start;

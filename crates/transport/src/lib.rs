@@ -62,7 +62,7 @@ pub use tail::{
 };
 pub use tail::{
     ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, Description,
-    DescriptionTeller, HashFailed, LoginChecker, NodeDescription, NodeLoad, NodeReport, PrefixLoad, Reader,
+    DescriptionTeller, HashFailed, HeldCopy, LoginChecker, NodeDescription, NodeLoad, NodeReport, PrefixLoad, Reader,
     RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, TailService, TailServiceConfig,
     Topology, copy_member_state, describe, fetch_authenticated, fetch_hash, fetch_hash_kv, fetch_outline, fetch_report,
     fetch_snapshot,

@@ -214,6 +214,8 @@ allowUnsafe:
   openStore: false
   # Begin an archive in a bucket without archive.keySecret. Everyone who can read the bucket can read all values.
   plainArchive: false
+  # With archive.restore, create an empty cluster if the archive is empty. Only a first install needs this.
+  emptyArchive: false
 
 networkPolicy:
   enabled: false
@@ -270,7 +272,7 @@ archive:
   retention: ""
   # 0 sets no limit. "" keeps what the archive has recorded, or else sets none.
   retentionBytes: ""
-  # Whether members that are all empty start from the archive by themselves.
+  # Whether members that are all empty start from the archive by themselves. They refuse an empty archive.
   restore: false
 
 # Snapshots in etcd's format, each read through after it was taken.

@@ -35,7 +35,7 @@ async fn write_expire_and_restore(
     let flags = [
         "--archive",
         &url,
-        "--allow-unsafe=plain-archive",
+        "--allow-unsafe=plain-archive,empty-cluster",
         "--archive-retention-bytes=200000",
         "--unsafe-archive-heartbeat=1s",
         "--restore-from-archive",

@@ -167,7 +167,8 @@ async fn timed_a_cluster_that_loses_all_disks_starts_from_its_archive() {
         format!("--archive-key-file={}", key.path().display()),
         format!("--unsafe-archive-heartbeat={}s", scaled(3, 10)),
     ];
-    setup.tailwater_flags = [&flags[..], &["--restore-from-archive".into(), "--log-format=json".into()]].concat();
+    let of_members = ["--restore-from-archive", "--allow-unsafe=empty-cluster", "--log-format=json"].map(String::from);
+    setup.tailwater_flags = [flags.as_slice(), &of_members].concat();
     let mut cluster = Cluster::new(setup).await.expect("a cluster");
     cluster.add_fanout(Fanout { flags: flags.into(), ..Fanout::following(0..3) }).await.expect("a fanout");
     (0..SLOTS).for_each(|slot| cluster.set_environment(slot, s3.environment()));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::write::{self, command::Command};
+use tailwater_model::HistoryId;
 use tailwater_state::machine::member_message;
 use tailwater_state::revision_clock::PendingRaise;
 
@@ -19,8 +20,9 @@ pub(crate) struct Bootstrap {
 impl Bootstrap {
     /// The command carries the random history ID and the raised revision, because the machine must be deterministic.
     pub(crate) fn new(config: &ConsensusConfig, history_id: u64, restored: Bytes, raise: Option<PendingRaise>) -> Self {
+        let is_empty = restored.is_empty() && config.source_urls.is_empty();
         let request = write::Bootstrap {
-            history_id,
+            history_id: if is_empty { HistoryId(history_id).into_founded_empty().0 } else { history_id },
             cluster_id: config.cluster_id,
             members: config.initial_members.iter().map(member_message).collect(),
             restored,

@@ -13,6 +13,10 @@ pub(crate) enum Unsafe {
     OpenPeers,
     /// Begin an archive in a bucket without --archive-key-file
     PlainArchive,
+    /// As a fanout, drop all keys to follow a new empty cluster. As a member, create one if --restore-from-archive finds nothing
+    EmptyCluster,
+    /// Go on with the data that the member has, although it seems meant to be deleted or replaced
+    OldData,
 }
 
 impl Unsafe {
@@ -22,6 +26,8 @@ impl Unsafe {
             Self::OpenClients => "If everyone who can connect may be a client",
             Self::OpenPeers => "If everyone who can connect may read and change all keys",
             Self::PlainArchive => "If everyone who can read the bucket may read all values",
+            Self::EmptyCluster => "If the cluster is meant to start empty",
+            Self::OldData => "To go on with the data that it has",
         };
         format!("{safe_way}. {risk}, set --allow-unsafe={self}")
     }

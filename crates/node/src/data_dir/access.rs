@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 
 use rustix::fs::Mode;
 
-use super::etcd_folder::RECORD_FILE;
-use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, is_written_here};
+use super::forced::FORCED_FILE;
+use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, etcd_folder, etcd_marker, is_written_here};
 
 /// Permission bits for group and others.
 const OTHERS: u32 = 0o077;
@@ -32,8 +32,9 @@ pub fn original_umask() -> Option<Mode> {
 /// itself only cause a warning, as in etcd.
 pub(super) fn close(data_dir: &Path) {
     let mut is_shared = false;
+    let is_own = |name: &str| is_ours(name) || (name == etcd_marker::FOLDER && etcd_marker::is_there(data_dir));
     for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
-        if entry.file_name().to_str().is_some_and(is_ours) { close_one(&entry.path()) } else { is_shared = true }
+        if entry.file_name().to_str().is_some_and(is_own) { close_one(&entry.path()) } else { is_shared = true }
     }
     if !is_shared {
         close_one(data_dir);
@@ -47,7 +48,10 @@ pub(super) fn close(data_dir: &Path) {
 
 /// Whether `name` is one of the entries that a member creates in its data directory.
 pub(super) fn is_ours(name: &str) -> bool {
-    is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES, RECORD_FILE].contains(&name)
+    let records = [etcd_folder::RECORD_FILE, etcd_marker::RECORD_FILE, FORCED_FILE];
+    is_written_here(name)
+        || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
+        || records.contains(&name)
 }
 
 /// Removes group and world access from one path. Has no effect if another user owns the file, as on some volumes. This

@@ -2,7 +2,8 @@
 //!
 //! The unit passes its own directory as a flag, and releases up to 0.4.0 then ignore the variable. So either directory
 //! may have the data, and the other one an old copy. The rule is that a member stays in the directory that it has used
-//! last, for as long as that holds data.
+//! last, for as long as that holds data. If the wanted one holds data too, it may be a restored backup, so the operator
+//! must decide.
 //!
 //! Two entries record the choice:
 //! - [`LINK`] in the unit's directory leads to the directory in use, if that is another one.
@@ -17,6 +18,7 @@ use anyhow::{Context as _, ensure};
 
 use super::log_owner::is_same;
 use super::{IDENTITY_FILE, is_written_here, old_data};
+use crate::config::Unsafe;
 
 /// Earlier releases refuse to begin a member beside this name, so none of them comes up empty after a rollback. The
 /// package's `prerm` and the manual use the link too.
@@ -30,14 +32,25 @@ pub(crate) struct Choice {
     pub(crate) warning: Option<String>,
 }
 
-/// `own` is the unit's directory, and `wanted` is the same one unless the variable names another.
+/// `own` is the unit's directory, and `wanted` is the same one unless the variable names another. If both hold data,
+/// `allows_old_data` lets the member stay where it has run.
 ///
 /// # Errors
-/// Fails if the directory holds an old copy, or the choice can't be recorded.
-pub(crate) fn choose(own: &Path, wanted: &Path) -> anyhow::Result<Choice> {
+/// Fails if the operator must decide, the directory holds an old copy, or the choice can't be recorded.
+pub(crate) fn choose(own: &Path, wanted: &Path, allows_old_data: bool) -> anyhow::Result<Choice> {
     let linked = own.join(LINK).canonicalize().ok();
     let in_use = linked.as_deref().into_iter().chain([own]).find(|path| holds_data(path));
     let path = in_use.filter(|in_use| !is_same(in_use, wanted)).unwrap_or(wanted);
+    ensure!(
+        path == wanted || !holds_data(wanted) || wanted.join(UNUSED).exists() || allows_old_data,
+        Unsafe::OldData.refusal(format_args!(
+            "TAILWATER_DATA_DIR asks for {wanted}, which holds data, but this member has run in {path}. If {wanted} is \
+             a restored backup, move the contents of {path} elsewhere. If it is an old copy, set the variable to \
+             {path}. See \"A setting is ignored\" in docs/operating/runbook.md",
+            wanted = wanted.display(),
+            path = path.display()
+        ))
+    );
     let mark = path.join(UNUSED);
     ensure!(
         !(mark.exists() && holds_data(path)),
@@ -119,7 +132,7 @@ mod tests {
 
     /// Returns the directory, and whether there is a warning.
     fn chosen(own: &Path, wanted: &Path) -> (PathBuf, bool) {
-        let choice = choose(own, wanted).expect("a choice");
+        let choice = choose(own, wanted, false).expect("a choice");
         (choice.path, choice.warning.is_some())
     }
 
@@ -138,13 +151,26 @@ mod tests {
     }
 
     #[test]
+    fn a_restored_directory_is_not_passed_over() {
+        let (_home, [own, disk, _]) = directories();
+        fill(&own);
+        fill(&disk);
+        let refusal = choose(&own, &disk, false).err().expect("both hold data").to_string();
+        assert!([&own, &disk].iter().all(|path| refusal.contains(&path.display().to_string())), "{refusal}");
+        assert!(refusal.ends_with("--allow-unsafe=old-data"), "{refusal}");
+        empty(&own);
+        assert_eq!(chosen(&own, &disk), (disk, false), "the refusal has marked nothing");
+    }
+
+    #[test]
     fn a_copy_that_the_member_has_run_without_is_refused() {
         let (_home, [own, disk, _]) = directories();
         fill(&own);
         fill(&disk);
+        assert_eq!(choose(&own, &disk, true).expect("it is allowed").path, own);
         assert_eq!(chosen(&own, &disk), (own.clone(), true));
         empty(&own);
-        assert!(choose(&own, &disk).is_err_and(|error| error.to_string().contains("holds an old copy")));
+        assert!(choose(&own, &disk, true).is_err_and(|error| error.to_string().contains("holds an old copy")));
         empty(&disk);
         assert_eq!(chosen(&own, &disk), (disk.clone(), false));
         fill(&disk);

@@ -6,18 +6,18 @@
 //! by the modification times of `IDENTITY` and of the database, in nanoseconds.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::ensure;
 use sha1::{Digest as _, Sha1};
 
+use super::etcd_marker::{self, FOLDER};
 use super::log_place::LOG;
-use super::{ETCD_DATABASE, IDENTITY_FILE};
+use super::{ETCD_DATABASE, IDENTITY_FILE, create_file};
 
 pub(super) const RECORD_FILE: &str = "ETCD_FOLDER";
-const FOLDER: &str = "member";
 const NONE: &str = "none";
 const UNREADABLE: &str = "unreadable";
 /// This much of a database is hashed. Its first pages change with every commit.
@@ -40,14 +40,8 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
 /// Records the folder as it is now. A full disk must not prevent a start, so a failure is only logged.
 pub(crate) fn record(data_dir: &Path) {
     let found = fingerprint(data_dir);
-    let write = || {
-        let mut file = File::create(data_dir.join(RECORD_FILE))?;
-        writeln!(file, "{found}")?;
-        file.sync_all()?;
-        File::open(data_dir)?.sync_all()
-    };
     if recorded(data_dir).as_ref() != Some(&found)
-        && let Err(error) = write()
+        && let Err(error) = create_file(data_dir, RECORD_FILE, &format!("{found}\n"))
     {
         tracing::warn!(path = %data_dir.display(), %error, "can't record whether the data directory has etcd's data");
     }
@@ -100,12 +94,16 @@ fn refusal(data_dir: &Path) -> String {
         unused.as_mut_os_string().push(".new");
     }
     let [path, folder, unused] = [data_dir, &data_dir.join(FOLDER), &unused].map(quoted_for_shell);
+    // Otherwise the next start would take the move for a reset.
+    let record = data_dir.join(etcd_marker::RECORD_FILE);
+    let and_forget = if record.exists() { format!(" && rm {}", quoted_for_shell(&record)) } else { String::new() };
     format!(
         "{folder} holds etcd data that seems new since the last start, and Tailwater doesn't read that folder. To \
          restore it in place of the current data, \
          stop all members, run `tailwater snapshot restore {path} --data-dir=NEW` on each with its --name, \
          --initial-cluster and --initial-advertise-peer-urls, and start them with --data-dir=NEW. To keep the \
-         current data, run `mv {folder} {unused}`. See \"A restore with etcdutl\" in docs/operating/backup.md"
+         current data, run `mv {folder} {unused}{and_forget}`. See \"A restore with etcdutl\" in \
+         docs/operating/backup.md"
     )
 }
 

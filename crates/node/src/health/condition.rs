@@ -125,6 +125,16 @@ conditions! {
         remedy: "`tailwater move --status` shows the progress",
         section: "A mirror has a problem",
     }
+    EmptyCluster {
+        kind: "empty-cluster",
+        effect: RefusesCalls("tailwater: the cluster came back empty, and this fanout keeps its old keys"),
+        logged: Error,
+        summary: "the cluster came back empty, so this fanout keeps its old keys and refuses calls",
+        remedy: "it may have the last copy, so don't restart it. Run `tailwater snapshot save FILE --from-memory` \
+                 against it, and restore the members. If the cluster is meant to start empty, restart this node, and \
+                 set --allow-unsafe=empty-cluster for the next time",
+        section: "The cluster came back empty",
+    }
     OtherCluster {
         kind: "other-cluster",
         effect: RefusesCalls(

@@ -17,7 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::clients::admission::Admitting;
 use crate::clients::front::{Front, Plain};
-use crate::config::Config;
+use crate::config::{Config, Unsafe};
 use crate::data_dir::Identity;
 use crate::health::Condition;
 use crate::node::checks::loading::Loading;
@@ -174,7 +174,12 @@ impl FanoutNode {
             (true, false) => Contact::Live,
         };
         let led_ago = started.remote.freshness().report(Instant::now()).age;
-        OwnCluster { contact, led_ago, members: started.fanout.snapshot().members.clone() }
+        OwnCluster {
+            contact,
+            led_ago,
+            members: started.fanout.snapshot().members.clone(),
+            copy: started.remote.held_copy(),
+        }
     }
 
     /// Applies the members' settings to the running parts, whenever they change.
@@ -225,6 +230,7 @@ impl FanoutNode {
                 .with_forwarding_secret(self.config.forwarding_secret.clone())
                 .with_neighbors(self.shared.inheritance.neighbors.clone())
                 .in_any_order()
+                .keeping_copy(!self.config.allowed.contains(&Unsafe::EmptyCluster))
                 .copying_from_best(donors),
         );
         let directory = Arc::new(Directory::new(found.cluster_id));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
-use tailwater_transport::{ClusterReport, NodeReport};
+use tailwater_transport::{ClusterReport, HeldCopy, NodeReport};
 
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
@@ -147,7 +147,7 @@ impl GatewayNode {
                 _ => Contact::Lost,
             };
             let members = cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default();
-            OwnCluster { contact, led_ago, members }
+            OwnCluster { contact, led_ago, members, copy: HeldCopy::default() }
         };
         let apply = |config: &Config, _: &_| {
             self.forwarder.message_limit().set(config.message_bytes_max());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use tailwater_archive::{Archive, format_time};
 
-use crate::config::Config;
+use crate::config::{Config, Unsafe};
 use crate::data_dir::{DataDir, move_contents};
 use crate::node::archiving::now_ms;
 
@@ -58,7 +58,7 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
             "no member has any data, and the archive {url} is empty; correct --archive, or create an empty cluster \
              with --initial-cluster-state=new"
         ),
-        (true, true) => return allow_first_start(&archive, url).await,
+        (true, true) => return allow_first_start(config, &archive, url).await,
         (true, false) => return Ok(()),
         (false, false) => bail!(
             "the archive {url} contains data from an earlier cluster, but this cluster would start empty; start all \
@@ -100,15 +100,21 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
     Ok(())
 }
 
-/// Allows `--restore-from-archive` on the very first start, when there is no archive yet. Fails if the store holds
-/// unrelated objects, because that suggests a wrong URL.
-async fn allow_first_start(archive: &Archive, url: &str) -> anyhow::Result<()> {
+/// Allows `--restore-from-archive` without an archive only if the operator says that this is the very first start. Even
+/// then it fails if the store holds unrelated objects, because that suggests a wrong URL.
+async fn allow_first_start(config: &Config, archive: &Archive, url: &str) -> anyhow::Result<()> {
     if let Some(name) = archive.other_names().await?.first() {
         bail!(
             "{url} contains no archive, but does contain other objects, such as {name:?}; correct --archive, or omit \
              --restore-from-archive to create an empty cluster"
         );
     }
+    ensure!(
+        config.allowed.contains(&Unsafe::EmptyCluster),
+        Unsafe::EmptyCluster.refusal(format_args!(
+            "the archive {url} is empty, so there is nothing to restore. Correct --archive, or mount its disk"
+        ))
+    );
     tracing::warn!(archive = url, "the archive is empty, so there is nothing to restore; creating an empty cluster");
     Ok(())
 }

@@ -52,21 +52,34 @@ pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
     Ok(Ending::Own)
 }
 
-/// Whether `--members-file` or the cell has another member with the same name and peer URLs as this one. A member
-/// that was added by hand has no name until it starts.
+/// Whether the cell lists a successor of this member. Blocks while it asks the other members.
+///
+/// # Errors
+/// Fails if no runtime can be started.
+pub(crate) fn is_added_again(config: &Config, data_dir: &DataDir) -> anyhow::Result<bool> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(cell_has_successor(config, data_dir)))
+}
+
+/// Whether `--members-file` or the cell has a successor of this member.
 async fn is_wanted(config: &Config, data_dir: &DataDir) -> bool {
+    let wanted = config.healing.wanted_members().await.unwrap_or_default();
+    wanted.iter().any(|member| is_successor(config, data_dir, member)) || cell_has_successor(config, data_dir).await
+}
+
+async fn cell_has_successor(config: &Config, data_dir: &DataDir) -> bool {
     let identity = data_dir.identity;
     let link = config.link();
-    let is_successor = |member: &Member| {
-        let has_urls = config.peer_urls.iter().all(|url| member.peer_urls.contains(url));
-        let has_name = member.name == config.name || member.name.is_empty();
-        member.id.0 != identity.member_id && has_name && has_urls
-    };
-    if config.healing.wanted_members().await.is_ok_and(|wanted| wanted.iter().any(is_successor)) {
-        return true;
-    }
     let others = data_dir.members.iter().filter(|member| member.id.0 != identity.member_id);
     let urls = others.flat_map(|member| &member.peer_urls);
     let answers = join_all(urls.map(|url| fetch_outline(url, identity.cluster_id, TIMEOUT, &link))).await;
-    answers.into_iter().flatten().any(|answer| answer.members.iter().any(is_successor))
+    answers.iter().flatten().flat_map(|answer| &answer.members).any(|member| is_successor(config, data_dir, member))
+}
+
+/// Whether `member` is another member with the same name and peer URLs as this one. A member that was added by hand has
+/// no name until it starts.
+fn is_successor(config: &Config, data_dir: &DataDir, member: &Member) -> bool {
+    let has_urls = config.peer_urls.iter().all(|url| member.peer_urls.contains(url));
+    let has_name = member.name == config.name || member.name.is_empty();
+    member.id.0 != data_dir.identity.member_id && has_name && has_urls
 }

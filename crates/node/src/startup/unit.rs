@@ -6,8 +6,8 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use crate::config::data_dir_of;
 use crate::config::roles::Roles;
+use crate::config::{Unsafe, data_dir_of};
 use crate::data_dir::{choice, has_raft_log};
 use crate::etcd_name::dropped::Dropped;
 use crate::flags::Flags;
@@ -35,7 +35,9 @@ pub fn apply(flags: &mut Flags) -> Result<Vec<String>, String> {
     // Any other directory is the operator's own flag, which wins over variables.
     if flags.data_dir.as_ref().is_some_and(|flag| Path::new(flag) == own) {
         let wanted = env::var("TAILWATER_DATA_DIR").ok().and_then(|path| std::path::absolute(path).ok());
-        let chosen = choice::choose(&own, wanted.as_ref().unwrap_or(&own)).map_err(|error| format!("{error:#}"))?;
+        let allows_old_data = flags.allow_unsafe.contains(&Unsafe::OldData);
+        let chosen = choice::choose(&own, wanted.as_ref().unwrap_or(&own), allows_old_data);
+        let chosen = chosen.map_err(|error| format!("{error:#}"))?;
         flags.data_dir = Some(chosen.path.display().to_string());
         warnings.extend(chosen.warning);
     }

@@ -53,5 +53,6 @@ fn configure(flags: &mut Flags, notes: &[Note], as_etcd: bool) -> Result<Config,
     bootstrap::find(flags)?;
     let mut config = Config::from_flags(flags)?;
     config.ignored_settings = ignored_settings;
+    config.is_named_etcd = as_etcd;
     Ok(config)
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use tailwater_testkit::{Process, READY, free_port};
 
-use crate::support::{get, outcome, tailwater};
+use crate::support::{get, outcome, serve_flags, tailwater};
 
 /// Builds an `etcd` command that runs in `dir` and inherits no configuration from the environment.
 fn etcd(dir: &Path, arguments: &[&str]) -> Command {
@@ -145,4 +145,29 @@ fn a_value_that_names_a_client_command_stays_a_value() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text) = outcome(etcd(dir.path(), &["--auto-tls", "--name", "member", "--nope"]));
     assert_eq!((code, text.lines().next()), (Some(2), Some("flag provided but not defined: -nope")));
+}
+
+#[test]
+fn a_deleted_folder_member_does_not_bring_the_old_keys_back() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let data = dir.path().join("data");
+    let mut flags = serve_flags(port, &data).split_off(1);
+    flags.push(flags.last().unwrap().replace("--initial-advertise-peer-urls", "--initial-cluster=default"));
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let with = |more: &[&str]| etcd(dir.path(), &[&flags, more].concat());
+    let client = |line: &str| crate::support::command(&format!("{line} --endpoints=127.0.0.1:{port}")).unwrap();
+    let running = start(dir.path(), with(&[]));
+    client("put key old");
+    drop(running);
+
+    std::fs::remove_dir_all(data.join("member")).unwrap();
+    for _ in 0..2 {
+        let (code, text) = outcome(with(&[]));
+        assert!(code == Some(1) && text.contains("member was deleted") && text.contains("old-data"), "{text}");
+    }
+    for more in [&["--allow-unsafe=old-data"][..], &[]] {
+        std::fs::remove_file(dir.path().join("log")).unwrap();
+        let _running = start(dir.path(), with(more));
+        assert_eq!(client("get key"), "key\nold\n");
+    }
 }

@@ -15,6 +15,7 @@ use tailwater_model::{
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::held_copy::HeldCopy;
 use super::metrics;
 use super::neighbors::Neighbors;
 use super::ranking::{Routes, UpstreamPolicy};
@@ -61,8 +62,9 @@ pub struct RemoteSourceConfig {
 }
 
 impl RemoteSourceConfig {
-    fn wishes(&self) -> Wishes {
+    fn wishes(&self, copy: &HeldCopy) -> Wishes {
         Wishes {
+            copy: copy.clone(),
             reader_id: self.reader_id,
             cluster_id: self.cluster_id,
             ranges: self.ranges.clone(),
@@ -137,6 +139,9 @@ struct Shared {
     config: RemoteSourceConfig,
     forwarding_secret: ForwardingSecret,
     takes_any_order: bool,
+    /// Holds nothing unless `keeps_copy` is set.
+    copy: HeldCopy,
+    keeps_copy: bool,
     neighbors: Neighbors,
     route: Mutex<RouteVerdict>,
     /// Must be dropped before the runtime that runs its task.
@@ -189,11 +194,14 @@ impl RemoteSource {
         assert!(!sources.urls.is_empty(), "a remote source needs at least one URL");
         metrics::register_reader();
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("tail-remote").enable_all().build()?;
-        let uplink = Uplink::start(runtime.handle(), sources, config.wishes());
+        let copy = HeldCopy::default();
+        let uplink = Uplink::start(runtime.handle(), sources, config.wishes(&copy));
         let shared = Shared {
             config,
             forwarding_secret: ForwardingSecret::default(),
             takes_any_order: false,
+            copy,
+            keeps_copy: false,
             neighbors: Neighbors::default(),
             route: Mutex::default(),
             uplink,
@@ -233,6 +241,19 @@ impl RemoteSource {
         self
     }
 
+    /// Sets whether the reader avoids the sources that its [`HeldCopy`] refuses. Default false.
+    #[must_use]
+    pub fn keeping_copy(mut self, keeps_copy: bool) -> Self {
+        self.shared.keeps_copy = keeps_copy;
+        self
+    }
+
+    /// Returns what the reader would lose with its state.
+    #[must_use]
+    pub fn held_copy(&self) -> HeldCopy {
+        self.shared.copy.clone()
+    }
+
     /// Adds the neighbors that heartbeats name to `neighbors`.
     #[doc(hidden)]
     #[must_use]
@@ -251,9 +272,9 @@ impl RemoteSource {
     #[doc(hidden)]
     #[must_use]
     pub fn copying_from_best(self, sources: Sources) -> Self {
-        let Shared { runtime, config, donors, .. } = &self.shared;
+        let Shared { runtime, config, donors, copy, .. } = &self.shared;
         *donors.lock() =
-            (!sources.urls.is_empty()).then(|| Arc::new(Uplink::start(runtime.handle(), sources, config.wishes())));
+            (!sources.urls.is_empty()).then(|| Arc::new(Uplink::start(runtime.handle(), sources, config.wishes(copy))));
         self
     }
 
@@ -411,6 +432,9 @@ impl Source for RemoteSource {
 
     fn follow(&self, cursor: Cursor, _bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {
         self.shared.donors.lock().take();
+        if self.shared.keeps_copy {
+            self.shared.copy.note(cursor);
+        }
         let mut following = self.following.lock();
         let frames = following.frames(&self.shared, cursor);
         self.shared.runtime.handle().block_on(async {

@@ -61,6 +61,11 @@
 {{- if and (include "tailwater.archives" .) (include "tailwater.allows" (dict "root" .root "name" "plainArchive")) }}
 {{- $allowed = append $allowed "plain-archive" }}
 {{- end }}
+{{- $values := .root.Values }}
+{{- $mayFound := and (eq .component "member") $values.archive.restore (include "tailwater.allows" (dict "root" .root "name" "emptyArchive")) }}
+{{- /* A member without a volume comes back empty whenever its pod is replaced. */}}
+{{- $mayFollow := and (not (has .component (list "member" "gateway"))) (not $values.members.persistence.enabled) }}
+{{- if or $mayFound $mayFollow }}{{ $allowed = append $allowed "empty-cluster" }}{{ end }}
 {{- with $allowed }}
 - {name: TAILWATER_ALLOW_UNSAFE, value: {{ join "," . | quote }}}
 {{- end }}

@@ -6,7 +6,7 @@ use std::time::Instant;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
-use tailwater_eventlog::{EventLog, LocalSource};
+use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{ApiServer, AuthDelegate, Cells};
 use tailwater_model::Position;
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
 use crate::config::Config;
-use crate::data_dir::{DataDir, Identity, Locked, etcd_folder, kept, log_label};
+use crate::data_dir::{DataDir, Identity, Locked, etcd_folder, etcd_marker, forced, kept, log_label};
 use crate::health::Condition;
 use crate::node::host::{Host, bind_all};
 use crate::node::member_front::MemberFront;
@@ -33,7 +33,7 @@ use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::Upstream;
 use crate::peers::{maintenance, pacing};
 use crate::shared::Shared;
-use crate::startup::{copied_disk, first_start, wrong_disk};
+use crate::startup::{alone, copied_disk, first_start, wrong_disk};
 use crate::telemetry;
 
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
@@ -70,6 +70,9 @@ impl MemberNode {
         //    being checked.
         let peer = PeerSide::new(config, &data_dir, shared)?;
         let Some((consensus, source)) = start_replica(config, &host, &data_dir, &peer)? else { return Ok(None) };
+        forced::record(&config.data_dir, config.force_new_cluster || config.has_left_force_flag)
+            .inspect_err(|_| consensus.stop())?;
+        etcd_marker::record(&config.data_dir, config.is_named_etcd);
         if shared.audit.is_on() {
             let audit = shared.audit.clone();
             consensus.on_lease_end(move |lease, cause| audit.write_lease_end(lease, cause));
@@ -256,13 +259,16 @@ fn start_replica(
     peer: &PeerSide,
 ) -> anyhow::Result<Option<(Consensus, SourceReady)>> {
     let _inside = host.control.enter();
-    // The note is stored with the first batch. If a crash loses that batch, the store is empty again at the next start.
-    let suspend_quiet_watches = |store: &EventLog| {
+    let prepare = |consensus: &Consensus| {
+        alone::check(config, data_dir, &peer.directory().members(), consensus)?;
+        let store = consensus.event_log();
+        // The note is stored with the first batch. If a crash loses that batch, the store is empty at the next start.
         if config.expects_earlier_watchers && store.state().applied == Position(0) {
             store.note_reused_revisions();
         }
+        Ok(())
     };
-    unless_removed(Consensus::start_prepared(config.consensus(data_dir), peer.transport(), suspend_quiet_watches))
+    unless_removed(Consensus::start_prepared(config.consensus(data_dir), peer.transport(), prepare))
 }
 
 fn unless_removed<T>(started: Result<T, StartError>) -> anyhow::Result<Option<T>> {

@@ -2,11 +2,13 @@
 //!
 //! After a restore with a new `--initial-cluster-token`, it must restart and follow the new cluster. But the same thing
 //! happens when a member comes back empty and founds a cluster of its own. While the old cluster may still be running,
-//! the node can't tell which one is meant, so it refuses calls.
+//! the node can't tell which one is meant, so it refuses calls. A fanout never restarts for a cluster that was founded
+//! empty, whatever its ID, because it may have the last copy of the keys.
 
 use std::time::Duration;
 
-use tailwater_model::Member;
+use tailwater_model::{HistoryId, Member};
+use tailwater_transport::HeldCopy;
 
 use super::choice::{Found, TwoClusters, Verdict, place};
 use super::{Upstream, refusal};
@@ -31,6 +33,7 @@ pub(crate) struct OwnCluster {
     /// How long ago it was last known to have a leader.
     pub(crate) led_ago: Option<Duration>,
     pub(crate) members: Vec<Member>,
+    pub(crate) copy: HeldCopy,
 }
 
 /// What one check has found.
@@ -39,6 +42,8 @@ enum Finding {
     /// The upstreams belong to the cluster with this ID, but the node's own may still be running.
     Undecided(u64),
     Leave(u64),
+    /// The node's cluster is gone, and an upstream belongs to one that was founded empty.
+    KeepCopy,
 }
 
 /// What the checks remember.
@@ -64,6 +69,11 @@ impl OwnCluster {
             Contact::Fallback => 2 * other.unknown.len() < other.urls.len(),
             Contact::Lost => true,
         }
+    }
+
+    /// Whether this node has keys, and `other` doesn't show yet how it begins.
+    fn awaits_history_of(&self, other: &Found) -> bool {
+        self.copy.has_writes() && other.reports.values().all(|report| report.node.reached.history == HistoryId(0))
     }
 
     /// Whether this cluster is no longer running. It has been silent if it had no leader for `silence`.
@@ -104,8 +114,9 @@ impl Upstream {
         let before = format!("{:x}", found.cluster_id);
         loop {
             tokio::time::sleep(self.period).await;
-            let specifics = match self.check(found, &own, &mut checks).await? {
-                Finding::Stay => None,
+            let finding = self.check(found, &own, &mut checks).await?;
+            let specifics = match finding {
+                Finding::Stay | Finding::KeepCopy => None,
                 Finding::Undecided(other) => {
                     let summary = Condition::OtherCluster.row().summary;
                     Some(Specifics::default().summary(format!("{summary}: its own is {before}, the other {other:x}")))
@@ -120,6 +131,7 @@ impl Upstream {
                     return Ok(());
                 }
             };
+            health.set(Condition::EmptyCluster, matches!(finding, Finding::KeepCopy));
             health.report(Condition::OtherCluster, specifics);
             health.report(Condition::Refused, checks.no_credential.take());
         }
@@ -144,6 +156,10 @@ impl Upstream {
         let verdict = self.judge(&answers, needs_names).await;
         let own = own();
         checks.no_credential = refusal(&answers).filter(|_| own.contact == Contact::Lost);
+        let is_emptied = answers.iter().flatten().any(|answer| own.copy.refuses(answer.node.reached.history));
+        if is_emptied && own.contact == Contact::Lost {
+            return Ok(Finding::KeepCopy);
+        }
         if verdict.is_err() && checks.is_complete && own.contact != Contact::Lost {
             // The flag was right at the start, so an address has been reused since.
             return Ok(Finding::Stay);
@@ -156,8 +172,12 @@ impl Upstream {
         match verdict? {
             Verdict::Clear(now) if now.cluster_id == found.cluster_id => checks.on_own(&now),
             Verdict::Clear(now) if own.is_outvoted_by(&now) => {
-                let is_gone = own.is_gone(&now, self.period / 2);
-                return Ok(if is_gone { Finding::Leave(now.cluster_id) } else { Finding::Undecided(now.cluster_id) });
+                let is_gone = own.is_gone(&now, self.period / 2) && !own.awaits_history_of(&now);
+                return Ok(match (is_gone, is_emptied) {
+                    (true, true) => Finding::KeepCopy,
+                    (true, false) => Finding::Leave(now.cluster_id),
+                    (false, _) => Finding::Undecided(now.cluster_id),
+                });
             }
             Verdict::Clear(now) | Verdict::Doubtful(now) if now.cluster_id != found.cluster_id => {
                 checks.on_stranger(now.cluster_id);
@@ -214,7 +234,8 @@ mod tests {
             is_complete: true,
         };
         let led_ago = Some(Duration::from_secs(led_seconds_ago));
-        OwnCluster { contact: Contact::Lost, led_ago, members: members("abc") }.is_gone(&other, Duration::from_secs(3))
+        let own = OwnCluster { contact: Contact::Lost, led_ago, members: members("abc"), copy: HeldCopy::default() };
+        own.is_gone(&other, Duration::from_secs(3))
     }
 
     #[test]

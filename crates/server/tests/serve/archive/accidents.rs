@@ -154,6 +154,19 @@ fn no_empty_cluster_is_restored_from_the_folder_above_an_archive() {
 }
 
 #[test]
+fn an_empty_archive_restores_no_empty_cluster_unless_that_is_allowed() {
+    let (home, port) = (tempfile::tempdir().unwrap(), free_port());
+    let mut arguments = serve_flags(port, &home.path().join("data"));
+    let archive = format!("--archive=file://{}", home.path().join("mistyped").display());
+    arguments.extend([archive, "--restore-from-archive".into()]);
+    let mut refused = Server::spawn(port, home.path().join("refused.log"), &arguments);
+    refused.wait_for("set --allow-unsafe=empty-cluster");
+    assert_eq!(refused.wait().code(), Some(1));
+    arguments.push("--allow-unsafe=empty-cluster".into());
+    Server::spawn(port, home.path().join("allowed.log"), &arguments).wait_ready();
+}
+
+#[test]
 fn a_longer_interval_makes_fewer_segments() {
     let (begun, archived) = (Instant::now(), Archived::start_with(&["--archive-interval=2s"]));
     archived.write(2, "put key 1");

@@ -86,3 +86,37 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
     assert_eq!(fanout.command("get late").unwrap(), "late\n1\n");
 }
+
+/// Another token gives the empty cluster another ID, which a fanout notices in another way.
+#[test]
+fn a_fanout_keeps_the_last_copy_until_the_members_are_restored() {
+    for token in ["--initial-cluster-token=etcd-cluster", "--initial-cluster-token=another"] {
+        let mut members = Members::start(1);
+        let mut keeping = members.fanout("keeping", &[]);
+        let mut allowed = members.fanout("allowed", &["--allow-unsafe=empty-cluster"]);
+        [&mut keeping, &mut allowed].into_iter().for_each(Server::wait_ready);
+        put_soon(&keeping, "only-copy");
+        let has = |node: &Server, keys: &str| node.command("get only-copy").is_ok_and(|found| found == keys);
+        wait_until("both have the key", || has(&allowed, "only-copy\n1\n"));
+        let data = members.home.path().join("m0");
+        let lose_disk = |members: &mut Members| {
+            members.kill(0);
+            std::fs::remove_dir_all(&data).unwrap();
+        };
+
+        lose_disk(&mut members);
+        members.restart(0, &[token]);
+        wait_until("one follows", || has(&allowed, ""));
+        wait_until("the other says why not", || get(keeping.port, "/readyz").body.contains("came back empty"));
+        assert_eq!(get(keeping.port, "/livez").status, 200);
+        let rescued = members.home.path().join("rescued").display().to_string();
+        keeping.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
+
+        lose_disk(&mut members);
+        let url = members.url(0);
+        let member = format!("--name=m0 --initial-cluster=m0={url} --initial-advertise-peer-urls={url} {token}");
+        command(&format!("snapshot restore {rescued} {member} --data-dir={}", data.display())).unwrap();
+        members.restart(0, &[]);
+        wait_until("both serve the key", || [&keeping, &allowed].iter().all(|node| has(node, "only-copy\n1\n")));
+    }
+}

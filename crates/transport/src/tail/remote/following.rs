@@ -9,7 +9,7 @@ use tailwater_api::grpc::counted;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_api::tail::tail_client::TailClient;
-use tailwater_model::{Cursor, Fact, Frame, HeardLeader, MemberId, Position, TailError, Term};
+use tailwater_model::{Cursor, Fact, Frame, HeardLeader, HistoryId, MemberId, Position, TailError, Term};
 use tokio::task::JoinHandle;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
@@ -19,6 +19,7 @@ use super::reports::Reports;
 use super::{Contact, Followed, Shared};
 use crate::tail::codec::{ANSWER_BYTES_MAX, HEARTBEAT_MS, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeReport;
+use crate::tail::held_copy::FOUNDED_EMPTY;
 use crate::tail::level::announcing_level;
 use crate::tail::pieces::Assembly;
 use crate::tail::ranking::Departure;
@@ -295,6 +296,9 @@ impl Open {
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
         shared.neighbors.merge(&message.neighbors, self.heard);
         if let Some(resync) = message.resync {
+            if shared.copy.refuses(HistoryId(resync.history_id)) {
+                return Told::Leave(Departure::Failed, FOUNDED_EMPTY.into());
+            }
             return Told::Resync(resync.reason());
         }
         if let Some(reason) = message.heartbeat.and_then(|heartbeat| self.judge(shared, heartbeat)) {

@@ -19,6 +19,7 @@ use crate::tail::codec::{
     COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, add_rows, cursor_in, cursor_out, event_in, fact_in, range_out,
     transfer_point_in, transfer_point_out,
 };
+use crate::tail::held_copy::FOUNDED_EMPTY;
 use crate::tail::level::announcing_level;
 use crate::tail::metrics;
 use crate::tail::ranking::Departure;
@@ -133,6 +134,9 @@ impl Transferring {
         let range = shared.config.ranges.first().cloned().unwrap_or_else(KeyRange::all);
         let (stream, first) = open(shared, None, &range, None, &self.point, &mut self.refusals).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
+        if shared.copy.refuses(at.history) {
+            return Err(left(shared, &stream, FOUNDED_EMPTY));
+        }
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();
         let facts = facts.map_err(|error| broken(shared, &stream, error))?;
         self.stream = Some(stream);

@@ -205,6 +205,10 @@ impl Follower {
         let begin = self.source.transfer_begin().map_err(|error| Status::unavailable(error.to_string()));
         // A reader that will be refused must get no heartbeat, or it would go on serving what it has.
         match begin.and_then(|begin| self.wanted.level.check_facts(&begin.1).map(|()| begin)) {
+            Ok((at, _)) if at.history != self.wanted.cursor.history => {
+                let other = wire::Resync { reason: Reason::OtherHistory.into(), history_id: at.history.0 };
+                self.end(Ok(wire::FollowResponse { resync: Some(other), ..Default::default() })).await.and(Err(Gone))
+            }
             Ok((at, _)) => self.send_heartbeat().await.map(|()| at.position),
             Err(status) => self.end(Err(status)).await.and(Err(Gone)),
         }
@@ -250,5 +254,5 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
 }
 
 fn resync(reason: Reason) -> wire::FollowResponse {
-    wire::FollowResponse { resync: Some(wire::Resync { reason: reason.into() }), ..Default::default() }
+    wire::FollowResponse { resync: Some(wire::Resync { reason: reason.into(), history_id: 0 }), ..Default::default() }
 }

@@ -118,7 +118,7 @@ fn resumed(
         let merged = inner.log.as_ref().map(|log| log.state().fold_point);
         if here.contradicts(at) || merged.is_some_and(|merged| merged > at.revision) {
             let reason = if here.contradicts(at) { Reason::OtherHistory } else { Reason::Compacted };
-            let resync = Some(wire::Resync { reason: reason.into() });
+            let resync = Some(wire::Resync { reason: reason.into(), history_id: 0 });
             sink.send(wire::TransferResponse { resync, ..Default::default() })?;
             return Err(Gone);
         }

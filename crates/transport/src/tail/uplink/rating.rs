@@ -10,6 +10,7 @@ use super::client;
 use crate::endpoint::{Received, connect_counting};
 use crate::tail::codec::PROTOCOL_VERSION;
 use crate::tail::description::ClusterReport;
+use crate::tail::held_copy::HeldCopy;
 use crate::tail::level::announcing_level;
 use crate::tail::ranking::{Facts, Fitness, Rating};
 use crate::tail::server::FOLLOWERS_MAX;
@@ -33,6 +34,7 @@ pub(in crate::tail) struct Wishes {
     /// resort.
     pub(in crate::tail) answer_max: Duration,
     pub(in crate::tail) link: LinkConfig,
+    pub(in crate::tail) copy: HeldCopy,
 }
 
 /// A source that accepted a connection.
@@ -89,7 +91,8 @@ impl Wishes {
     pub(super) fn rate(&self, source: &ClusterReport, readers: usize) -> Rating {
         let ClusterReport { node, leader, .. } = source;
         let is_current = node.ready && !node.path.is_empty() && node.core_age <= self.core_age_max.min(FRESH_AGE_MAX);
-        let fitness = if node.path.contains(&self.reader_id.0) || !Scope::new(&node.ranges).covers_all(&self.ranges) {
+        let lacks_keys = !Scope::new(&node.ranges).covers_all(&self.ranges) || self.copy.refuses(node.reached.history);
+        let fitness = if node.path.contains(&self.reader_id.0) || lacks_keys {
             Fitness::Unfit
         } else if is_current && leader.is_some() && readers < FOLLOWERS_MAX {
             Fitness::Fresh
@@ -116,6 +119,7 @@ mod tests {
             core_age_max: Duration::MAX,
             answer_max,
             link,
+            copy: HeldCopy::default(),
         }
     }
 
