@@ -76,7 +76,7 @@ fn advice(now_ms: u64, backup: &Backup, raise: Raise) -> Option<String> {
     } else if restored + raise.amount < LONG_REVISION_MIN {
         Some(format!(
             "If this cluster has ever had revisions of 16 digits, as after `auto` in Tailwater 0.3.0, this result is \
-             too low. Then restore every member with `--bump-revision=min:{}` instead. If it \
+             too low. Then restore every member with `--bump-revision={} --mark-compacted` instead. If it \
              was restored from an archive today, restore again with --archive.",
             fast_clock(now_ms) - restored
         ))
@@ -105,6 +105,6 @@ mod tests {
     fn the_advice_names_the_amount_that_passes_a_restore_by_the_fast_clock() {
         let (now_ms, backup) = (1_800_000_000_000, Backup { revision: Revision(7), ..Backup::default() });
         let advice = advice(now_ms, &backup, backup.raise_at(now_ms).expect("a result")).expect("advice");
-        assert!(advice.contains("`--bump-revision=min:1799999999999993`"), "{advice}");
+        assert!(advice.contains("--bump-revision=1799999999999993 "), "{advice}");
     }
 }
