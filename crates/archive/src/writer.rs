@@ -109,6 +109,8 @@ pub struct Writer {
     recorded: Cell<Option<Policy>>,
     /// The policy that this node applies, once it is loaded.
     policy: Cell<Option<Policy>>,
+    /// Whether neither a flag nor the record says how long history is kept.
+    has_default_age: Cell<bool>,
     /// The incarnation's uptime in milliseconds, and the instant at which it was measured.
     uptime: Cell<(u64, Instant)>,
     /// The newest base, if the last review found that its parts and all later segments exist.
@@ -154,6 +156,7 @@ impl Writer {
             incarnation: RefCell::default(),
             recorded: Cell::new(None),
             policy: Cell::new(None),
+            has_default_age: Cell::new(false),
             uptime: Cell::new((0, Instant::now())),
             base: RefCell::default(),
             is_lost: Cell::new(false),

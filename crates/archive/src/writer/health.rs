@@ -27,6 +27,7 @@ pub(super) enum Task {
     Review,
     Retention,
     Policy,
+    Record,
     Rollback,
 }
 

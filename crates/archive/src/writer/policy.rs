@@ -2,6 +2,8 @@
 //!
 //! Each limit comes from the first of these that has it: the flags of this node and the members, the archive's record,
 //! and the default. While a member's flags are unknown, the last two don't count, because that member may keep more.
+//! The default also waits until the store has accepted a segment from this node. A store that refuses writes may have
+//! refused another node's record.
 
 use std::time::Duration;
 
@@ -52,6 +54,7 @@ impl Writer {
         if home.is_encrypted && !is_encrypted {
             return Err(needs_key("the home cell encrypts it"));
         }
+        self.has_default_age.set(wanted.retention_ms.is_none());
         self.set_retention(if members.is_incomplete { given } else { wanted.or(Policy::defaults(home)) });
         Ok(Some(wanted).filter(|wanted| *wanted != stored.unwrap_or_default()))
     }
@@ -72,7 +75,11 @@ impl Writer {
 
     /// Returns the retention that this node applies while it writes.
     pub(super) fn retention(&self) -> Retention {
-        self.policy.get().unwrap_or_default().retention()
+        let retention = self.policy.get().unwrap_or_default().retention();
+        if self.has_default_age.get() && !self.has_written_head() {
+            return Retention { age: None, ..retention };
+        }
+        retention
     }
 
     /// Keeps the retention and its record up to date. Returns once this node must stop writing.
@@ -100,6 +107,9 @@ impl Writer {
                     }
                     Err(error) => return error,
                 };
+                if is_recorded {
+                    self.health.succeed(Task::Record);
+                }
             }
             sleep(LOOK).await;
         }
@@ -111,8 +121,13 @@ impl Writer {
         let stored = self.archive.put(POLICY, &policy).await;
         match &stored {
             Ok(()) => self.recorded.set(Some(policy)),
-            Err(reason) => tracing::warn!(%reason, "can't record the archive's retention and encryption"),
+            Err(error) => {
+                self.health.fail(Task::Record, format!("the retention and encryption can't be recorded: {error}"));
+            }
         }
         stored.is_ok()
     }
 }
+
+#[cfg(test)]
+mod tests;
