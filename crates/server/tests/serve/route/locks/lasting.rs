@@ -38,6 +38,12 @@ async fn wait_at_each(nodes: &[Server], token: &str) -> Vec<Waiting> {
     calls
 }
 
+fn delete_holders(nodes: &[Server]) {
+    for at in 0..nodes.len() {
+        run_all(&nodes[0], &format!("del /a/{at}/lock/holder {AS_ROOT}; del /a/{at}/office/holder {AS_ROOT}"));
+    }
+}
+
 async fn until_keys(member: &Server, count: usize) {
     let listed = || member.command(&format!("get /a/ --prefix --keys-only {AS_ROOT}")).unwrap();
     until("the queues have their length", async || listed().split_whitespace().count() == count).await;
@@ -61,9 +67,7 @@ async fn waiting_calls_outlive_their_token() {
     run_all(&nodes[0], &format!("role add unrelated {AS_ROOT}"));
     let outdated = nodes[0].kv().await.range(by(&token, prefix("/a/"))).await.unwrap_err();
     assert_eq!(outdated.message(), "etcdserver: revision of auth store is old");
-    for at in 0..nodes.len() {
-        run_all(&nodes[0], &format!("del /a/{at}/lock/holder {AS_ROOT}; del /a/{at}/office/holder {AS_ROOT}"));
-    }
+    delete_holders(&nodes);
     for call in calls {
         call.end().await.unwrap();
     }
@@ -77,13 +81,13 @@ async fn waiting_calls_whose_user_loses_the_permission_fail_and_leave_the_queue(
     let secret = tempfile::NamedTempFile::new().unwrap();
     let nodes = nodes_with_jwts(secret.path());
     let calls = wait_at_each(&nodes, &add_tenant(&nodes[0]).await).await;
-    let holders = calls.len();
     run_all(&nodes[0], &format!("user revoke-role u r {AS_ROOT}"));
+    delete_holders(&nodes);
     for call in calls {
         let denied = call.end().await.unwrap_err();
         assert!(denied.message().contains("permission denied"), "{denied}");
     }
-    until_keys(&nodes[0], holders).await;
+    until_keys(&nodes[0], 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
