@@ -178,8 +178,7 @@ impl Leader {
             return Ok(());
         }
         warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
-        question::confirm("Continue anyway?", Some("Point all clients at the mirror and solve what else it names"))
-            .await
+        question::confirm("Continue anyway?", Some("Remove its cause, such as a client of the etcd")).await
     }
 
     /// Runs a job, and runs it again if it is interrupted.

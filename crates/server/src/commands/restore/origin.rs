@@ -12,8 +12,8 @@ use super::put_back::PutBack;
 use crate::commands::connection::reason;
 use crate::commands::print::escaped;
 
-/// A cluster that is this far ahead of a rescued file has had its revision raised.
-const RAISED_MIN: i64 = 1_000_000_000;
+/// A cluster that is this far ahead of a rescued file has had its revision raised, usually by billions.
+const RAISED_MIN: i64 = 500_000_000;
 
 /// What a snapshot says about its cluster.
 pub(super) struct Origin {

@@ -100,14 +100,12 @@ fn a_lost_cell_is_left_out_of_a_snapshot_and_replaced_and_detaches_when_it_retur
     command(&format!("snapshot export {} {}", cell.path("data"), cell.path("own"))).unwrap();
     home.refuses(&format!("restore --prefix=a --snapshot={}", cell.path("own")), "saved without the cell home");
     let restore = home.save("--without=b");
-    let merged = format!("{restore} --data-dir={}", new.path("merged"));
-    assert_refused(command(&merged), "would lack its keys");
-    command(&format!("{merged} --accept-loss")).unwrap();
+    assert_refused(command(&format!("{restore} --data-dir={}", new.path("b"))), "would lack its keys");
     assert_refused(command(&format!("{restore} --cell=b --data-dir={}", new.path("b"))), "saved without the cell b");
     std::fs::write(new.path("layout"), home.ok("cells show -w layout")).unwrap();
     let split = format!("{restore} --cell=b --layout={} --data-dir={}", new.path("layout"), new.path("b"));
     assert_refused(command(&split), "saved without the cell b");
-    new.restore(&format!("{restore} --bump-revision=0"));
+    new.restore(&format!("{restore} --bump-revision=0 --accept-loss"));
     assert_eq!(new.all(), "a 1");
     home.refuses(&replace("b", &new), "already contains keys");
     new.ok("del a");

@@ -3,6 +3,7 @@
 use tailwater_testkit::wait_until;
 
 use super::*;
+use crate::cluster::Cluster;
 use crate::support::command;
 
 /// Returns what the command has written to its errors, and the revision of its file if it has succeeded.
@@ -45,13 +46,15 @@ fn a_snapshot_never_comes_from_a_member_that_is_behind() {
 
 #[test]
 fn a_member_without_a_quorum_saves_only_on_request() {
-    let mut members = Members::start(3);
-    let revision = put_soon(&members.servers[0], "key");
-    members.kill(1);
-    members.kill(2);
-    let (errors, saved) = save(&members.servers[0], &[]);
+    let mut cluster = Cluster::new();
+    let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
+    members.iter_mut().for_each(Server::wait_ready);
+    let [lonely, second, third] = members;
+    let revision = put_soon(&lonely, "key");
+    drop((second, third));
+    let (errors, saved) = save(&lonely, &[]);
     assert!(saved.is_none() && errors.contains("or add --allow-stale"), "{errors}");
-    assert_eq!(save(&members.servers[0], &["--allow-stale"]).1, Some(revision));
+    assert_eq!(save(&lonely, &["--allow-stale"]).1, Some(revision));
 }
 
 #[test]
@@ -62,6 +65,7 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     put_soon(&fanout, "early");
     members.servers[2].signal("TERM");
     members.servers[2].wait();
+    wait_until("a key is changed", || fanout.command("put early 2").is_ok());
     let revision = put_soon(&fanout, "late");
     wait_until("the fanout has it", || fanout.command("get late").is_ok());
     members.kill(0);
@@ -82,9 +86,9 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     members.kill(2);
     members.restart(2, &["--force-new-cluster"]);
     wait_until("the fanout has the survivor's keys", || fanout.command("get late") == Ok(String::new()));
-    let restore = format!("restore --snapshot={rescued} --prefix=late");
+    let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=late");
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
-    assert_eq!(fanout.command("get late").unwrap(), "late\n1\n");
+    assert_eq!(fanout.command("get early z").unwrap(), "early\n2\nlate\n1\n");
 }
 
 /// Another token gives the empty cluster another ID, which a fanout notices in another way.
