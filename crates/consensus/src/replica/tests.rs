@@ -369,6 +369,7 @@ mod alone;
 mod chaos;
 mod cluster;
 mod crash;
+mod forced;
 mod install;
 mod lease_times;
 mod leases;
