@@ -68,6 +68,23 @@ func TestTheLayoutsOfCellsServe(t *testing.T) {
 	}
 }
 
+// The weaker order raises the format level, which an upgrade alone must not do.
+func TestTheLayoutsChooseTheWeakerOrderOnlyAtTheInstall(t *testing.T) {
+	for _, path := range glob(t, root+"/deploy/helm/cells/*/*.yaml") {
+		name := strings.TrimSuffix(filepath.Base(path), ".yaml")
+		for _, isInstall := range []bool{true, false} {
+			values, err := common.ReadValuesFile(path)
+			check(t, err)
+			options := common.ReleaseOptions{Name: name, Namespace: namespace, Revision: 1, IsInstall: isInstall, IsUpgrade: !isInstall}
+			manifests, _, err := renderWith(options, loader.MergeMaps(values, valuesOf(t, "open")), nil)
+			check(t, err)
+			if chooses := strings.Contains(manifests, "- per-node"); chooses != (isInstall && name != "main") {
+				t.Errorf("%s: install is %v, and choosing the order is %v", path, isInstall, chooses)
+			}
+		}
+	}
+}
+
 func TestEachCellHasItsFolderInTheArchive(t *testing.T) {
 	for name, wanted := range map[string]string{"main": `"--archive=s3://b/p"`, "events": `"--archive=s3://b/p/cells/events"`} {
 		values, err := common.ReadValuesFile(root + "/deploy/helm/cells/two/" + name + ".yaml")

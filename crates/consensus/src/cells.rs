@@ -1,6 +1,8 @@
 //! A leader's duties in a multi-cell cluster: the home cell serves the home state, and every other cell polls for it.
-//! The submodules repair cells and move keys. All of them reach the replica only through the methods in `member.rs`.
+//! The submodules order writes between cells, repair cells and move keys. All of them reach the replica only through
+//! the methods in `member.rs`.
 
+mod bounds;
 mod contact;
 mod distant_revision;
 mod inspection;
@@ -12,6 +14,7 @@ mod move_risks;
 mod move_tasks;
 mod mover;
 mod older_nodes;
+mod order_change;
 mod plan;
 mod repair;
 mod replace;
@@ -21,11 +24,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tailwater_api::cells::{
-    LeaderRequest, LeaderResponse, Step, Word, WordRequest, leader_request::Request, step::Change,
+    LeaderRequest, LeaderResponse, Order, Step, Word, WordRequest, leader_request::Request, step::Change,
 };
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Position, Slot};
-use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, Machine, REPAIRS_LEVEL};
+use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, Machine, ORDER_LEVEL, REPAIRS_LEVEL};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::member::Cells;
@@ -34,6 +37,7 @@ use crate::{ApplyError, ProposeError};
 
 /// How often a leader polls for the home state. The keys of an expired lease outlive the lease by about this long.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
+const ORDER_FEATURE: &str = "`cells order`";
 const OTHER_HOME: &str = "a different cluster is responding at the home cell's address; see `tailwater cells show`";
 
 /// Runs a function on drop, including when a future is cancelled.
@@ -83,7 +87,8 @@ impl Cells {
         let mut response = LeaderResponse::default();
         match request.request.ok_or(ApplyError::OtherCell)? {
             Request::Word(request) => response.word = Some(self.word(request).await?),
-            Request::Hear(hear) => response.position = self.hear_home(hear.leases).await?.0,
+            Request::Hear(hear) => response.position = self.hear_for_client(hear.leases).await?.0,
+            Request::Bound(bound) => response.bound = Some(self.answer_bound(bound).await?),
             Request::Contact(contact) => response.contact = Some(self.answer_contact(contact).await?),
             Request::Inspect(request) => response.inspected = Some(Box::pin(self.inspect(request)).await?),
             Request::Repair(request) => response.repair = Some(Box::pin(self.repair(request)).await?),
@@ -104,6 +109,10 @@ impl Cells {
             Some(Change::Attach(attach)) => attach.table.as_ref(),
             _ => None,
         };
+        if matches!(step.change, Some(Change::Order(_))) || table.is_some_and(|table| table.order() != Order::RealTime)
+        {
+            return self.reach_level(ORDER_LEVEL, ORDER_FEATURE).await;
+        }
         if matches!(step.change, Some(Change::Moving(_))) || table.is_some_and(|table| table.step > 0) {
             return self.reach_moves().await;
         }
@@ -131,6 +140,17 @@ impl Cells {
             self.step(Change::Locate(cell)).await?;
         }
         Ok(word)
+    }
+
+    /// Like [`Cells::hear_home`], for a call that waits. A call without `leases` may be a revocation, which counts as
+    /// a write in each cell that deletes keys for it.
+    async fn hear_for_client(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let may_revoke = leases.is_empty();
+        let position = self.hear_home(leases).await?;
+        if may_revoke {
+            self.announce_applied().await?;
+        }
+        Ok(position)
     }
 
     /// Applies a home state that was read after this call began, and copies any of `leases` that exist. Concurrent
@@ -174,7 +194,13 @@ impl Cells {
             .await
             .and_then(Box::<LeaderResponse>::try_from)
             .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
-        let word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        let mut word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        // A cell with a member of an earlier release keeps the default order, and still follows the home state.
+        if let Some(table) = word.table.as_mut().filter(|table| table.order() != Order::RealTime)
+            && self.check_level(ORDER_LEVEL, ORDER_FEATURE).is_err()
+        {
+            table.set_order(Order::RealTime);
+        }
         if self.is_from_another_home(&word) {
             return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
         }

@@ -22,7 +22,7 @@
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
 //! * pass the claims of members with empty data directories to [`Consensus::admit`];
 //! * in a multi-cell cluster ([`Consensus::table`]), connect the member to the home cell ([`Consensus::connect_home`])
-//!   and run [`Consensus::listen_to_home`];
+//!   and run [`Consensus::listen_to_home`] and [`Consensus::keep_order`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
 mod cells;

@@ -34,6 +34,8 @@ pub(crate) const QUOTA_USED: &str = "tailwater_quota_used";
 pub(crate) const QUOTA_REFUSALS: &str = "tailwater_quota_refusals_total";
 /// Gauge: on the leader, how many more voters may fail before writes stop. 0 on other members.
 pub const SPARE_VOTERS: &str = "tailwater_spare_voters";
+/// Gauge: on the leader, the other cells between which and this one revisions may not follow real time.
+pub const CELLS_UNORDERED: &str = "tailwater_cells_unordered";
 /// Gauge: learners that the leader will promote once they have caught up.
 pub const MEMBERS_HEALING: &str = "tailwater_members_healing";
 /// Counter: members with empty data directories that this member has admitted as leader.
@@ -57,7 +59,7 @@ pub(crate) fn register() {
         metrics::counter!(name).increment(0);
     }
     let gauges = [HAS_LEADER, IS_LEADER, PROPOSALS_COMMITTED, PROPOSALS_APPLIED, PROPOSALS_PENDING, FORMAT_LEVEL];
-    for name in gauges.into_iter().chain([SPARE_VOTERS, MEMBERS_HEALING, raft_log::RECENT_BYTES]) {
+    for name in gauges.into_iter().chain([SPARE_VOTERS, MEMBERS_HEALING, CELLS_UNORDERED, raft_log::RECENT_BYTES]) {
         metrics::gauge!(name).increment(0.0);
     }
     let histograms = [COMMIT_SECONDS, COMMANDS_PER_ENTRY, APPLY_SECONDS];

@@ -9,7 +9,7 @@
 //! don't involve it must still succeed. Finally, that cell returns, and the oracle compares all responses with what the
 //! cells have applied.
 //!
-//! `oracle` lists the checks, and each `CellsBug` leaves out one rule of the protocol. At the end, quiet watchers must
+//! `oracle` lists the checks, `order` says which worlds keep real-time order across cells, and each `CellsBug` leaves out one rule of the protocol. At the end, quiet watchers must
 //! outlive a compaction, their token and their shared watch (`BUG=QuietForgotten`, `BUG=SwapNeedsToken`). Resuming from
 //! a compacted revision would hide such bugs, so only worlds with an even seed allow it.
 
@@ -27,6 +27,7 @@ mod moves;
 mod network;
 mod nodes;
 mod oracle;
+mod order;
 mod plane;
 mod polling;
 mod probes;
@@ -47,6 +48,7 @@ use self::moves::Moves;
 pub use self::moves::{MovesBug, MovesReport, run_cell_moves};
 use self::nodes::Node;
 use self::oracle::Oracle;
+use self::order::Ordered;
 use crate::stage::Stage;
 use crate::violation::{Guarantee, broken};
 use crate::{Sink, Violation};
@@ -83,6 +85,10 @@ pub struct CellsReport {
     pub batched: u64,
     /// Polling watchers that were required to get a follow-up after a write, without polling again.
     pub follow_ups: u64,
+    /// How often a write had to be above the earlier writes of another cell.
+    pub ordered: u64,
+    /// How often that wasn't required, because one of the two cells had given up the other.
+    pub excused: u64,
     /// A checksum of the final history.
     pub history: u64,
 }
@@ -100,6 +106,7 @@ struct World {
     /// The cells' ranges before any of them has moved.
     layout: Layout,
     moves: Option<Moves>,
+    ordered: Ordered,
     /// Whether cells lose data, in which case the oracle has no single history to check against.
     has_accidents: bool,
     /// Whether quiet watches can resume from a compacted revision. Disabled in half of the worlds without accidents,
@@ -147,6 +154,7 @@ fn run_world<R>(seed: u64, kind: Kind, sink: Option<Sink>, report: fn(&World) ->
         let layout = Layout { cells: 2 + stage.index(if moves.is_some() { 2 } else { 3 }) };
         let world = Arc::new(World {
             nodes: Mutex::new(nodes::plan(&stage, layout)),
+            ordered: Ordered::of(seed, kind),
             stage,
             bug,
             layout,
@@ -213,6 +221,7 @@ async fn play(world: &Arc<World>) {
     probes::run(world).await;
     faults::heal(world);
     sleep(CALM_FOR).await;
+    world.check_order_resumed();
     probes::run(world).await;
     crowd::probe_quiet_watchers(world).await;
     polling::probe(world).await;

@@ -47,7 +47,7 @@ impl Arguments {
 }
 
 fn cells_bugs() -> impl Iterator<Item = CellsBug> {
-    CellsBug::ALL.into_iter().chain(CellsBug::OF_GATEWAYS)
+    CellsBug::ALL.into_iter().chain(CellsBug::OF_GATEWAYS).chain(CellsBug::OF_ORDER)
 }
 
 fn failover_bugs() -> impl Iterator<Item = FailoverBug> {
@@ -133,6 +133,8 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (leased, "leased keys"),
             (report.batched, "batched calls"),
             (report.swaps, "swaps"),
+            (report.ordered, "checks of order"),
+            (report.excused, "excused"),
             (report.follow_ups, "follow-ups checked"),
             (faults, "faults"),
         ];
@@ -151,6 +153,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
             (moved, "after a switch"),
             (cancelled, "after a cancel"),
             (report.partial_frames, "frames from the log"),
+            (report.cells.ordered, "checks of order"),
             (report.cells.faults, "faults"),
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.cells.violation, counts });

@@ -62,7 +62,7 @@ pub use journal::archived;
 pub(crate) use lease::LeaseRecord;
 pub use lease::{EndedLease, LeaseChange};
 pub use level::{
-    CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, JOURNAL_LEVEL, MIRROR_AUTH_LEVEL, MOVES_LEVEL, QUOTAS_LEVEL,
+    CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, JOURNAL_LEVEL, MIRROR_AUTH_LEVEL, MOVES_LEVEL, ORDER_LEVEL, QUOTAS_LEVEL,
     REPAIRS_LEVEL, USUAL_LEVEL,
 };
 pub use members::{Cell, conf_state_of, member_message};

@@ -180,6 +180,9 @@ cell:
   # This cell's keys: prefixes, and ranges such as {from: /a, to: /b}. Later, only `tailwater cells move` changes them.
   prefixes: []
   ranges: []
+  # per-node or real-time: the order between all cells, which the install of this release sets. Empty leaves it as it is,
+  # which is real-time at first. Later, only `tailwater cells order` changes it.
+  order: ""
 
 # TLS on every client and peer URL, with a certificate asked of everybody. /metrics and health stay plain.
 # Choose it at the install: running members can't change to it, because their URLs would change.

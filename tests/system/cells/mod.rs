@@ -7,6 +7,7 @@ mod calls;
 mod catch_up;
 mod faults;
 mod guards;
+mod order;
 mod rounds;
 mod snapshots;
 pub(crate) mod support;

@@ -122,6 +122,8 @@ async fn start(common: &Common, program: &Program, count: usize) -> anyhow::Resu
         if slot > 0 {
             let name = format!("c{slot}");
             command(program, &cells[0], &["init"]).await?;
+            // Kubernetes has this order, and the projection assumes that the cells work independently.
+            command(program, &cells[0], &["order", "per-node"]).await?;
             command(program, &cells[0], &["add", &name, "--cell", &cells[slot].endpoint, "--prefix", prefix]).await?;
         }
     }

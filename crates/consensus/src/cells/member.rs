@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use tailwater_api::cells::{Cell, Close, step::Change};
 use tailwater_eventlog::{EventLog, LogState};
-use tailwater_model::{HistoryError, MemberId, Position, Revision};
+use tailwater_model::{HistoryError, MemberId, Position, Revision, Term};
 use tailwater_state::machine::Machine;
+use tokio::sync::watch;
 
 use super::{command, refused};
 use crate::plane::Plane;
@@ -97,6 +98,16 @@ impl Cells {
 
     pub(super) fn leads(&self) -> bool {
         self.leader() == self.member.member_id()
+    }
+
+    /// Returns the current term, if this member leads in it.
+    pub(super) fn led_term(&self) -> Option<Term> {
+        let status = self.member.shared.status.lock();
+        (status.leader == self.member.member_id()).then_some(status.term)
+    }
+
+    pub(super) fn leader_changes(&self) -> watch::Receiver<MemberId> {
+        self.member.leader_changes()
     }
 
     pub(super) fn is_home(&self) -> bool {

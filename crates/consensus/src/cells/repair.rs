@@ -1,7 +1,7 @@
 //! The leader's side of `tailwater cells`. Each action runs its checks and builds a plan for the operator before it
 //! changes anything. Progress isn't stored: after an interruption, repeating the request works out the remaining steps.
 
-use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, RepairRequest, Retire, Table};
+use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, Order, RepairRequest, Retire, Table};
 use tailwater_api::cells::{leader_request::Request, repair_request::Action, step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, OpenMove, Slot};
@@ -34,6 +34,8 @@ impl Cells {
             }
             Action::Check => self.check_new(&table, &cell).await,
             Action::Upgrade => self.upgrade(&request, &table).await,
+            Action::OrderRealTime => self.change_order(&request, table, Order::RealTime).await,
+            Action::OrderPerNode => self.change_order(&request, table, Order::PerNode).await,
             Action::Locate => self.locate(&request, &table, &cell).await,
             Action::Remove => self.remove(&request, table, &cell.name).await,
             Action::Move => Box::pin(self.begin_move(&request, &table, &cell)).await,

@@ -146,8 +146,8 @@ fn with_state() -> Inspect {
 /// attached.
 fn next_table(request: &RepairRequest, inspection: &Inspection) -> Result<(Table, Vec<Slot>), ProposeError> {
     let secret = inspection.all_healthy().next().map_or(&request.secret, |(_, cell)| &cell.secret).clone();
-    let Table { cells, id, epoch, step, moving, last_move, moved, .. } = inspection.table.without_secret();
-    let mut next = Table { cells, id, epoch, step, moving, last_move, moved, secret, ..Table::default() };
+    let Table { cells, id, epoch, step, moving, last_move, moved, order, .. } = inspection.table.without_secret();
+    let mut next = Table { cells, id, epoch, step, moving, last_move, moved, order, secret, ..Table::default() };
     let mut slots = Vec::new();
     let mut named = BTreeSet::new();
     for Cell { name, cluster_id, peer_urls, .. } in &request.cells {

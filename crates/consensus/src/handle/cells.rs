@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tailwater_api::cells::{Cell, Settings};
-use tailwater_model::{CellTable, Slot};
+use tailwater_model::{CellTable, Slot, Slots};
 use tokio::sync::watch;
 
 use super::Consensus;
@@ -58,6 +58,21 @@ impl Consensus {
     /// Runs until dropped.
     pub async fn contact_cells(&self) {
         self.cells().contact_cells().await;
+    }
+
+    /// Makes this member's writes follow real time across cells, unless the table of cells chooses the weaker order.
+    /// Call this before the member takes writes, and run the returned future until it takes no more, because they wait
+    /// for it. A member that never calls this behaves like one of release 0.6.0.
+    pub fn keep_order(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.shared.cells.order.start();
+        let cells = self.cells();
+        async move { cells.exchange_bounds().await }
+    }
+
+    /// Returns the cells that this member doesn't wait for as the leader, although the table asks for real-time order.
+    #[must_use]
+    pub fn unordered_cells(&self) -> Slots {
+        self.shared.cells.order.unordered()
     }
 
     /// Records a call from a node whose release doesn't support moves.

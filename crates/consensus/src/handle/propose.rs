@@ -13,9 +13,9 @@ use super::Consensus;
 use super::space::changes_alarms;
 use crate::plane::{Proposal, Reply};
 use crate::replica::core::Change;
-use crate::replica::enqueue::{AnswerReceiver, enqueue};
+use crate::replica::enqueue::{AnswerReceiver, Floor, enqueue};
 use crate::replica::quota::raise_no_space;
-use crate::{Applied, ApplyError, ProposeError, reconfig_check};
+use crate::{Answer, Applied, ApplyError, ProposeError, reconfig_check};
 
 impl Consensus {
     /// Proposes an internal command; see [`Consensus::propose_as`].
@@ -67,12 +67,17 @@ impl Consensus {
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
         }
+        let floor = if self.shared.cells.order.is_on() && changes_keys(&proposal.command) {
+            Box::pin(self.cells().admit_write(proposal.floor)).await?
+        } else {
+            Floor { revision: proposal.floor, term: None }
+        };
         let is_exempt = self.is_exempt(&proposal.command);
         let needs_turn = (is_exempt || changes_alarms(&proposal)) && !self.shared.quota.automatic().is_empty();
         let _turn = if needs_turn { Some(Box::pin(self.shared.quota.alarm_turn.lock()).await) } else { None };
         let passed = if is_exempt && needs_turn { Box::pin(self.passable_alarms()).await } else { Vec::new() };
         let exemption = is_exempt.then_some(passed);
-        let Proposal { flow, floor, caller, .. } = proposal;
+        let Proposal { flow, caller, .. } = proposal;
         let answer = self.check_and_enqueue(flow, floor, caller, id, &proposal.command, exemption)?;
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
@@ -83,6 +88,11 @@ impl Consensus {
         }
         if let (Ok(applied), Some(stages)) = (&answer, proposal.stages) {
             self.shared.timeline.mark(applied.position.0, stages);
+        }
+        if self.shared.cells.order.is_on()
+            && let Some(revision) = answer.as_ref().ok().and_then(revision_of)
+        {
+            Box::pin(self.cells().finish_write(floor, revision)).await?;
         }
         answer
     }
@@ -99,7 +109,7 @@ impl Consensus {
     fn check_and_enqueue(
         &self,
         flow: Flow,
-        floor: Revision,
+        floor: Floor,
         caller: Option<Caller>,
         id: Option<RequestId>,
         command: &Command,
@@ -139,4 +149,21 @@ impl Consensus {
         }
         Cow::Owned(command)
     }
+}
+
+/// Whether a command is a client's write, whose revision must follow real time.
+fn changes_keys(command: &Command) -> bool {
+    matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_))
+}
+
+/// Returns the revision of a command for which [`changes_keys`] holds.
+fn revision_of(applied: &Applied) -> Option<Revision> {
+    let header = match &applied.answer {
+        Answer::Put(put) => put.header,
+        Answer::DeleteRange(delete) => delete.header,
+        Answer::Txn(txn) => txn.header,
+        Answer::LeaseRevoke(revoke) => revoke.header,
+        _ => None,
+    };
+    header.map(|header| Revision(header.revision))
 }

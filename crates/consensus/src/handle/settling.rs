@@ -40,6 +40,10 @@ impl Settler for Consensus {
                 // A barrier passes only at a leader that has applied an entry of its term.
                 self.barrier().await?;
                 if let Some(settled) = self.ask_apply(|reply| Question::Settle(id, reply)).await? {
+                    if matches!(settled, Settled::Applied(_)) {
+                        // The write's own leader may not have told the other cells.
+                        self.cells().announce_applied().await?;
+                    }
                     return Ok(settled);
                 }
                 tokio::time::sleep(self.shared.config.heartbeat_interval).await;

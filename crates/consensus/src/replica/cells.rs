@@ -1,5 +1,8 @@
 //! A member's view of the other cells.
 
+pub(crate) mod order;
+mod shared_order;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +16,8 @@ use tailwater_state::machine::Machine;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::shared_order::SharedOrder;
+use crate::ConsensusConfig;
 use crate::plane::Plane;
 
 /// A function that connects to a cell's leader.
@@ -51,11 +56,15 @@ pub(crate) struct CellsState {
     pub(crate) breaks_locks: AtomicU64,
     /// The addresses of nodes whose release doesn't support moves, and when each last called.
     pub(crate) older_nodes: Mutex<BTreeMap<IpAddr, Instant>>,
+    pub(crate) order: SharedOrder,
 }
 
 impl CellsState {
-    pub(crate) fn new(machine: &Machine) -> Self {
+    pub(crate) fn new(machine: &Machine, config: &ConsensusConfig) -> Self {
+        let order = SharedOrder::new(config);
+        order.note(machine);
         Self {
+            order,
             table: watch::Sender::new(machine.table().cloned()),
             home: Mutex::default(),
             next_turn: AtomicU64::new(0),
@@ -96,8 +105,9 @@ impl CellsState {
         *self.runs_until.get_or_init(Mutex::default).lock() = None;
     }
 
-    /// Publishes the state machine's table of cells.
+    /// Publishes the state machine's table of cells and its revision.
     pub(crate) fn note(&self, machine: &Machine) {
+        self.order.note(machine);
         let Some(table) = machine.table() else { return };
         if self.table.borrow().as_ref().is_none_or(|known| !Arc::ptr_eq(known, table)) {
             self.unconfirmed.fetch_or(self.table.borrow().is_none(), Ordering::Release);

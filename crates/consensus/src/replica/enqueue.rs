@@ -23,17 +23,28 @@ const ENVELOPE_BYTES_MAX: usize = 88;
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 
+/// The revision that a command must come above.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Floor {
+    pub(crate) revision: Revision,
+    /// The only term in which the command may be proposed, if `revision` comes from what its leader has noted.
+    pub(crate) term: Option<Term>,
+}
+
 /// Adds a command to the inbox, unless that would exceed a limit. A command that is exempt from the quota has an
 /// `exemption`, which lists the members whose NOSPACE alarms it passes.
 pub(crate) fn enqueue(
     shared: &Arc<Shared>,
     flow: Flow,
-    floor: Revision,
+    floor: Floor,
     caller: Option<Caller>,
     id: Option<RequestId>,
     command: &Command,
     exemption: Option<Vec<MemberId>>,
 ) -> Result<AnswerReceiver, ProposeError> {
+    if id.zip(floor.term).is_some_and(|(id, term)| Term(id.term) != term) {
+        return Err(ProposeError::NoLeader);
+    }
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
     let change = Change::of(command);
@@ -41,7 +52,8 @@ pub(crate) fn enqueue(
     check_size(shared, command)?;
     let request_id = id.map(|RequestId { sender, number, .. }| RequestId { sender, number, ..RequestId::default() });
     let proposer_id = shared.proposer_id;
-    let envelope = write::Command { proposal_id, proposer_id, caller, floor: floor.0, request_id, command: None };
+    let envelope =
+        write::Command { proposal_id, proposer_id, caller, floor: floor.revision.0, request_id, command: None };
     let bytes = envelope.encoded_len() + command.encoded_len();
     check_room(shared, command, envelope.caller.as_ref(), bytes)?;
     let is_full = shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max;
@@ -52,7 +64,7 @@ pub(crate) fn enqueue(
     }
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
-    let only_in = id.map(|id| (Term(id.term), Position(id.position)));
+    let only_in = id.map(|id| (Term(id.term), Position(id.position))).or(floor.term.map(|term| (term, Position(0))));
     let is_exempt = exemption.is_some();
     let passed_alarms = exemption.unwrap_or_default();
     let is_alone = {

@@ -12,10 +12,10 @@ use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_eventlog::{EventLog, Space};
 use tailwater_model::fair::Flow;
-use tailwater_model::{AlarmKind, MemberId, Revision, StorageError};
+use tailwater_model::{AlarmKind, MemberId, StorageError};
 use tailwater_state::machine::Machine;
 
-use super::enqueue::enqueue;
+use super::enqueue::{Floor, enqueue};
 use super::shared::Shared;
 use super::sweep_allowance::SweepAllowance;
 use crate::ConsensusConfig;
@@ -186,7 +186,7 @@ pub(crate) fn alarm_of(member: MemberId, action: AlarmAction) -> Command {
 /// Proposes this member's NOSPACE alarm without waiting for the result.
 pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
     if let Err(error) =
-        enqueue(shared, Flow::URGENT, Revision(0), None, None, &shared.quota.alarm(AlarmAction::Activate), None)
+        enqueue(shared, Flow::URGENT, Floor::default(), None, None, &shared.quota.alarm(AlarmAction::Activate), None)
     {
         tracing::warn!(%error, "failed to raise the NOSPACE alarm");
     }

@@ -94,6 +94,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_audit_omitted_lines_total", "Reads and failed calls that got no line, because their share was used up"),
     ("tailwater_cell_revision", "The latest revision that a cell has reported to this node"),
     ("tailwater_cell_up", "Whether a cell answers this node and has a leader, 0 or 1"),
+    ("tailwater_cells_unordered", "Other cells that this leader's writes don't wait for, despite real-time order"),
     ("tailwater_certificate_expiry_timestamp_seconds", "When the certificate in the file of a flag ends, in Unix time"),
     ("tailwater_commands_per_entry", "Commands in one raft entry"),
     ("tailwater_condition", "Whether this node has a condition of this kind, 0 or 1"),

@@ -107,6 +107,7 @@ impl Link {
 
 /// Polls a cell's members for the member list and the leader, and uses the response with the highest term.
 async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, client: DescribeClient) {
+    let mut known_term = None;
     loop {
         let known = directory.members();
         let urls: BTreeSet<_> =
@@ -116,11 +117,12 @@ async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, cli
         let mut told = Vec::new();
         while let Some(answer) = answers.next().await {
             told.extend(answer);
-            // A new link uses the first answer, so that it doesn't wait for an unresponsive member.
+            // A new link and a new leader don't wait for an unresponsive member.
             let newest = told.iter().max_by_key(|told| (told.term, told.leader.is_some()));
-            if let Some(newest) = newest.filter(|_| known.is_empty() || answers.is_empty()) {
+            if let Some(newest) = newest.filter(|newest| known_term < Some(newest.term) || answers.is_empty()) {
                 directory.set_members(&newest.members);
                 if let Some(leader) = newest.leader {
+                    known_term = Some(newest.term);
                     router.set_leader(leader);
                 }
             }

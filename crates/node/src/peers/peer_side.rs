@@ -151,6 +151,8 @@ impl PeerSide {
         listeners: Vec<Bound>,
     ) -> anyhow::Result<(Arc<OwnMember>, TailService)> {
         self.peers.attach(Arc::new(consensus.clone()));
+        // Writes arrive as soon as the port is served, and until the drain has ended.
+        self.runtime.spawn(consensus.keep_order());
         let write =
             WriteService::with_plane(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
         let own = Arc::new(self.own_member(consensus, &plane.mirror));

@@ -68,6 +68,10 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
         }
         CellsCommand::Add(flags) => add(flags).await,
         CellsCommand::Move(flags) => moving::run(flags).await,
+        CellsCommand::Order { order, repair } => {
+            let action = if order == "per-node" { Action::OrderPerNode } else { Action::OrderRealTime };
+            Repair::open(repair).await?.run(action, Vec::new(), false).await
+        }
         CellsCommand::Show { write_out, cluster } => {
             show::run(&connection::open(cluster, Purpose::Read).await?, write_out).await
         }

@@ -55,8 +55,13 @@ pub enum CellsBug {
     /// A lease is identified by its ID alone, so a late report that it has ended also revokes a new lease with the same
     /// ID.
     Grant,
-    /// The oracle wrongly expects the ordering across cells to hold even for clients that switch nodes.
+    /// The oracle wrongly expects the order across cells to hold for clients that switch nodes, in a world whose
+    /// leaders exchange no bounds.
     Gateways,
+    /// A leader answers a write although it hasn't told the other leaders its bound.
+    NoBound,
+    /// A new leader doesn't learn the bounds that its predecessor had noted.
+    NoFirstBound,
     /// Messages between cells omit the last known point in the other cell's history.
     NoPoint,
     /// Requests for the home state omit the last known point in the home cell's history.
@@ -96,6 +101,9 @@ impl CellsBug {
         Self::NeverTakenBack,
     ];
 
+    /// The bugs in the real-time order across cells.
+    pub const OF_ORDER: [Self; 2] = [Self::NoBound, Self::NoFirstBound];
+
     /// The bugs in the protocol between cells.
     pub const ALL: [Self; 12] = [
         Self::Floor,
@@ -121,11 +129,19 @@ impl World {
         match &mut request.request {
             Some(Request::Contact(contact)) => self.spoil_contact(contact),
             Some(Request::Word(word)) if self.has(CellsBug::WordAfterRollback) => word.remembered = None,
+            Some(Request::Bound(told)) if self.has(CellsBug::NoBound) => told.bound = 0,
             _ => {}
         }
     }
 
-    pub(super) fn spoil_answer(&self, answer: &mut LeaderResponse) {
+    pub(super) fn spoil_answer(&self, request: &LeaderRequest, answer: &mut LeaderResponse) {
+        if let (Some(Request::Bound(asked)), Some(told)) = (&request.request, &mut answer.bound) {
+            match self.bug {
+                Some(CellsBug::NoBound) => told.floor = i64::MAX,
+                Some(CellsBug::NoFirstBound) if asked.is_first => told.bound = 0,
+                _ => {}
+            }
+        }
         if let Some(contact) = &mut answer.contact {
             self.spoil_contact(contact);
         }

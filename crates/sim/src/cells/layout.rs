@@ -101,6 +101,9 @@ async fn add_cell(world: &Arc<World>, cell: usize) -> Result<(), String> {
     let home = home.table.unwrap_or_default().cells.first().cloned();
     let joined = steer(cell, Change::Join(Join { home, spans: spans.clone(), revision })).await?;
     let new = Cell { name: name_of(cell), spans, ..joined.own.unwrap_or_default() };
+    if cell == 1 {
+        world.choose_order().await?;
+    }
     steer(0, Change::Add(Add { cell: Some(new), revision: joined.revision })).await?;
     world.trace(|| format!("cell {cell} is added"));
     Ok(())

@@ -193,6 +193,9 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
     let known = Arc::downgrade(world);
     consensus.connect_cells(move |cell| Arc::new(SimPlane::to(known.clone(), node, cell)));
     world.nodes.lock()[node].consensus = Some(consensus.clone());
+    if world.keeps_order(node) {
+        world.spawn_in(node, consensus.keep_order());
+    }
     world.spawn_in(node, async move {
         futures_util::future::join(consensus.listen_to_home(), consensus.contact_cells()).await;
     });

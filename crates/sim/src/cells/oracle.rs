@@ -2,7 +2,7 @@
 //!
 //! | guarantee | what must hold |
 //! |---|---|
-//! | `Linearizable` | A write is above, and a read not below, all that its node has told, and all that any node has told of its cells. A list at R is what the history says of R. |
+//! | `Linearizable` | A write is above, and a read not below, all that its node has told, and all that any node has told of its cells. In most worlds, a write is also above the earlier writes of other cells; see `order`. A list at R is what the history says of R. |
 //! | `Unique` | No revision is used by two cells. |
 //! | `Durable` | An acknowledged write is in the history, at its revision. |
 //! | `AtMostOnce` | No write is in the history twice, whether it was acknowledged or not. |
@@ -27,6 +27,7 @@ use tailwater_model::{Frame, KeyRange};
 
 use super::layout::{self, Groups, Layout};
 use super::moves::record::Record;
+use super::order::{Acknowledged, OrderRecord};
 use super::{CellsBug, CellsReport, World};
 use crate::violation::{Checked, Guarantee, check};
 
@@ -39,6 +40,7 @@ pub(super) struct Oracle {
     /// Each revision's cell and events.
     truth: BTreeMap<i64, (usize, Vec<Event>)>,
     pub(super) moves: Record,
+    pub(super) order: OrderRecord,
     /// `told_of` holds the highest revision that any node has reported for each part; see [`Begun::parts`]. `told_by`
     /// holds the highest revision that each node has reported for any cell.
     told_of: BTreeMap<usize, i64>,
@@ -74,6 +76,7 @@ pub(super) struct Begun {
     pub(super) parts: Vec<usize>,
     /// The minimum revision that the response may have.
     pub(super) least: i64,
+    pub(super) acknowledged: Acknowledged,
 }
 
 pub(super) fn revision_of(event: &Event) -> i64 {
@@ -110,7 +113,7 @@ impl World {
         let is_counted = |teller: &Run| *teller == (node, run) || self.has(CellsBug::Gateways);
         let told_by = oracle.told_by.iter().filter(|(teller, _)| is_counted(teller)).map(|(_, told)| told);
         let least = told_of.chain(told_by).copied().max().unwrap_or(0);
-        Begun { node, run, groups: groups.clone(), parts, least }
+        Begun { node, run, groups: groups.clone(), parts, least, acknowledged: oracle.order.acknowledged() }
     }
 
     /// Records a node's report that the cells involved in a call have reached `revision`.
@@ -133,6 +136,9 @@ impl World {
                 "node {node} answered a {what} of {groups:?} at revision {revision}, after a client had seen {least}"
             )
         }));
+        if written.is_some() {
+            self.check_order(&call.acknowledged, revision);
+        }
         self.tell(call, revision);
         self.oracle.lock().writes.extend(written.map(|value| (revision, value)));
     }

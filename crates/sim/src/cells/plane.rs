@@ -75,7 +75,10 @@ impl SimPlane {
                     let term = consensus.status().term;
                     let (reply, outcome) = oneshot::channel();
                     let take = take.clone();
-                    world.spawn_in(leader, async move { drop(reply.send(take(&consensus, step).await)) });
+                    let known = world.clone();
+                    world.spawn_in(leader, async move {
+                        drop(reply.send(known.noting_given_up(leader, take(&consensus, step)).await));
+                    });
                     let outcome = tokio::select! {
                         biased;
                         outcome = outcome => outcome.ok(),
@@ -113,7 +116,10 @@ impl Settler for SimPlane {
     }
 
     fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        Box::pin(async move { self.own().ok_or(ProposeError::NoLeader)?.propose_with_id(id, proposal).await })
+        Box::pin(async move {
+            let own = self.own().ok_or(ProposeError::NoLeader)?;
+            self.world().noting_given_up(self.from, own.propose_with_id(id, proposal)).await
+        })
     }
 
     fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
@@ -165,7 +171,7 @@ impl Plane for SimPlane {
                     self.world().spoil_word(request, word);
                     self.world().check_home_state(self.from, word);
                 }
-                self.world().spoil_answer(answer);
+                self.world().spoil_answer(request, answer);
                 self.world().spoil_move_answer(self.cell, answer);
             }
             Ok(response)

@@ -20,6 +20,7 @@ fn the_same_seed_gives_the_same_history() {
 fn all_guarantees_hold() {
     let (mut writes, mut events, mut leased) = (0, 0, 0);
     let (mut batched, mut swaps, mut follow_ups) = (0, 0, 0);
+    let (mut ordered, mut excused) = (0, 0);
     for seed in (1..=15).chain(fresh_seeds(5, 200)) {
         let report = run_cells(seed, None, None).unwrap();
         assert_eq!(report.violation, None, "make sim CELLS=1 SEED={seed}");
@@ -27,7 +28,10 @@ fn all_guarantees_hold() {
         batched += report.batched;
         swaps += report.swaps;
         follow_ups += report.follow_ups;
+        ordered += report.ordered;
+        excused += report.excused;
     }
+    assert!(ordered > 1000 && ordered > 2 * excused, "only {ordered} checks of order, and {excused} were excused");
     assert!(follow_ups > 10, "only {follow_ups} follow-ups were checked");
     assert!(writes > 1000 && events > 1000 && leased > 20, "the clients no longer get through");
     assert!(batched > 500 && swaps > 100, "only {batched} calls in batches, and {swaps} swaps");
@@ -48,6 +52,8 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Word => 3,
         CellsBug::Grant => 2,
         CellsBug::Gateways => 1,
+        CellsBug::NoBound => 1,
+        CellsBug::NoFirstBound => 1,
         CellsBug::NoPoint => 5,
         CellsBug::WordAfterRollback => 23,
         CellsBug::NoClaim => 2,
@@ -72,6 +78,13 @@ fn planted_bugs_are_found() {
 #[test]
 fn planted_bugs_of_gateways_are_found() {
     assert_found(&CellsBug::OF_GATEWAYS, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
+        run_cells(seed, Some(bug), None).unwrap().violation
+    });
+}
+
+#[test]
+fn planted_bugs_of_the_order_are_found() {
+    assert_found(&CellsBug::OF_ORDER, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
         run_cells(seed, Some(bug), None).unwrap().violation
     });
 }

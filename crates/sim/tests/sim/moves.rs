@@ -24,6 +24,7 @@ fn moves_keep_all_guarantees() {
         reports.push(report);
     }
     assert!(reports.iter().map(|it| it.switches).sum::<u64>() > 20, "the moves no longer get through");
+    assert!(reports.iter().map(|it| it.cells.ordered).sum::<u64>() > 100, "the order across cells isn't checked");
     assert!(reports.iter().any(|it| it.thaws > 0), "no move was thawed");
     assert!(reports.iter().any(|it| it.cancels > 0), "no move was cancelled");
     assert!(reports.iter().any(|it| it.repairs != [0; 4]), "no cell was repaired during a move");

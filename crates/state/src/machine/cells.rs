@@ -149,6 +149,7 @@ impl Machine {
             Change::Retire(retire) => self.retire(retire)?,
             Change::Leave(init) => self.leave(init)?,
             Change::Moving(step) => self.move_step(step.step, step.change.ok_or(MachineError::Unknown)?)?,
+            Change::Order(order) => self.set_table(checked_table(Table { order, ..self.home_table()? })?),
         }
         Ok(Answer::Done)
     }

@@ -13,6 +13,7 @@
 //! | 8 | cells that detach and are replaced or removed, the TTLs of their leases, and the table of cells in the metadata journal |
 //! | 9 | ceilings for the exceptions of quotas, and limits on history for all puts |
 //! | 10 | moves of key ranges between cells: their steps, and their fields in the table of cells |
+//! | 11 | the order in the table of cells, and the step that changes it |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`], or
 //! to level 9 if the cell has quotas. A mirror starts at level 3, and a restored or forced cluster at level 4. A cell
@@ -32,7 +33,9 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this build supports.
-pub const FORMAT_LEVEL: u32 = 10;
+pub const FORMAT_LEVEL: u32 = 11;
+/// The level that introduced the choice of a weaker order between cells.
+pub const ORDER_LEVEL: u32 = 11;
 /// The level that introduced moves of key ranges between cells.
 #[doc(hidden)]
 pub const MOVES_LEVEL: u32 = 10;

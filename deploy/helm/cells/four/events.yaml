@@ -1,6 +1,8 @@
 cell:
   releases: [main, events, leases-a, leases-b]
   home: main-tailwater-gateway:2379
+  # Kubernetes compares revisions only within a resource, and takes a list's from all its cells.
+  order: per-node
   prefixes: [/registry/events]
 # Events are rarely read, so the members serve them.
 fanout: {enabled: false}

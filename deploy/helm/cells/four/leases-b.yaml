@@ -1,6 +1,8 @@
 cell:
   releases: [main, events, leases-a, leases-b]
   home: main-tailwater-gateway:2379
+  # Kubernetes compares revisions only within a resource, and takes a list's from all its cells.
+  order: per-node
   # "0" follows "/", so this range ends after the last lease.
   ranges: [{from: /registry/leases/kube-node-lease/node-5, to: /registry/leases0}]
 # With TLS, the authorities that the chart has made for the home sign for this cell too.

@@ -10,7 +10,7 @@
 {{- fail (printf "cell.home must begin with %s or have no scheme, because all cells need the same tls.enabled" $scheme) }}
 {{- end }}
 {{- $of := dict "root" . "component" "cell" }}
-# Adds this release to the home's table of cells. Both commands are safe to repeat.
+# Adds this release to the home's table of cells. The commands are safe to repeat.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -36,6 +36,17 @@ spec:
         - init
         - {{ printf "--endpoints=%s" $home | quote }}
         {{- include "tailwater.clientTLSArgs" $of | nindent 8 }}
+      {{- /* Only at the install, because the weaker order raises the format level, and so prevents a rollback. */}}
+      {{- if and $cell.order .Release.IsInstall }}
+      - name: order
+        {{- include "tailwater.cellContainer" . | nindent 8 }}
+        args:
+        - cells
+        - order
+        - {{ $cell.order }}
+        - {{ printf "--endpoints=%s" $home | quote }}
+        {{- include "tailwater.clientTLSArgs" $of | nindent 8 }}
+      {{- end }}
       containers:
       - name: add
         {{- include "tailwater.cellContainer" . | nindent 8 }}
@@ -60,6 +71,8 @@ spec:
       {{- end }}
 {{- else if or $cell.prefixes $cell.ranges }}
 {{- fail "cell.prefixes and cell.ranges need cell.home; the home itself holds all other keys" }}
+{{- else if $cell.order }}
+{{- fail "cell.order needs cell.home; set it in the releases of the other cells" }}
 {{- end }}
 {{- define "tailwater.cellContainer" -}}
 image: {{ include "tailwater.image" . }}

@@ -178,7 +178,9 @@ impl Call<'_> {
     async fn repair(&self, action: Action) -> Result<Response<Body>, Fault> {
         match action {
             Action::Identify | Action::Leave | Action::Expect => self.send_to_own().await,
-            Action::Check | Action::Move | Action::CancelMove => self.send(Slot::HOME).await,
+            Action::Check | Action::Move | Action::CancelMove | Action::OrderRealTime | Action::OrderPerNode => {
+                self.send(Slot::HOME).await
+            }
             // A failed repair may still have taken effect, so it isn't retried on another cell.
             _ => self.send(self.first_in_reach().await?).await,
         }

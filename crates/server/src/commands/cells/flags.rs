@@ -35,6 +35,14 @@ pub(crate) enum CellsCommand {
     Add(AddFlags),
     /// Move keys to another cell while the cluster runs. Safe to repeat
     Move(MoveFlags),
+    /// Choose how writes to different cells are ordered. Safe to repeat
+    Order {
+        /// "real-time" orders them through any two nodes, and is how a cluster begins. "per-node" orders them only through one node, which is faster, and enough for Kubernetes
+        #[arg(value_parser = ["real-time", "per-node"])]
+        order: String,
+        #[command(flatten)]
+        repair: RepairFlags,
+    },
     /// List the cells, their keys and their state
     Show {
         /// "table", "json", "endpoints" for the client URLs of all members, or "layout" for `snapshot restore --layout`

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use anyhow::Context as _;
+use tailwater_api::cells::Order;
 use tailwater_api::errors::DETACHED;
 use tailwater_node::cluster_status::table::render_cells;
 use tailwater_node::status::{CellStatus, Status, json};
@@ -11,6 +12,8 @@ use super::{NO_TABLE, ask, connect, layout, repair, statuses};
 use crate::commands::connection::Connection;
 use crate::commands::endpoints::AskError;
 use crate::commands::status::silent_members;
+
+const PER_NODE: &str = "The order is per-node: writes to different cells are ordered only through one node.\n";
 
 /// Returns the text to print.
 pub(super) async fn run(connection: &Connection, form: &str) -> anyhow::Result<String> {
@@ -51,7 +54,7 @@ pub(super) async fn run(connection: &Connection, form: &str) -> anyhow::Result<S
                     cell.problem = format!("these members are not responding: {names}; see `tailwater status`");
                 }
             }
-            render_cells(&cells)
+            render_cells(&cells) + if table.order() == Order::PerNode { PER_NODE } else { "" }
         }
     })
 }

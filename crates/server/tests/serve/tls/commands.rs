@@ -113,6 +113,7 @@ fn flags_name_the_cluster_for_all_commands_and_variables_only_for_those_that_rea
         "cells locate b --cell=127.0.0.1:1",
         "cells remove b",
         "cells leave",
+        "cells order per-node",
     ];
     for line in changes.into_iter().chain(others) {
         let refusal = site.run(&server, line, 0).unwrap_err();

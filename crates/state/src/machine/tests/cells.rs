@@ -86,6 +86,16 @@ fn a_write_takes_the_next_revision_of_its_slot_above_the_floor() {
 }
 
 #[test]
+fn only_the_home_changes_the_order_and_the_other_cells_hear_of_it() {
+    let (mut home, mut other) = two();
+    let per_node = || Change::Order(proto::Order::PerNode.into());
+    assert_eq!(other.steer(per_node()), Err(ApplyError::OtherCell));
+    home.steer(per_node()).unwrap();
+    other.hear_from(&home, &[]);
+    assert_eq!(other.machine.table().unwrap().message().order(), proto::Order::PerNode);
+}
+
+#[test]
 fn a_cell_that_stands_alone_ignores_floors() {
     let mut alone = World::new();
     alone.machine.raise_to(Revision(100)).unwrap();

@@ -1,0 +1,102 @@
+//! Shares the [`Order`] between a member's threads, and wakes those that wait for it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tailwater_model::{Revision, Slots};
+use tailwater_state::machine::Machine;
+use tokio::sync::Notify;
+
+use super::order::Order;
+use crate::ConsensusConfig;
+
+pub(crate) struct SharedOrder {
+    pub(crate) core: Mutex<Order>,
+    /// Whether the host runs [`crate::Consensus::keep_order`].
+    is_started: AtomicBool,
+    /// A copy of [`Order::is_on`], so that the writes of other clusters take no lock.
+    is_on: AtomicBool,
+    /// Notified when a request may be due.
+    pub(crate) due: Notify,
+    /// Notified when a waiting write may be able to go on.
+    pub(crate) progress: Notify,
+}
+
+impl SharedOrder {
+    pub(super) fn new(config: &ConsensusConfig) -> Self {
+        Self {
+            core: Mutex::new(Order::new(config.cluster_id, config.election_timeout())),
+            is_started: AtomicBool::new(false),
+            is_on: AtomicBool::new(false),
+            due: Notify::new(),
+            progress: Notify::new(),
+        }
+    }
+
+    pub(crate) fn start(&self) {
+        self.is_started.store(true, Ordering::Release);
+    }
+
+    /// Whether writes must follow real time across cells.
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Acquire) && self.is_started.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn unordered(&self) -> Slots {
+        self.core.lock().unordered()
+    }
+
+    /// Passes the applied state to the core.
+    pub(super) fn note(&self, machine: &Machine) {
+        let Some(table) = machine.table() else { return };
+        let mut core = self.core.lock();
+        if core.on_applied(table, machine.state().revision) {
+            self.is_on.store(core.is_on(), Ordering::Release);
+            drop(core);
+            self.due.notify_one();
+            self.progress.notify_waiters();
+        }
+    }
+
+    /// Has the other cells told of the writes in a new raft entry.
+    pub(crate) fn on_batch(&self) {
+        if self.is_on() && self.core.lock().on_batch() {
+            self.due.notify_one();
+        }
+    }
+
+    /// Whether a write at `revision` may be answered. If not, the other cells are told of it.
+    pub(crate) fn is_noted(&self, revision: Revision) -> bool {
+        let mut core = self.core.lock();
+        let (is_news, is_noted) = (core.cover(revision), core.noted() >= Some(revision));
+        drop(core);
+        if is_news && !is_noted {
+            self.due.notify_one();
+        }
+        is_noted
+    }
+
+    /// Passes a message to the core, and wakes the waiting writes if that has changed anything for them.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Order) -> T) -> T {
+        let mut core = self.core.lock();
+        let before = core.noted();
+        let result = change(&mut core);
+        let has_changed = core.noted() != before;
+        drop(core);
+        if has_changed {
+            self.progress.notify_waiters();
+        }
+        result
+    }
+
+    /// Repeats `check` after each progress, until it returns something.
+    pub(crate) async fn wait_for<T>(&self, check: impl Fn() -> Option<T>) -> T {
+        loop {
+            let progress = self.progress.notified();
+            if let Some(found) = check() {
+                return found;
+            }
+            progress.await;
+        }
+    }
+}
