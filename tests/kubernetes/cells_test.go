@@ -47,6 +47,8 @@ func TestCells(t *testing.T) {
 		{name: "widgets", keys: []string{"--prefix", "/registry/" + group + "/widgets"}},
 	}
 	api := startAPIServer(t, "api", []string{startCells(t, cells).url}, getsFromStore...)
+	// The chart's layouts have this order, with which no write waits for a lost cell.
+	command(t, cells[0].store.members[0], "cells", "order", "per-node")
 	cells[3].resource = define(t, api, "widgets")
 	for i, c := range cells {
 		if c.informer = cells[0].informer; i != 1 {
