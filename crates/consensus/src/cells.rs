@@ -148,7 +148,7 @@ impl Cells {
         let may_revoke = leases.is_empty();
         let position = self.hear_home(leases).await?;
         if may_revoke {
-            self.announce_applied().await?;
+            self.await_applied_noted().await?;
         }
         Ok(position)
     }

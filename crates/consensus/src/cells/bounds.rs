@@ -118,27 +118,27 @@ impl Cells {
     /// the write had no effect.
     pub(crate) async fn finish_write(&self, floor: Floor, revision: Revision) -> Result<(), ProposeError> {
         if floor.term.is_some() {
-            return self.announce(revision).await;
+            return self.await_noted(revision).await;
         }
         // The write began before the table asked for real-time order.
-        Box::pin(self.announce_applied()).await.map_err(|_| ProposeError::LeaderChanged)
+        Box::pin(self.await_applied_noted()).await.map_err(|_| ProposeError::LeaderChanged)
     }
 
     /// Waits until the other cells have noted `revision`, which is from a term up to the core's.
-    async fn announce(&self, revision: Revision) -> Result<(), ProposeError> {
+    async fn await_noted(&self, revision: Revision) -> Result<(), ProposeError> {
         let order = &self.state().order;
         let noted = order.wait_for(|| order.is_noted(revision).then_some(()));
         timeout(self.config().request_timeout, noted).await.map_err(|_| ProposeError::Timeout)
     }
 
-    /// Like [`Cells::announce`], for all that this cell has applied under any leader.
-    pub(crate) async fn announce_applied(&self) -> Result<(), ProposeError> {
+    /// Like [`Cells::await_noted`], for all that this cell has applied under any leader.
+    pub(crate) async fn await_applied_noted(&self) -> Result<(), ProposeError> {
         if !self.state().order.is_on() {
             return Ok(());
         }
         let revision = self.log_state().revision;
         self.confirm_term().await?;
-        self.announce(revision).await
+        self.await_noted(revision).await
     }
 
     /// Reports a change once it has lasted for an election timeout. Shorter ones are usual while a cell is added.
