@@ -247,7 +247,7 @@ impl Cells {
             return Ok(());
         }
         copying.passes = 0;
-        self.freeze(table, open, copying).await
+        Box::pin(self.freeze(table, open, copying)).await
     }
 
     /// Freezes the range, and then switches or thaws it.
