@@ -123,3 +123,15 @@ fn a_lagging_archive_an_unused_prefix_and_missing_rights_are_named() {
     let errors = run(&["--prefix=/new", "--yes"]);
     assert!(errors.contains("cannot write /new, so nothing was written"), "{errors}");
 }
+
+#[test]
+fn a_script_does_not_delete_a_prefix_that_the_backup_lacks() {
+    let server = Server::start(&[]);
+    ask(&server, "put /app/key 1");
+    let restore = ["restore", "--revision=1", "--prefix=/app/", "--endpoints", &address(&server)];
+    let (code, errors) = outcome(tailwater(&restore));
+    assert!(code == Some(1) && errors.contains("warning: /app/ was empty at revision 1"), "{errors}");
+    assert_eq!(ask(&server, "get /app/key"), "/app/key\n1\n");
+    assert_eq!(outcome(tailwater(&[&restore[..], &["--yes"]].concat())).0, Some(0));
+    assert_eq!(ask(&server, "get /app/key"), "");
+}

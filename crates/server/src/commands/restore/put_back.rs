@@ -101,6 +101,7 @@ impl<'a> PutBack<'a> {
             bail!("{absent} at {}; nothing was written", earlier.name);
         }
         let chosen = earlier.keys.len();
+        let absent: Vec<_> = self.absent_prefixes(&earlier.keys).collect();
         let mut plan = self.compare(&mut earlier).await.map_err(plain).context("cannot read from the cluster")?;
         plan.has_warning = self.flags.prefix.iter().any(|prefix| Doubt::about(prefix).next().is_some());
         // This is no error, because an earlier run may already have deleted the keys.
@@ -115,6 +116,11 @@ impl<'a> PutBack<'a> {
             say(&format!("{} {}{}", sign(repair.difference()), escaped(key), lease_mark(lease)))?;
         }
         plan.left_out.print()?;
+        for prefix in absent {
+            if plan.repairs.keys().any(|key| key.starts_with(prefix)) {
+                plan.warn(&format!("{} was empty at {}, so this deletes all its keys", escaped(prefix), earlier.name));
+            }
+        }
         let are_all_left_out = plan.repairs.is_empty() && plan.left_out.keys().count() >= chosen.max(1);
         ensure!(!are_all_left_out, "none of the selected keys can be restored");
         if let Some((first, revision)) = earlier.deleted.iter().min_by_key(|(_, revision)| **revision) {
@@ -161,13 +167,18 @@ impl<'a> PutBack<'a> {
 
     /// Describes the first prefix or key in the flags that matches none of `keys`, and so may be a typo.
     fn first_absent(&self, keys: &BTreeMap<Bytes, Version>) -> Option<String> {
-        let first_from = |name: &String| keys.range(Bytes::from(name.clone())..).next().map(|(key, _)| key);
-        let has_prefix = |prefix: &&String| first_from(prefix).is_some_and(|key| key.starts_with(prefix.as_bytes()));
-        if let Some(prefix) = self.flags.prefix.iter().find(|prefix| !has_prefix(prefix)) {
-            return Some(format!("no key begins with {}", escaped(prefix.as_bytes())));
+        if let Some(prefix) = self.absent_prefixes(keys).next() {
+            return Some(format!("no key begins with {}", escaped(prefix)));
         }
         let key = self.flags.single.iter().find(|key| !keys.contains_key(key.as_bytes()))?;
         Some(format!("there is no key {}", escaped(key.as_bytes())))
+    }
+
+    /// Returns the prefixes in the flags that match none of `keys`.
+    fn absent_prefixes(&self, keys: &BTreeMap<Bytes, Version>) -> impl Iterator<Item = &'a [u8]> {
+        let first_from = |prefix: &[u8]| keys.range(Bytes::copy_from_slice(prefix)..).next().map(|(key, _)| key);
+        let prefixes = self.flags.prefix.iter().map(String::as_bytes);
+        prefixes.filter(move |prefix| !first_from(prefix).is_some_and(|key| key.starts_with(prefix)))
     }
 
     /// Plans the writes that make the cluster's keys match `earlier`. Takes its keys, and keeps only those of its deleted

@@ -45,6 +45,22 @@ fn a_snapshot_never_comes_from_a_member_that_is_behind() {
 }
 
 #[test]
+fn a_cluster_that_came_back_empty_does_not_replace_its_backup() {
+    let (full, empty, folder) = (Server::start(&[]), Server::start(&[]), tempfile::tempdir().unwrap());
+    let file = folder.path().join("nightly.db").display().to_string();
+    let save = |server: &Server| {
+        outcome(tailwater(&["snapshot", "save", &file, &format!("--endpoints=127.0.0.1:{}", server.port)]))
+    };
+    put_soon(&full, "key");
+    assert_eq!([save(&full).0, save(&full).0], [Some(0); 2]);
+    let backup = std::fs::read(&file).unwrap();
+    let (code, errors) = save(&empty);
+    assert!(code == Some(1) && errors.contains("so the file was kept"), "{errors}");
+    assert_eq!(std::fs::read(&file).unwrap(), backup);
+    command(&format!("snapshot status {file}.lower")).unwrap();
+}
+
+#[test]
 fn a_member_without_a_quorum_saves_only_on_request() {
     let mut cluster = Cluster::new();
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
