@@ -4,6 +4,9 @@
 //!
 //! Histories diverge when a restore from backup misses a member, when disks are rolled back, or when a member is forced
 //! to continue alone. One side then continues, and the other is [quarantined](crate::Consensus::rival).
+//!
+//! After `--force-new-cluster`, each side may be a majority of its own, and could take over whenever the other is down.
+//! So a member of the losing side *yields*: it stores its quarantine.
 
 use bytes::Bytes;
 use tailwater_model::{MemberId, Position, Term};
@@ -28,6 +31,8 @@ pub struct LogHistory {
     pub term: Term,
     /// The rank of the member's cell, which decides which side continues if logs have diverged.
     pub rank: Rank,
+    /// The members that `--force-new-cluster` made it continue without. Empty while it is quarantined itself.
+    pub left_behind: Vec<MemberId>,
 }
 
 /// How the committed logs of two members have diverged.
@@ -37,8 +42,10 @@ pub enum Difference {
     Backup,
     /// The members have different entries at the same positions.
     Entries,
-    /// One member was forced to continue without the other.
+    /// The local member was forced to continue without the other.
     LeftBehind,
+    /// The other member was forced to continue without the local one.
+    Forced,
 }
 
 /// A peer whose committed log has diverged from the local member's. The two members don't replicate to each other.

@@ -160,7 +160,7 @@ fn of_member(why: RejectReason) -> (&'static str, &'static str) {
         RejectReason::Differs(Difference::Entries) => {
             (OTHER_DATA, "it has other entries than the others at the same positions")
         }
-        RejectReason::Differs(Difference::LeftBehind) => (OTHER_DATA, LEFT_BEHIND),
+        RejectReason::Differs(Difference::LeftBehind | Difference::Forced) => (OTHER_DATA, LEFT_BEHIND),
         RejectReason::Ahead => (OTHER_DATA, "it has committed entries that its leader lacks"),
         RejectReason::Doubtful => {
             (LOST_ENTRIES, "its log may lack entries that it had acknowledged, so it doesn't vote yet")

@@ -75,6 +75,7 @@
 //! | `cut` | last index that was synced and an index that was committed (u64 each), before entries were lost; crc32c (u32). A last index of 2^64 - 1 means unknown. Empty, or zeros, when nothing is known to be lost |
 //! | `removed` | empty: this member was removed, and the remaining members know it ([`RaftLog::note_removed`]) |
 //! | `left-behind-` and an ID | empty: this member was forced to continue without that member ([`RaftLog::note_left_behind`]) |
+//! | `yielded-to-` and an ID | empty: `--force-new-cluster` split this member from that one, whose side continues ([`RaftLog::note_yielded_to`]) |
 //!
 //! Releases that predate the `synced` file ignore it, and only check whether `cut` exists.
 //!

@@ -20,7 +20,11 @@ impl Consensus {
         let (committed, term) =
             newest.map_or((state.applied, state.applied_term), |term| (Position(committed), Term(term)));
         let restored = restored_digest(&self.events).unwrap_or_default();
-        LogHistory { restored, committed, term, rank: self.shared.rank() }
+        let left_behind = match self.rival() {
+            Some(_) => Vec::new(),
+            None => self.shared.left_behind.iter().copied().map(MemberId).collect(),
+        };
+        LogHistory { restored, committed, term, rank: self.shared.rank(), left_behind }
     }
 
     /// Compares a summary of another member's committed log with the local log. `is_refused` says whether the other
@@ -32,6 +36,8 @@ impl Consensus {
         // this member lacks.
         let difference = if self.has_left_behind(from) {
             Some(Difference::LeftBehind)
+        } else if other.left_behind.contains(&self.shared.config.member_id) {
+            Some(Difference::Forced)
         } else {
             own.difference(&self.log.terms(), other)
         };
@@ -58,6 +64,7 @@ impl Consensus {
             Difference::Backup => "begun with another backup than this one, or only one of the two was restored",
             Difference::Entries => "other entries than this one at the same positions",
             Difference::LeftBehind => "been left behind when this one was started with --force-new-cluster",
+            Difference::Forced => "been started with --force-new-cluster, and has left this one behind",
         };
         tracing::error!(
             member = format!("{:x}", member.0),
@@ -98,6 +105,8 @@ impl Consensus {
     /// Returns this member's rival, if any: a member whose log has diverged and whose cell outranks this member's cell.
     /// To rank higher, a cell must have a leader, and either more voters or as many voters and a newer leader. While
     /// there is a rival, this member must not serve, because the rival's cell is continuing with different data.
+    ///
+    /// A member that this one has yielded to stays its rival, even if it doesn't answer. Its `past` is then empty.
     #[must_use]
     pub fn rival(&self) -> Option<DivergedPeer> {
         self.shared.rival()

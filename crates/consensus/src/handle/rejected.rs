@@ -29,8 +29,8 @@ pub struct RejectedMember {
     pub other: MemberId,
     /// The other side's commit index; 0 if unknown.
     pub other_position: Position,
-    /// Whether the other side of the mismatch continues to serve. If `false`, it hasn't been decided yet which side
-    /// continues.
+    /// Whether the other side of the mismatch is the one that continues, although it may be down. If `false`, that
+    /// hasn't been decided yet.
     pub other_goes_on: bool,
 }
 
@@ -40,7 +40,11 @@ impl Consensus {
     #[must_use]
     pub fn rejected_members(&self) -> Vec<RejectedMember> {
         let mismatches = self.shared.mismatches.lock().clone();
-        let diverged_peers = self.diverged_peers();
+        let mut diverged_peers = self.diverged_peers();
+        let winner = self.shared.yielded_to();
+        let has_yielded = winner.is_some();
+        let silent_winner = winner.filter(|winner| diverged_peers.iter().all(|peer| peer.member != winner.member));
+        diverged_peers.extend(silent_winner);
         if diverged_peers.is_empty() && mismatches.diverged.is_empty() && mismatches.missing.is_none() {
             return Vec::new();
         }
@@ -69,14 +73,15 @@ impl Consensus {
             let DivergedPeer { member, past: other, difference } = peer;
             let this = (own, log_history.committed);
             let that = (*member, other.committed);
-            let (rejection, against) = if other.rank > log_history.rank { (this, that) } else { (that, this) };
+            let is_quarantined = has_yielded || other.rank > log_history.rank;
+            let (rejection, against) = if is_quarantined { (this, that) } else { (that, this) };
             RejectedMember {
                 member: rejection.0,
                 misfit: RejectReason::Differs(*difference),
                 position: rejection.1,
                 other: against.0,
                 other_position: against.1,
-                other_goes_on: other.rank != log_history.rank,
+                other_goes_on: is_quarantined || other.rank < log_history.rank,
             }
         });
         differing.chain(diverged).chain(is_recovering).collect()

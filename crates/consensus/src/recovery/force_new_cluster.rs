@@ -60,6 +60,8 @@ pub(crate) fn go_on_alone(
     log.sync().map_err(raft_log_error)?;
     // This member is now alone, so it no longer matters whether it lost entries that it had acknowledged.
     log.settle().map_err(raft_log_error)?;
+    // The operator has chosen this member's data.
+    log.note_yielded_to(None).map_err(raft_log_error)?;
     recovered.hard_state = hard_state;
     recovered.doubtful = false;
     if revision > 0 {

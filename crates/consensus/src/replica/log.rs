@@ -33,6 +33,8 @@ pub(crate) enum LogJob {
     Settle,
     /// Record that this member was removed, and that the remaining members know it.
     NoteRemoved,
+    /// Record the member that this one has yielded to, or that there is none any more.
+    NoteYielded(Option<u64>),
 }
 
 /// The log thread's state.
@@ -104,6 +106,7 @@ impl LogWriter {
                 LogJob::Roll => self.log.start_segment().map_err(|error| error.to_string())?,
                 LogJob::Settle => self.log.settle().map_err(|error| error.to_string())?,
                 LogJob::NoteRemoved => self.log.note_removed().map_err(|error| error.to_string())?,
+                LogJob::NoteYielded(to) => self.log.note_yielded_to(to).map_err(|error| error.to_string())?,
                 LogJob::Trim(point) => self.log.trim_staged(point).map_err(|error| error.to_string())?,
             }
         }

@@ -95,6 +95,7 @@ fn message(log_history: &LogHistory) -> peer::Past {
         committed_term: log_history.term.0,
         voters: log_history.rank.voters,
         leader_term: log_history.rank.term.0,
+        left_behind: log_history.left_behind.iter().map(|member| member.0).collect(),
         ..Default::default()
     }
 }
@@ -108,5 +109,6 @@ fn log_history(message: &peer::Past) -> Result<LogHistory, Status> {
         committed: Position(message.committed),
         term: Term(message.committed_term),
         rank: Rank { voters: message.voters, term: Term(message.leader_term) },
+        left_behind: message.left_behind.iter().copied().map(MemberId).collect(),
     })
 }

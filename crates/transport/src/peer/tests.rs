@@ -69,6 +69,7 @@ impl PeerSink for Recorder {
             committed: Position(7),
             term: Term(3),
             restored: Bytes::from_static(b"backup"),
+            left_behind: vec![MemberId(9)],
             ..LogHistory::default()
         }
     }

@@ -110,6 +110,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, is_recovering: bool) -> Node {
         expects_rollbacks: false,
         run_id: id,
         is_recovering: is_recovering || recovered.doubtful,
+        is_quarantined: false,
         lost_commit,
         initial_voters: Vec::new(),
     };

@@ -6,10 +6,13 @@ use std::time::Duration;
 use tailwater_model::{MemberId, Position};
 
 use super::Shared;
-use crate::history::{DivergedPeer, Rank};
+use crate::history::{Difference, DivergedPeer, LogHistory, Rank};
 
 /// How long a report from a diverged member stays valid. Such members are polled every second.
 const HEARD_FOR: Duration = Duration::from_secs(5);
+/// A forced member yields to those that it left behind once they have had a leader for this many election timeouts. A
+/// member that was only paused names its former leader for less than that.
+const LED_TIMEOUTS_MIN: u64 = 4;
 
 /// The latest report from a member whose log has diverged.
 #[derive(Debug)]
@@ -17,6 +20,8 @@ pub(crate) struct Heard {
     /// The tick of the latest report. `led_at` is the last tick at which the member had a leader.
     tick: u64,
     led_at: u64,
+    /// The tick since which all of its reports have named a leader, if the latest one did.
+    led_since: Option<u64>,
     peer: DivergedPeer,
     /// Whether the other member detected the divergence. This member may not see it, because a diverged log can look as
     /// if it were merely ahead.
@@ -39,6 +44,8 @@ impl Shared {
         let mut diverged_peers = self.diverged_peers.lock();
         let before = diverged_peers.get(&peer.member);
         let is_told = is_told || before.is_some_and(|heard| heard.is_told);
+        let led_before = before.filter(|heard| self.is_recent(heard.tick)).and_then(|heard| heard.led_since);
+        let led_since = (peer.past.rank != Rank::default()).then(|| led_before.unwrap_or(tick));
         let mut led_at = tick;
         if let Some(before) = before.filter(|_| peer.past.rank == Rank::default()) {
             // The other cell has no leader, and so no rank. Keep its previous rank for a while, because this member
@@ -48,7 +55,7 @@ impl Shared {
                 peer.past.rank = before.peer.past.rank;
             }
         }
-        diverged_peers.insert(peer.member, Heard { tick, led_at, peer, is_told }).is_none()
+        diverged_peers.insert(peer.member, Heard { tick, led_at, led_since, peer, is_told }).is_none()
     }
 
     /// Whether `member` recently reported that its log has diverged from the local log.
@@ -72,10 +79,39 @@ impl Shared {
     pub(crate) fn rival(&self) -> Option<DivergedPeer> {
         let diverged_peers = self.diverged_peers();
         if diverged_peers.is_empty() {
-            return None;
+            return self.yielded_to();
         }
         let own = self.rank();
-        diverged_peers.into_iter().filter(|other| other.past.rank > own).max_by_key(|other| other.past.rank)
+        let outranking = diverged_peers.into_iter().filter(|other| other.past.rank > own);
+        outranking.max_by_key(|other| other.past.rank).or_else(|| self.yielded_to())
+    }
+
+    /// Returns the member to whose side this one has yielded, without its log history.
+    pub(crate) fn yielded_to(&self) -> Option<DivergedPeer> {
+        let member = (*self.yielded_to.lock())?;
+        let difference = if self.left_behind.contains(&member.0) { Difference::LeftBehind } else { Difference::Forced };
+        Some(DivergedPeer { member, past: LogHistory::default(), difference })
+    }
+
+    /// Returns the member that this one must yield to from now on, if `--force-new-cluster` has split the two.
+    ///
+    /// A member never yields while its own cell has a leader, so a force by mistake doesn't stop a running majority.
+    /// Nor does one that has no history yet: it is empty, or was restored to replace both sides.
+    pub(crate) fn winner(&self) -> Option<MemberId> {
+        if self.rank() != Rank::default() {
+            return None;
+        }
+        let led_ticks_min = LED_TIMEOUTS_MIN * self.config.election_ticks as u64;
+        let has_won = |heard: &&Heard| match heard.peer.difference {
+            Difference::Forced => self.bootstrapped.load(Ordering::Relaxed),
+            Difference::LeftBehind => heard.led_since.is_some_and(|since| heard.tick >= since + led_ticks_min),
+            Difference::Backup | Difference::Entries => false,
+        };
+        let yielded_to = *self.yielded_to.lock();
+        yielded_to.or_else(|| {
+            let diverged_peers = self.diverged_peers.lock();
+            diverged_peers.values().filter(|heard| self.is_recent(heard.tick)).find(has_won).map(|it| it.peer.member)
+        })
     }
 
     pub(crate) fn rank(&self) -> Rank {
@@ -83,7 +119,7 @@ impl Shared {
             let status = self.status.lock();
             (status.leader, status.term)
         };
-        if leader == MemberId(0) {
+        if leader == MemberId(0) || self.has_silent_leader.load(Ordering::Relaxed) {
             return Rank::default();
         }
         Rank { voters: self.voters(), term }

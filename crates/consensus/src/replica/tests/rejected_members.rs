@@ -14,7 +14,7 @@ fn the_smaller_side_is_rejected() {
     let consensus = &cluster.node(leader).consensus;
     assert!(consensus.rejected_members().is_empty(), "a healthy cell turns nobody away");
     let (own, own_rank) = (consensus.log_history(), consensus.log_history().rank);
-    let restored = |rank| LogHistory { restored: "backup".into(), committed: Position(99), term: own.term, rank };
+    let restored = |rank| LogHistory { restored: "backup".into(), committed: Position(99), rank, ..own.clone() };
     let (larger, smaller) = (Rank { voters: 5, ..own_rank }, Rank { voters: 1, ..own_rank });
     for (rank, away, goes_on) in [(larger, leader, true), (smaller, 9, true), (own_rank, 9, false)] {
         assert!(!consensus.compare(MemberId(9), &restored(rank), false));

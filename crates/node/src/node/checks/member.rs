@@ -1,13 +1,13 @@
 //! The conditions of a member in its cluster, and whether it serves.
 //!
 //! A member is quarantined when its log has diverged from the log of a cell that keeps running without it. Clients and
-//! fanouts must not see data that only this member has, so they are refused for as long as a member with different data
-//! is the leader.
+//! fanouts must not see data that only this member has, so they are refused for as long as it has a
+//! [rival](Consensus::rival).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_consensus::{Consensus, DivergedPeer};
+use tailwater_consensus::{Consensus, Difference, DivergedPeer};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::ApiServer;
@@ -109,13 +109,17 @@ pub(in crate::node) fn observe_serving(health: &Health, consensus: Consensus, ag
 }
 
 fn quarantined(consensus: &Consensus, rival: &DivergedPeer) -> Specifics {
-    Specifics::default().summary(format!(
-        "{}: it is at position {}, and member {:x} at {}",
-        Condition::Quarantined.row().summary,
-        consensus.log_history().committed.0,
-        rival.member.0,
-        rival.past.committed.0
-    ))
+    let (own, other) = (consensus.log_history().committed.0, rival.member.0);
+    let sides = match rival.difference {
+        Difference::Forced => format!("member {other:x} has left it behind with --force-new-cluster"),
+        Difference::LeftBehind => {
+            format!("it was started with --force-new-cluster, but member {other:x} has kept going")
+        }
+        Difference::Backup | Difference::Entries => {
+            format!("it is at position {own}, and member {other:x} at {}", rival.past.committed.0)
+        }
+    };
+    Specifics::default().summary(format!("{}: {sides}", Condition::Quarantined.row().summary))
 }
 
 /// Refuses clients and fanouts as the conditions demand. `is_quarantined` is updated only after the new state has taken
