@@ -243,6 +243,7 @@ impl Follower {
         }
         let snapshot = ReadSnapshot { past: published.snapshot.past + 1, ..ReadSnapshot::clone(&published.snapshot) };
         self.lost = Some(snapshot.cursor.history);
+        self.hub.note_discarded(snapshot.cursor.revision);
         let lost = Published {
             snapshot: Arc::new(snapshot),
             keys: published.keys.clone(),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
-use tailwater_model::{Scope, Source, Tail};
+use tailwater_model::{REUSE_PERIOD, Revision, Scope, Source, Tail};
 
 use crate::load::census::Census;
 use crate::metrics::Flow;
@@ -72,6 +72,8 @@ pub(crate) struct Hub {
     pub(crate) fragment_bytes_max: AtomicUsize,
     /// When the published state last lost its leader. Written by the tail thread, before it publishes that.
     pub(crate) leader_lost_at: Mutex<Option<Instant>>,
+    /// The highest revision of the states that were discarded, and when the last one was.
+    discarded: Mutex<Option<(Revision, Instant)>>,
     pub(crate) stopped: AtomicBool,
     /// See [`crate::Fanout::changes`].
     pub(crate) changes: tokio::sync::watch::Sender<()>,
@@ -112,6 +114,7 @@ impl Hub {
             progress_interval_ms: AtomicU64::new(millis(config.progress_interval)),
             fragment_bytes_max: AtomicUsize::new(config.fragment_bytes_max),
             leader_lost_at: Mutex::default(),
+            discarded: Mutex::default(),
             stopped: AtomicBool::new(false),
             changes: tokio::sync::watch::Sender::new(()),
             clock,
@@ -144,6 +147,18 @@ impl Hub {
     /// Whether the fanout is serving reads and streams.
     pub(crate) fn is_serving(&self) -> bool {
         self.published.load().serves && !self.is_stopped()
+    }
+
+    /// Records that a state at `revision` is discarded, because its history was given up.
+    pub(crate) fn note_discarded(&self, revision: Revision) {
+        let highest = self.discarded_revision().map_or(revision, |before| before.max(revision));
+        *self.discarded.lock() = Some((highest, self.now()));
+    }
+
+    /// Returns the highest revision that clients may still have from a discarded state.
+    pub(crate) fn discarded_revision(&self) -> Option<Revision> {
+        let (revision, at) = (*self.discarded.lock())?;
+        (self.now().saturating_duration_since(at) < REUSE_PERIOD).then_some(revision)
     }
 
     /// Reads past events from the window or the backfill. Returns `None` if only the source has them.

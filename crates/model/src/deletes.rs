@@ -21,8 +21,9 @@ const INTERVALS_MAX: usize = 16 << 10;
 const KEY_BYTES_MAX: usize = 128;
 /// If a record has more events than this, its deletes are merged into one interval, so that recording them is fast.
 const RECORD_EVENTS_MAX: usize = 1024;
-/// How long compactions keep raising the floor after revisions start being reused.
-const REUSE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long clients are expected to come back with revisions of a history that was given up. For that long,
+/// compactions keep raising the floor.
+pub const REUSE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The revision of the last delete in each key interval, covering all revisions above a floor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -52,7 +52,7 @@ pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
 #[doc(hidden)]
 pub use cells::{Keys, OpenMove};
 pub use cursor::Cursor;
-pub use deletes::DeleteSummary;
+pub use deletes::{DeleteSummary, REUSE_PERIOD};
 pub use event::{Envelope, Event, EventKind, RowError};
 pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;

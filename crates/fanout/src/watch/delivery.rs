@@ -209,16 +209,22 @@ impl Delivery {
         if create.start.0 > 0 && create.start < compacted {
             // This cell can't know what happened to the keys before they moved here.
             if create.start < moved_at || !self.has_missed_nothing(&create, &published) {
-                let head = compacted_cancel(&published, watch_id, compacted);
-                self.hub.flow.ended(Ended::Compacted, 1);
-                self.keep_id(watch_id);
-                return self.answer(head);
+                return self.cancel_new(watch_id, compacted, &published);
             }
             // Continue right after the revision that was just checked.
             create.start = Revision(0);
+        } else if self.resumes_discarded(create.start, &published) {
+            return self.cancel_new(watch_id, compacted.max(Revision(1)), &published);
         }
         self.progress.added(watch_id);
         self.add(watch_id, create, resumes_at, &published);
+    }
+
+    /// Cancels a watch as compacted, instead of adding its watcher.
+    fn cancel_new(&mut self, watch_id: i64, compacted: Revision, published: &Published) {
+        self.hub.flow.ended(Ended::Compacted, 1);
+        self.keep_id(watch_id);
+        self.answer(compacted_cancel(published, watch_id, compacted));
     }
 
     /// Whether a watch may continue even though its start revision has been compacted.

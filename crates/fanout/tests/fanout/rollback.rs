@@ -59,13 +59,17 @@ fn rest(stream: &mut WatchStream) -> (Vec<WatchResponse>, i32) {
         }
         false
     });
-    let (mut responses, mut left) = (Vec::new(), &bytes[..]);
+    (decode(&bytes), stream.status().0)
+}
+
+fn decode(mut left: &[u8]) -> Vec<WatchResponse> {
+    let mut responses = Vec::new();
     while !left.is_empty() {
         let len = u32::from_be_bytes(left[1..5].try_into().unwrap()) as usize;
         responses.push(WatchResponse::decode(&left[5..5 + len]).unwrap());
         left = &left[5 + len..];
     }
-    (responses, stream.status().0)
+    responses
 }
 
 #[test]
@@ -123,6 +127,28 @@ fn watchers_are_told_to_list_again() {
     }
     assert_eq!((responses.len(), open.len()), (2 * watchers, 0));
     assert_eq!(code, 14, "the client goes elsewhere, or comes back");
+    fanout.stop();
+}
+
+/// Regression test: a client whose stream had ended earlier resumed at a future revision, and never heard anything.
+#[test]
+fn a_watch_that_resumes_in_the_discarded_state_is_told_to_list_again() {
+    let (old, new) = (world(6, 20), world(7, 3));
+    let choice = Choice::new(vec![old.clone(), new.clone()]);
+    let fanout = Fanout::start(config(), choice.clone());
+    old.settle(&fanout);
+    choice.go(1);
+    wait_until("the fanout shows what the members have", || keys(&fanout) == expected(7, 3));
+    let (control, mut stream) = fanout.open_stream();
+    for start in [new.revision() + 1, new.revision() + 2, old.revision() + 1, old.revision() + 2] {
+        control.create(watch(KeyRange::all(), start), None);
+    }
+    let Poll::Ready(Some(piece)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else {
+        panic!("the answers are ready");
+    };
+    let responses = decode(&piece);
+    let cancelled = responses.iter().filter(|it| it.canceled).map(|it| (it.watch_id, it.compact_revision));
+    assert_eq!((responses.len(), Vec::from_iter(cancelled)), (6, vec![(1, 1), (2, 1)]));
     fanout.stop();
 }
 

@@ -3,6 +3,9 @@
 //! Clients hold keys and revisions that the new state may not have. If the stream simply ended, they would resume
 //! elsewhere from their last revision and never notice the difference. Instead, each watcher is cancelled as if its
 //! revision had been compacted, which makes clients relist. etcd's API has no better signal for this.
+//!
+//! Most streams have ended earlier, while the fanout had no source. Their clients resume from the discarded state's
+//! revisions. If the new state hasn't reached those, the watches would wait in silence, so they are cancelled too.
 
 use bytes::{Bytes, BytesMut};
 use tailwater_model::Revision;
@@ -10,8 +13,14 @@ use tailwater_model::Revision;
 use super::replay::Message;
 use super::{Delivery, compacted_cancel};
 use crate::metrics::Ended;
+use crate::store::Published;
 
 impl Delivery {
+    /// Whether a watch from `start` continues a discarded state, beyond the end of the published one.
+    pub(super) fn resumes_discarded(&self, start: Revision, published: &Published) -> bool {
+        start > published.revision().next() && self.hub.discarded_revision().is_some_and(|last| start <= last.next())
+    }
+
     /// Returns the next piece of the final responses before the stream ends. Returns `None` once all are sent, or if
     /// the state has not been discarded since the stream was opened.
     pub(super) fn give_up(&mut self) -> Option<Bytes> {
