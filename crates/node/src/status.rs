@@ -87,7 +87,7 @@ pub(crate) struct Rejected {
     pub(crate) other_id: String,
     pub(crate) other_name: String,
     pub(crate) other_position: u64,
-    /// Whether the other side of the conflict keeps serving. If false, neither side is serving yet.
+    /// Whether the other side of the conflict is the one that continues. If false, neither side is serving yet.
     pub(crate) other_goes_on: bool,
     /// When the conflict was detected, in seconds since the Unix epoch.
     pub(crate) since: u64,

@@ -69,7 +69,7 @@ pub(crate) fn render(cluster_status: &ClusterStatus) -> String {
     }
     let before_problems = out.len();
     for rejection in &cluster_status.turned_away {
-        put_away(&mut out, rejection);
+        put_away(&mut out, rejection, cluster_status);
     }
     if !cluster_status.turned_away.is_empty() {
         out.push('\n');
@@ -214,10 +214,11 @@ pub fn render_cells(cells: &[CellStatus]) -> String {
     out
 }
 
-fn put_away(out: &mut String, rejection: &Rejected) {
+fn put_away(out: &mut String, rejection: &Rejected, cluster_status: &ClusterStatus) {
     let name = rejection.named();
     let since = instant(rejection.since);
-    put_line(out, &format!("{name} ({}): {}. {} Since {since}.", rejection.id, rejection.reason, rejection.sides()));
+    let sides = rejection.sides(cluster_status);
+    put_line(out, &format!("{name} ({}): {}. {sides} Since {since}.", rejection.id, rejection.reason));
     put_line(out, &format!("  {}", see(rejected::section(&rejection.kind))));
 }
 

@@ -97,7 +97,7 @@ conditions! {
         effect: Unready("ALARM CORRUPT"),
         logged: Error,
         summary: "CORRUPT is raised, so writes are refused",
-        remedy: "the leader's log says whose data differs. Replace that member, and then disarm the alarm",
+        remedy: "the leader's log has the cause. If a member's data differs, replace that member. Then disarm the alarm",
         section: "CORRUPT",
     }
     NoSpace {

@@ -13,6 +13,7 @@ use tailwater_model::Source;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
+use super::checks::WHOLE_CLUSTER;
 use crate::config::{Archiving, Config};
 use crate::health::{Condition, Health, Specifics};
 use crate::settings::Inheritance;
@@ -147,7 +148,7 @@ impl Feed for Node {
     async fn stop_writes(&self) -> Result<(), String> {
         let action = AlarmAction::Activate.into();
         let alarm = AlarmType::Corrupt.into();
-        let alarm = AlarmRequest { action, alarm, member_id: self.write_plane.status().leader.0 };
+        let alarm = AlarmRequest { action, alarm, member_id: WHOLE_CLUSTER.0 };
         self.write_plane
             .propose(Proposal::internal(Command::Alarm(alarm)))
             .await

@@ -12,13 +12,18 @@ use std::time::Duration;
 
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Forwarder};
-use tailwater_model::{Alarm, AlarmKind, CellTable, Member};
+use tailwater_model::{Alarm, AlarmKind, CellTable, Member, MemberId};
 
 use crate::health::{Condition, Health, Specifics};
 use crate::shared::Shared;
 
 /// How often a member or fanout checks itself while all is well.
 const USUAL_PERIOD: Duration = Duration::from_secs(1);
+/// The member ID of an alarm that is no member's fault, as in etcd. The archive's writer raises CORRUPT with it.
+pub(super) const WHOLE_CLUSTER: MemberId = MemberId(0);
+/// The cause and the remedy of that alarm.
+const REPLACED: &str = "another cluster has replaced this one in its archive. Stop one of the two. If you keep this one, \
+                        run `tailwater alarm disarm` afterwards";
 
 /// Observes what a node with a read plane refuses although its data is fresh.
 pub(super) fn observe_read_plane(shared: &Shared, fanout: Fanout) {
@@ -58,13 +63,19 @@ pub(crate) fn detached(table: &CellTable) -> Option<Specifics> {
 fn report_alarms(health: &Health, alarms: &[Alarm], members: &[Member]) {
     let name = |alarm: &Alarm| match members.iter().find(|member| member.id == alarm.member) {
         Some(member) if !member.name.is_empty() => member.name.clone(),
+        _ if alarm.member == WHOLE_CLUSTER => "the whole cluster".to_owned(),
         _ => format!("{:x}", alarm.member.0),
     };
     for (kind, condition, word) in
         [(AlarmKind::NoSpace, Condition::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, Condition::Corrupt, "CORRUPT")]
     {
         let names: Vec<_> = alarms.iter().filter(|alarm| alarm.kind == kind).map(name).collect();
-        let summary = || format!("{word} is raised for {}, so writes are refused", names.join(", "));
-        health.report(condition, (!names.is_empty()).then(|| Specifics::default().summary(summary())));
+        let describe = || {
+            let summary = format!("{word} is raised for {}, so writes are refused", names.join(", "));
+            let specifics = Specifics::default().summary(summary);
+            let is_replaced = kind == AlarmKind::Corrupt && alarms.contains(&Alarm { member: WHOLE_CLUSTER, kind });
+            if is_replaced { specifics.detail(REPLACED) } else { specifics }
+        };
+        health.report(condition, (!names.is_empty()).then(describe));
     }
 }

@@ -179,7 +179,12 @@ impl<'a> Frame<'a> {
             slowest: slowest.collect(),
             prefixes: with_keys.then(prefixes),
             errors: &cluster_status.errors[..cluster_status.errors.len().min(ERRORS_SHOWN_MAX)],
-            turned_away: cluster_status.turned_away.iter().take(REJECTED_SHOWN_MAX).map(RejectedView::new).collect(),
+            turned_away: cluster_status
+                .turned_away
+                .iter()
+                .take(REJECTED_SHOWN_MAX)
+                .map(|it| RejectedView::new(it, cluster_status))
+                .collect(),
         }
     }
 
@@ -202,12 +207,12 @@ impl FindingView {
 }
 
 impl<'a> RejectedView<'a> {
-    fn new(rejection: &'a Rejected) -> Self {
+    fn new(rejection: &'a Rejected, cluster_status: &ClusterStatus) -> Self {
         Self {
             name: rejection.named(),
             id: &rejection.id,
             reason: &rejection.reason,
-            sides: rejection.sides(),
+            sides: rejection.sides(cluster_status),
             since: rejection.since,
         }
     }

@@ -312,7 +312,9 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept
     assert!(ask(&first, "alarm list").contains("CORRUPT"));
 
     // The operator keeps the first cluster, and restarts it before it has taken the archive back.
-    accidents::await_status(&first, "tailwater alarm disarm");
+    let advice = accidents::await_status(&first, "CORRUPT is raised for the whole cluster");
+    assert!(advice.lines().nth(1).unwrap().contains("another cluster has replaced this one"), "{advice}");
+    accidents::await_status(&first, "so this one has raised CORRUPT");
     second.signal("STOP");
     ask(&first, "alarm disarm");
     first.signal("KILL");

@@ -134,7 +134,7 @@ fn a_replaced_member_with_a_wal_dir_says_what_to_empty() {
 }
 
 #[test]
-fn a_survivor_logs_its_index_and_status_warns_of_members_left_behind() {
+fn a_survivor_logs_its_index_and_members_left_behind_stay_out() {
     let mut cluster = Cluster::new();
     drop(start_all(&mut cluster));
     cluster.start(0, &[]).wait_for("raft-index");
@@ -144,4 +144,14 @@ fn a_survivor_logs_its_index_and_status_warns_of_members_left_behind() {
     wait_until("the status warns", || status(&left).contains("m1: left behind by --force-new-cluster"));
     let told = status(&left);
     assert_eq!(told.matches(" Since ").count(), 1, "{told}");
+
+    let is_stored = |file: fs::DirEntry| file.file_name().to_string_lossy().starts_with("yielded-to-");
+    let raft = cluster.data(1).join("raft");
+    wait_until("the quarantine is stored", || fs::read_dir(&raft).unwrap().flatten().any(is_stored));
+    drop((forced, left));
+    let left = cluster.start(1, &[]);
+    wait_until("it is quarantined again", || status(&left).contains("has left it behind with --force-new-cluster"));
+    wait_until("no dead member is said to serve", || status(&left).contains("No other member that answers is serving"));
+    drop(left);
+    cluster.start(1, &["--force-new-cluster"]).wait_ready();
 }
