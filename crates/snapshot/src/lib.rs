@@ -64,3 +64,6 @@ pub use shape::Shape;
 pub use status::SnapshotStatus;
 pub use tailwater_api::leasepb::Lease;
 pub use writer::{SnapshotPlan, SnapshotPlanner, SnapshotWriter, TRAILER_BYTES};
+
+/// The TTL that our snapshots record for a lease whose real TTL is unknown.
+pub const UNKNOWN_TTL: i64 = 1;

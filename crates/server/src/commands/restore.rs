@@ -17,7 +17,7 @@ use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::Filt
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope};
 use tailwater_node::telemetry::{self, LogConfig};
-use tailwater_snapshot::{Change, Shape};
+use tailwater_snapshot::{Change, Shape, UNKNOWN_TTL};
 use tokio::time::timeout;
 
 use self::origin::Origin;
@@ -27,7 +27,7 @@ use super::connection::plain;
 use super::history::AFTER_A_MOVE;
 use super::history::replay::replay_all;
 use super::print::remark;
-use super::snapshot::{SnapshotFile, UNKNOWN_TTL};
+use super::snapshot::{Partial, SnapshotFile};
 use crate::commands::restore::flags::PutBackFlags;
 
 /// How long the search for earlier deletes may delay a restore.
@@ -133,6 +133,13 @@ fn of_snapshot(
         }
     }
     let facts = reader.facts()?;
+    if let Some(partial) = Partial::lacking(&facts, scope.ranges()) {
+        ensure!(
+            only_creates,
+            "{name} has {partial}. Restoring would delete the others; select only those keys, or add --missing to \
+             restore only keys that no longer exist"
+        );
+    }
     let shape = Shape::of(reader, &facts)?;
     let revision = revision.unwrap_or(shape.revision);
     let oldest = shape.compacted.max(1);

@@ -11,14 +11,13 @@ mod etcd_log;
 mod export;
 mod file;
 pub(crate) mod flags;
+mod partial;
 mod restore;
 mod save;
 mod status;
 
 pub(super) use self::file::SnapshotFile;
-
-/// The TTL that our snapshots record for a lease whose real TTL is unknown.
-pub(super) const UNKNOWN_TTL: i64 = 1;
+pub(super) use self::partial::Partial;
 
 /// Runs a snapshot subcommand.
 pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {

@@ -21,6 +21,7 @@ const CONF_STATE: &[u8] = b"confState";
 const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
+const RANGES: &[u8] = b"tailwaterRanges";
 const REMOVED: &[u8] = b"removed";
 
 /// The rows of the small buckets, grouped by bucket and sorted by key.
@@ -67,6 +68,8 @@ pub struct Facts {
     pub finished_compaction: Option<i64>,
     /// The schema version, such as `3.6.0`. etcd 3.5 doesn't write one.
     pub storage_version: Option<String>,
+    /// The `key` and `range_end` of each range that the snapshot has. Empty if it has all keys.
+    pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Facts {
@@ -74,6 +77,12 @@ impl Facts {
     #[must_use]
     pub fn compacted(&self) -> Option<i64> {
         self.scheduled_compaction.max(self.finished_compaction)
+    }
+
+    /// Whether the snapshot was taken from a fanout's memory, which knows neither passwords nor the TTLs of leases.
+    #[must_use]
+    pub fn is_from_memory(&self) -> bool {
+        self.members.is_empty()
     }
 
     /// Returns the metadata as database rows. Includes every bucket in [`bucket::FACTS`], even if empty.
@@ -129,6 +138,9 @@ impl Facts {
         if let Some(version) = &self.storage_version {
             put(bucket::META, STORAGE_VERSION, version.clone().into_bytes());
         }
+        if !self.ranges.is_empty() {
+            put(bucket::META, RANGES, json(&self.ranges));
+        }
     }
 }
 
@@ -175,6 +187,7 @@ impl FactsReader {
         match at.key {
             CONSISTENT_INDEX => facts.consistent_index = at.number(value)?,
             TERM => facts.term = at.number(value)?,
+            RANGES => facts.ranges = at.json(value)?,
             CONF_STATE => facts.conf_state = Some(at.json(value)?),
             SCHEDULED_COMPACTION => facts.scheduled_compaction = Some(at.revision(value)?),
             FINISHED_COMPACTION => facts.finished_compaction = Some(at.revision(value)?),
@@ -261,6 +274,7 @@ mod tests {
             scheduled_compaction: Some(20),
             finished_compaction: Some(19),
             storage_version: Some("3.6.0".to_owned()),
+            ranges: vec![(b"a".to_vec(), b"b".to_vec())],
         }
     }
 

@@ -1,7 +1,8 @@
 //! A snapshot of the keys in a fanout's memory. If a majority of members is lost, these keys may be the last copy of
 //! some writes.
 //!
-//! The snapshot has no history and no quotas. A fanout doesn't know lease TTLs, so each lease gets the minimum TTL.
+//! The snapshot has no history and no quotas. A fanout doesn't know lease TTLs, so each lease gets [`UNKNOWN_TTL`]. If it
+//! holds only some ranges, the snapshot names them, so that a restore doesn't take the other keys for deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use tailwater_api::cells::Table;
 use tailwater_fanout::Fanout;
 use tailwater_model::{Event, KeyRange, Revision, Source, SourceError};
-use tailwater_snapshot::{Facts, Lease, RowRevision, WriteError};
+use tailwater_snapshot::{Facts, Lease, RowRevision, UNKNOWN_TTL, WriteError};
 
 use super::asked::refused;
 use super::{Ended, Planned, Row, Rows, STORAGE_VERSION, SnapshotPieces, SnapshotThread, facts, unknown};
@@ -26,11 +27,7 @@ struct Memory {
 
 /// Starts a snapshot of `fanout`, whose cell has the ID `cluster_id`.
 pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, Fault> {
-    if !fanout.scope().is_all() {
-        return Err(refused(
-            "this fanout caches only the keys under its --prefixes; use a fanout that caches all keys",
-        ));
-    }
+    let scope = fanout.scope().clone();
     let source = fanout.source();
     let state = fanout.snapshot();
     let mut table = state.cells.as_ref().map(|table| table.without_secret());
@@ -38,7 +35,7 @@ pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, F
         cell.is_left_out = !cell.is_removed && cell.cluster_id != cluster_id;
     }
     SnapshotThread::start(move |thread| {
-        let (revision, events) = live_keys(&*source).map_err(|error| Ended::Failed(unknown(error)))?;
+        let (revision, events) = live_keys(&*source, scope.spans()).map_err(|error| Ended::Failed(unknown(error)))?;
         if events.last().is_some_and(|event| event.revision() > revision) || source.transfer_end() > revision {
             return Err(Ended::Failed(refused(
                 "this fanout is still receiving writes; take the snapshot without --from-memory",
@@ -46,12 +43,14 @@ pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, F
         }
         let ids = events.iter().map(|event| event.lease().0).filter(|id| *id != 0);
         // The snapshot file orders leases by the big-endian bytes of their IDs.
-        let leases: BTreeMap<_, _> = ids.map(|id| (id.to_be_bytes(), Lease { id, ttl: 1, remaining_ttl: 0 })).collect();
+        let leases: BTreeMap<_, _> =
+            ids.map(|id| (id.to_be_bytes(), Lease { id, ttl: UNKNOWN_TTL, remaining_ttl: 0 })).collect();
         let facts = Facts {
             auth: facts::auth(&state.auth),
             scheduled_compaction: Some(revision.0),
             finished_compaction: Some(revision.0),
             storage_version: Some(STORAGE_VERSION.to_owned()),
+            ranges: scope.ranges().iter().map(KeyRange::to_etcd).map(|(key, end)| (key.into(), end.into())).collect(),
             ..Facts::default()
         };
         let leases = leases.into_values().collect();
@@ -59,13 +58,16 @@ pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, F
     })
 }
 
-fn live_keys(source: &dyn Source) -> Result<(Revision, Vec<Arc<Event>>), SourceError> {
+fn live_keys(source: &dyn Source, ranges: &[KeyRange]) -> Result<(Revision, Vec<Arc<Event>>), SourceError> {
     let (begun, _) = source.transfer_begin()?;
-    let mut chunk = source.transfer(&KeyRange::all(), None, CHUNK_BYTES)?;
-    let mut events = chunk.events;
-    while let Some(after) = chunk.resume_after {
-        chunk = source.transfer(&KeyRange::all(), Some(&after), CHUNK_BYTES)?;
+    let mut events = Vec::new();
+    for range in ranges {
+        let mut chunk = source.transfer(range, None, CHUNK_BYTES)?;
         events.extend(chunk.events);
+        while let Some(after) = chunk.resume_after {
+            chunk = source.transfer(range, Some(&after), CHUNK_BYTES)?;
+            events.extend(chunk.events);
+        }
     }
     events.sort_unstable_by_key(|event| (event.revision(), event.sub()));
     Ok((begun.revision, events))

@@ -11,11 +11,14 @@ use tailwater_api::mvccpb;
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
 use tailwater_model::{Alarm, AlarmKind, AuthFacts, CellTable, LeaseId, MemberId, Revision, Slot, StorageError};
-use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Sha256, Shape, SnapshotError, SnapshotReader};
+use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Sha256, Shape, SnapshotError, SnapshotReader, UNKNOWN_TTL};
 use tailwater_state::machine::{part_rows, quota_rows, raise_row};
 use tailwater_state::revision_clock::PendingRaise;
 use tailwater_state::{RestoredState, StoredLease, StoredRow};
 use tailwater_text::progress::Progress;
+
+/// The TTL of a lease from a fanout's memory, in seconds. Its owner may renew it rarely, and must reconnect first.
+const ASSUMED_TTL: i64 = 3600;
 
 /// Options for a restore.
 #[derive(Clone, Copy, Debug)]
@@ -271,11 +274,12 @@ fn state<R: ReadAt>(
     let mut state = RestoredState::default();
     let mut leases = reader.leases()?;
     while let Some(lease) = leases.next()? {
-        for number in [lease.id, lease.ttl, lease.remaining_ttl] {
+        let ttl = if facts.is_from_memory() && lease.ttl == UNKNOWN_TTL { ASSUMED_TTL } else { lease.ttl };
+        for number in [lease.id, ttl, lease.remaining_ttl] {
             digest.update(number.to_be_bytes());
         }
         let id = LeaseId(lease.id);
-        state.leases.push(StoredLease { id, ttl: lease.ttl, remaining: lease.remaining_ttl });
+        state.leases.push(StoredLease { id, ttl, remaining: lease.remaining_ttl });
     }
     for alarm in &facts.alarms {
         let kind = match alarm.alarm {

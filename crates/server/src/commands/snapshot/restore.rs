@@ -19,6 +19,7 @@ use crate::commands::archive;
 use crate::commands::bump::{self, prepare_for_others};
 use crate::commands::cells::{AWAITS_PLACE, layout};
 use crate::commands::print::say;
+use crate::commands::snapshot::Partial;
 use crate::commands::snapshot::file::SnapshotFile;
 use crate::commands::snapshot::flags::{Bump, RestoreFlags};
 
@@ -97,12 +98,12 @@ fn restore_file(
     let reader = &file.reader;
     let (raise, pending_raise) = bump::plan(chosen_bump(flags), || backup(flags, reader, &file.path))?;
     let restoring = Restoring { state_dir: &data_dir.join("state"), bump_revision: raise.amount, pending_raise };
-    warn_of_unknown_ttls(reader)?;
     tracing::info!(path = file.name(), data_dir = %data_dir.display(), "restoring snapshot");
     let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
     ensure!(!ranges.iter().any(KeyRange::is_empty), "the start key of --range must sort before its end key");
     let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
     let cell = chosen_cell(flags, reader)?;
+    check_rescued(flags, reader, if flags.except { &[] } else { &ranges })?;
     let is_new = !data_dir.exists();
     DataDir::found(data_dir, founding, || {
         let is_own = !restoring.state_dir.exists();
@@ -133,18 +134,20 @@ fn restore_file(
     })
 }
 
-fn warn_of_unknown_ttls(reader: &SnapshotReader<File>) -> anyhow::Result<()> {
-    let mut all = reader.leases()?;
-    let mut leases = 0_u64;
-    while let Some(lease) = all.next()? {
-        leases += u64::from(lease.ttl <= super::UNKNOWN_TTL);
+/// Checks that a file from a fanout's memory has the `wanted` keys, and says what becomes of its leases.
+fn check_rescued(flags: &RestoreFlags, reader: &SnapshotReader<File>, wanted: &[KeyRange]) -> anyhow::Result<()> {
+    let facts = reader.facts()?;
+    if let Some(partial) = Partial::lacking(&facts, wanted) {
+        ensure!(
+            flags.accept_loss,
+            "the snapshot has {partial}, so the cluster would lack the others. Restore a backup and put these keys \
+             back with `tailwater restore --snapshot`, or add --accept-loss"
+        );
     }
-    if leases > 0 {
-        tracing::warn!(
-            leases,
-            "the snapshot lacks the TTLs of some leases, so they and their keys will expire as soon as the cluster \
-             starts; to keep them, restore a snapshot taken from a member, then add the keys from this snapshot with \
-             `tailwater restore --snapshot`"
+    if facts.is_from_memory() && reader.leases()?.next()?.is_some() {
+        tracing::info!(
+            "the snapshot lacks the TTLs of its leases, so they get an hour. If a lock's holder is gone, end its lease \
+             with `tailwater lease revoke`"
         );
     }
     Ok(())

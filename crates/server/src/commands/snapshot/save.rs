@@ -22,6 +22,7 @@ use tracing::subscriber::NoSubscriber;
 use crate::commands::connection::{self, Connection, Purpose};
 use crate::commands::print::say;
 use crate::commands::question;
+use crate::commands::snapshot::Partial;
 use crate::commands::snapshot::flags::SaveFlags;
 
 /// How long a node may take to report its cluster ID, or to confirm that it is up to date.
@@ -50,6 +51,12 @@ struct Download {
 /// # Errors
 /// Fails if no such endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
+    // The fanout may have restarted since, and have a higher revision without the rescued writes.
+    ensure!(
+        !(flags.from_memory && flags.file.is_file() && revision_of(&flags.file).is_ok()),
+        "{} has a snapshot already, which may be the last copy of some writes. Save to another file",
+        flags.file.display()
+    );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (source, version) = runtime.block_on(async {
         // Suppress logging, because the command reports its own failures.
@@ -77,6 +84,9 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     );
     let lack = if flags.detached { "the other cells' keys" } else { "acknowledged writes" };
     complain(&format!("warning: the snapshot has revision {revision}, and may lack {lack}"));
+    if let Some(partial) = Partial::lacking(&read(&flags.file)?.facts()?, &[]) {
+        complain(&format!("It has {partial}."));
+    }
     if flags.allow_stale && revision < held {
         complain(&format!(
             "warning: this node has revision {held}; if it is a fanout, use --from-memory to save its keys"
@@ -223,7 +233,11 @@ impl Source {
     }
 }
 
+fn read(file: &Path) -> anyhow::Result<SnapshotReader<File>> {
+    Ok(SnapshotReader::open(File::open(file)?, Limits::default())?)
+}
+
 fn revision_of(file: &Path) -> anyhow::Result<i64> {
-    let reader = SnapshotReader::open(File::open(file)?, Limits::default())?;
+    let reader = read(file)?;
     Ok(Shape::of(&reader, &reader.facts()?)?.revision)
 }
