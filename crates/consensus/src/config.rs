@@ -132,7 +132,7 @@ pub struct Chosen {
 impl Chosen {
     pub(crate) fn random() -> Self {
         let any = || rand::random_range(1..=u64::MAX);
-        let history_id = rand::random_range(1..HistoryId::FOUNDED_EMPTY_MIN.0);
+        let history_id = rand::random_range(1..HistoryId::RESERVED_MIN.0);
         Self { salt: any(), proposer_id: any(), history_id, seed: any() }
     }
 }

@@ -26,6 +26,7 @@ mod deletes;
 mod event;
 mod fact;
 pub mod fair;
+mod forced_history;
 mod frame;
 mod freshness;
 mod history;

@@ -40,7 +40,8 @@ number!(
 );
 number!(
     /// A random ID generated at bootstrap, restore and force-new-cluster. A cursor with a different ID is rejected. It
-    /// also tells whether the history [began without keys](HistoryId::is_founded_empty).
+    /// also tells whether the history [began without keys](HistoryId::is_founded_empty), or
+    /// [where its survivor was](HistoryId::is_forced_without).
     HistoryId(u64)
 );
 
@@ -61,7 +62,7 @@ impl Term {
 
 impl HistoryId {
     /// The IDs from this one on are reserved for cells that were founded empty.
-    pub const FOUNDED_EMPTY_MIN: Self = Self(0xffff << 48);
+    const FOUNDED_EMPTY_MIN: Self = Self(0xffff << 48);
 
     /// Returns the ID for a cell that is founded empty.
     #[must_use]

@@ -294,12 +294,17 @@ async fn ask_at_peer_url(client: &DescribeClient, url: &str, patience: Duration)
 /// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over
 /// remembered data.
 fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Unanswered>) -> ClusterStatus {
-    // Take the leader from a node with the newest term. Avoid quarantined nodes, since their data has diverged.
-    let rank = |status: &&Status| (!apart::is_quarantined(status), status.term, !status.leader.is_empty());
+    let has_current = answers.values().any(|status| !apart::keeps_copy(status) && !status.node.is_only_gateway());
+    let is_outdated = |status: &Status| has_current && apart::keeps_copy(status);
+    let is_aside = |status: &Status| apart::is_quarantined(status) || is_outdated(status);
+    let takes_part = |id: &String| !answers.get(id).is_some_and(is_aside);
+    // Take the leader from a node with the newest term. Avoid nodes whose data has diverged.
+    let rank = |status: &&Status| (!is_aside(status), status.term, !status.leader.is_empty());
     let newest = answers.values().max_by_key(rank);
     let (leader, term) = newest.map(|status| (status.leader.clone(), status.term)).unwrap_or_default();
+    let current = answers.values().filter(|status| !is_outdated(status));
     let members: BTreeMap<&str, &MemberStatus> =
-        answers.values().flat_map(|status| &status.members).map(|member| (member.id.as_str(), member)).collect();
+        current.flat_map(|status| &status.members).map(|member| (member.id.as_str(), member)).collect();
     let mut nodes = BTreeMap::<String, ListedNode>::new();
     for node in lately {
         let id = node.id.clone();
@@ -333,15 +338,15 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
             ListedNode { node, answered: true, stands_aside: is_quarantined, parent, ..Default::default() },
         );
     }
-    let taking_part = nodes.values().filter(|listed_node| !listed_node.stands_aside);
-    let revision = taking_part.map(|listed_node| listed_node.node.revision).max().unwrap_or(0);
+    let taking_part = nodes.iter().filter(|(id, _)| takes_part(id));
+    let revision = taking_part.map(|(_, listed_node)| listed_node.node.revision).max().unwrap_or(0);
     let cells = cells::merge(answers);
     let stride = stride(!cells.is_empty());
     for (id, listed_node) in &mut nodes {
         listed_node.is_member = members.contains_key(id.as_str());
         listed_node.is_leader = *id == leader;
         listed_node.is_learner = members.get(id.as_str()).is_some_and(|member| member.is_learner);
-        let has_no_lag = listed_node.stands_aside || listed_node.node.is_only_gateway();
+        let has_no_lag = !takes_part(id) || listed_node.node.is_only_gateway();
         listed_node.lag_revisions =
             if has_no_lag { 0 } else { (revision - listed_node.node.revision + stride - 1) / stride };
     }

@@ -233,7 +233,11 @@ impl Conditions {
 
     /// Returns the list as other nodes and `/status` get it.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.0.iter().map(|(condition, specifics)| specifics.problem(*condition)).collect()
+        // These explain a missing tail, whose own remedy would mislead.
+        let is_cause = |it: Condition| it.keeps_copy() || matches!(it, Condition::OtherCluster | Condition::Refused);
+        let has_cause = self.0.iter().any(|(condition, _)| is_cause(*condition));
+        let shown = self.0.iter().filter(|(condition, _)| *condition != Condition::NoTail || !has_cause);
+        shown.map(|(condition, specifics)| specifics.problem(*condition)).collect()
     }
 
     /// Returns one line that anyone may see. It is empty if all is well.

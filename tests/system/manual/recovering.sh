@@ -64,6 +64,7 @@ continue_with_a_survivor() {
   local section=(runbook.md 'Loss of a majority') number
   for number in 2 3; do run "$(step "${section[@]}" $number)" workstation; done
   for number in 4 5 6; do run "$(step "${section[@]}" $number)" m1; done
+  run "$(step runbook.md 'A fanout keeps lost writes' 2)" f1
   expect /app/colour blue
   run "$(step "${section[@]}" 7)" workstation
   run "$(step "${section[@]}" 7 | sed 's/--dry-run//')" workstation

@@ -12,7 +12,7 @@
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};
 use tailwater_eventlog::{EventLog, LogState};
-use tailwater_model::{Position, Term};
+use tailwater_model::{HistoryId, Position, Term};
 use tailwater_raft_log::{LogPoint, RaftLog, RaftLogError, RaftLogView, Recovered};
 use tailwater_state::entry::{commands, one_command, readable_commands, unreadable};
 use tailwater_state::machine::{Machine, MachineError};
@@ -38,6 +38,8 @@ pub(crate) fn go_on_alone(
 ) -> Result<(), StartError> {
     let view = log.view();
     let skips = config.skip_unreadable_entries;
+    replay(machine, events, &view, recovered.hard_state.commit.min(recovered.last_index), skips)?;
+    let confirmed = machine.state().revision;
     replay(machine, events, &view, recovered.last_index, skips)?;
     if !machine.cell().members.iter().any(|member| member.id == config.member_id) {
         return Err(StartError::Config("--force-new-cluster found no cluster data for this member".to_owned()));
@@ -45,7 +47,13 @@ pub(crate) fn go_on_alone(
     let last_term = view.term(recovered.last_index).map_err(raft_log_error)?;
     let term = next_term(recovered.hard_state.term.max(last_term), now_ms / 1000, chosen.seed);
     let revision = machine.forced_revision(now_ms).map_or(0, |revision| revision.0);
-    let forced = write::ForceNewCluster { history_id: chosen.history_id, member_id: config.member_id.0, revision };
+    let mut history = HistoryId(chosen.history_id);
+    // A mirror's ID changes with each copy of its etcd, so it can't carry this.
+    if !machine.mirror().involves_etcd() {
+        let reached = machine.state().revision;
+        history = history.into_forced(reached, (reached > confirmed).then_some(Term(last_term)));
+    }
+    let forced = write::ForceNewCluster { history_id: history.0, member_id: config.member_id.0, revision };
     let command = write::Command { command: Some(Command::ForceNewCluster(forced)), ..Default::default() };
     let entry = Entry { index: recovered.last_index + 1, term, data: one_command(&command), ..Default::default() };
     let hard_state = HardState { term, vote: config.member_id.0, commit: entry.index };

@@ -9,11 +9,14 @@ use crate::health::Condition;
 use crate::status::{Node, Status};
 
 /// The conditions under which a node serves none of its clients, although another one might.
-pub(super) const CUT_OFF: [Condition; 7] = [
+pub(super) const CUT_OFF: [Condition; 10] = [
     Condition::Quarantined,
     Condition::NoTail,
     Condition::Stuck,
     Condition::Transfer,
+    Condition::EmptyCluster,
+    Condition::LostWrites,
+    Condition::Stranger,
     Condition::OtherCluster,
     Condition::NoReplica,
     Condition::NoCell,

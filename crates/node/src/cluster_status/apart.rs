@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterStatus, ListedNode};
+use crate::health::Condition;
 use crate::rejected;
 use crate::runbook::see;
 use crate::status::{Rejected, Status};
@@ -18,6 +19,11 @@ pub(super) fn is_quarantined(status: &Status) -> bool {
 fn credible_reports(status: &Status) -> impl Iterator<Item = &Rejected> {
     let speaks_for_others = !is_quarantined(status);
     status.turned_away.iter().filter(move |rejection| speaks_for_others || rejection.id == status.node.id)
+}
+
+/// Whether this status is from a fanout that stays with its old keys. It describes the cluster as that used to be.
+pub(super) fn keeps_copy(status: &Status) -> bool {
+    status.node.problems.iter().any(|problem| Condition::of_kind(&problem.kind).is_some_and(Condition::keeps_copy))
 }
 
 /// Returns one entry per excluded node. If there are several reports about a node, prefers those that name the other

@@ -62,6 +62,20 @@ fn nodes_are_listed_under_their_source() {
 }
 
 #[test]
+fn a_fanout_that_keeps_its_old_keys_does_not_describe_the_cluster() {
+    let mut answers = answers();
+    let keeping = answers.get_mut("b").expect("it has answered");
+    let kept = Problem { kind: "empty-cluster".into(), ..Problem::default() };
+    keeping.node = Node { problems: vec![kept.into()], ..node("b", &[], 70) };
+    keeping.members.push(member("gone"));
+    let cluster_status = compose(&answers, Vec::new(), Vec::new());
+    assert_eq!(cluster_status.revision, 9);
+    assert!(cluster_status.nodes.iter().all(|it| it.node.id != "gone" && it.lag_revisions >= 0));
+    answers.retain(|id, _| id == "b");
+    assert_eq!(compose(&answers, Vec::new(), Vec::new()).revision, 70, "no node knows better");
+}
+
+#[test]
 fn the_table_names_the_kinds_of_nodes_and_json_their_roles() {
     for (roles, is_member, peer_urls, word) in [
         ("consensus,fanout,gateway", true, 1, "member"),

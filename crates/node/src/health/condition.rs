@@ -55,6 +55,11 @@ impl Condition {
         Self::ALL.iter().copied().find(|condition| condition.row().kind == kind)
     }
 
+    /// Whether a fanout with this condition stays with keys that the members lack.
+    pub(crate) fn keeps_copy(self) -> bool {
+        matches!(self, Self::EmptyCluster | Self::LostWrites | Self::Stranger)
+    }
+
     /// Whether the condition is about the cluster, so that it says nothing against the node that reports it.
     pub(crate) fn is_shared(self) -> bool {
         matches!(
@@ -129,11 +134,29 @@ conditions! {
         kind: "empty-cluster",
         effect: RefusesCalls("tailwater: the cluster came back empty, and this fanout keeps its old keys"),
         logged: Error,
-        summary: "the cluster came back empty, so this fanout keeps its old keys and refuses calls",
-        remedy: "it may have the last copy, so don't restart it. Run `tailwater snapshot save FILE --from-memory` \
-                 against it, and restore the members. If the cluster is meant to start empty, restart this node, and \
-                 set --allow-unsafe=empty-cluster for the next time",
+        summary: "the cluster came back empty or with other data, so this fanout keeps its old keys and refuses calls",
+        remedy: "it may have the last copy, so first run `tailwater snapshot save FILE --from-memory` against it. If \
+                 the members have lost their data, restore them. If they have the data that you want, as after \
+                 undoing a restore, restart this fanout. Members without disks need --allow-unsafe=empty-cluster here",
         section: "The cluster came back empty",
+    }
+    LostWrites {
+        kind: "lost-writes",
+        effect: RefusesCalls("tailwater: this fanout keeps writes that its cluster has lost; save them, and restart it"),
+        logged: Error,
+        summary: "this fanout has writes that --force-new-cluster has lost, so it keeps them and refuses calls",
+        remedy: "run `tailwater snapshot save FILE --from-memory` against it, restart it, and put the keys back with \
+                 `tailwater restore --snapshot=FILE`. To give up those writes, only restart it",
+        section: "A fanout keeps lost writes",
+    }
+    Stranger {
+        kind: "stranger",
+        effect: RefusesCalls("tailwater: this node's --upstream now leads to another cluster, and it keeps its old keys"),
+        logged: Error,
+        summary: "--upstream now leads to a cluster with other data, so this fanout keeps its old keys and refuses calls",
+        remedy: "it may have the last copy, so first run `tailwater snapshot save FILE --from-memory` against it. Then \
+                 bring its own cluster back, or restart this fanout to follow the other one",
+        section: "An upstream belongs to another cluster",
     }
     OtherCluster {
         kind: "other-cluster",

@@ -179,6 +179,7 @@ impl FanoutNode {
             led_ago,
             members: started.fanout.snapshot().members.clone(),
             copy: started.remote.held_copy(),
+            fanout: Some(started.fanout.clone()),
         }
     }
 

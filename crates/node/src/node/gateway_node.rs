@@ -147,7 +147,7 @@ impl GatewayNode {
                 _ => Contact::Lost,
             };
             let members = cluster.lock().as_ref().map(|cluster| cluster.members.clone()).unwrap_or_default();
-            OwnCluster { contact, led_ago, members, copy: HeldCopy::default() }
+            OwnCluster { contact, led_ago, members, copy: HeldCopy::default(), fanout: None }
         };
         let apply = |config: &Config, _: &_| {
             self.forwarder.message_limit().set(config.message_bytes_max());

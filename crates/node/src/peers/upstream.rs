@@ -12,6 +12,7 @@ use crate::health::{Condition, Health, Specifics};
 mod choice;
 mod local_urls;
 mod moved;
+mod stranger;
 
 pub(crate) use choice::Found;
 use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};

@@ -156,6 +156,14 @@ struct Shared {
     transferred_bytes: AtomicU64,
 }
 
+impl Shared {
+    fn note_held(&self, cursor: Cursor, frames: &[Arc<Frame>]) {
+        if self.keeps_copy {
+            self.copy.note(cursor, frames);
+        }
+    }
+}
+
 /// The most recent contact with any source.
 #[derive(Default)]
 struct Contact {
@@ -432,17 +440,17 @@ impl Source for RemoteSource {
 
     fn follow(&self, cursor: Cursor, _bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {
         self.shared.donors.lock().take();
-        if self.shared.keeps_copy {
-            self.shared.copy.note(cursor);
-        }
+        self.shared.note_held(cursor, &[]);
         let mut following = self.following.lock();
         let frames = following.frames(&self.shared, cursor);
-        self.shared.runtime.handle().block_on(async {
+        let frames = self.shared.runtime.handle().block_on(async {
             match tokio::time::timeout(timeout, frames).await {
                 Ok(frames) => frames,
                 // Partially received data is kept for the next call.
                 Err(_) => Ok(Vec::new()),
             }
-        })
+        })?;
+        self.shared.note_held(cursor, &frames);
+        Ok(frames)
     }
 }

@@ -2,15 +2,17 @@
 //!
 //! After a restore with a new `--initial-cluster-token`, it must restart and follow the new cluster. But the same thing
 //! happens when a member comes back empty and founds a cluster of its own. While the old cluster may still be running,
-//! the node can't tell which one is meant, so it refuses calls. A fanout never restarts for a cluster that was founded
-//! empty, whatever its ID, because it may have the last copy of the keys.
+//! the node can't tell which one is meant, so it refuses calls. A fanout may have the last copy of its keys, so it
+//! restarts only for a cluster that has some of them. It also reports a cluster that its tail refuses to follow.
 
 use std::time::Duration;
 
+use tailwater_fanout::Fanout;
 use tailwater_model::{HistoryId, Member};
 use tailwater_transport::HeldCopy;
 
 use super::choice::{Found, TwoClusters, Verdict, place};
+use super::stranger::is_stranger;
 use super::{Upstream, refusal};
 use crate::health::{Condition, Health, Specifics};
 
@@ -34,6 +36,8 @@ pub(crate) struct OwnCluster {
     pub(crate) led_ago: Option<Duration>,
     pub(crate) members: Vec<Member>,
     pub(crate) copy: HeldCopy,
+    /// `None` on a gateway.
+    pub(crate) fanout: Option<Fanout>,
 }
 
 /// What one check has found.
@@ -43,7 +47,11 @@ enum Finding {
     Undecided(u64),
     Leave(u64),
     /// The node's cluster is gone, and an upstream belongs to one that was founded empty.
-    KeepCopy,
+    Emptied,
+    /// The node's cluster was forced to continue without some writes that this node has.
+    Ahead,
+    /// The node's cluster is gone, and those at its upstreams may have nothing to do with it.
+    Stranger,
 }
 
 /// What the checks remember.
@@ -69,6 +77,11 @@ impl OwnCluster {
             Contact::Fallback => 2 * other.unknown.len() < other.urls.len(),
             Contact::Lost => true,
         }
+    }
+
+    /// Whether this node has keys, and has lost its cluster or has known of no leader for `silence`.
+    fn may_have_last_copy(&self, silence: Duration) -> bool {
+        self.copy.has_writes() && (self.contact == Contact::Lost || self.led_ago.is_none_or(|ago| ago >= silence))
     }
 
     /// Whether this node has keys, and `other` doesn't show yet how it begins.
@@ -100,10 +113,10 @@ fn has_displaced(new: &[Member], old: &[Member]) -> bool {
 impl Upstream {
     /// Returns once this process must restart, to follow a different cluster than `found`.
     ///
-    /// Once all upstreams have responded, polling pauses for as long as the contact is live.
+    /// Once all upstreams have responded, polling pauses for as long as the contact is live and there is a leader.
     ///
     /// # Errors
-    /// Fails if two different clusters respond in two consecutive checks.
+    /// Fails if two different clusters respond in two consecutive checks, unless this node may have the last copy.
     pub(crate) async fn moved(
         &self,
         found: &Found,
@@ -116,7 +129,7 @@ impl Upstream {
             tokio::time::sleep(self.period).await;
             let finding = self.check(found, &own, &mut checks).await?;
             let specifics = match finding {
-                Finding::Stay | Finding::KeepCopy => None,
+                Finding::Stay | Finding::Emptied | Finding::Ahead | Finding::Stranger => None,
                 Finding::Undecided(other) => {
                     let summary = Condition::OtherCluster.row().summary;
                     Some(Specifics::default().summary(format!("{summary}: its own is {before}, the other {other:x}")))
@@ -131,7 +144,9 @@ impl Upstream {
                     return Ok(());
                 }
             };
-            health.set(Condition::EmptyCluster, matches!(finding, Finding::KeepCopy));
+            health.set(Condition::EmptyCluster, matches!(finding, Finding::Emptied));
+            health.set(Condition::LostWrites, matches!(finding, Finding::Ahead));
+            health.set(Condition::Stranger, matches!(finding, Finding::Stranger));
             health.report(Condition::OtherCluster, specifics);
             health.report(Condition::Refused, checks.no_credential.take());
         }
@@ -143,7 +158,9 @@ impl Upstream {
         own: impl Fn() -> OwnCluster,
         checks: &mut Checks,
     ) -> Result<Finding, TwoClusters> {
-        if checks.is_complete && own().contact == Contact::Live {
+        let silence = self.period / 2;
+        let is_settled = |own: OwnCluster| own.contact == Contact::Live && !own.may_have_last_copy(silence);
+        if checks.is_complete && is_settled(own()) {
             return Ok(Finding::Stay);
         }
         let has_told = checks.has_told_unknown;
@@ -156,9 +173,13 @@ impl Upstream {
         let verdict = self.judge(&answers, needs_names).await;
         let own = own();
         checks.no_credential = refusal(&answers).filter(|_| own.contact == Contact::Lost);
-        let is_emptied = answers.iter().flatten().any(|answer| own.copy.refuses(answer.node.reached.history));
-        if is_emptied && own.contact == Contact::Lost {
-            return Ok(Finding::KeepCopy);
+        let has_last_copy = own.may_have_last_copy(silence);
+        let refused = || answers.iter().flatten().filter(|answer| own.copy.refuses(answer.node.reached.history));
+        if has_last_copy && refused().any(|answer| answer.node.reached.history.is_founded_empty()) {
+            return Ok(Finding::Emptied);
+        }
+        if has_last_copy && refused().any(|answer| answer.node.cluster_id == found.cluster_id) {
+            return Ok(Finding::Ahead);
         }
         if verdict.is_err() && checks.is_complete && own.contact != Contact::Lost {
             // The flag was right at the start, so an address has been reused since.
@@ -169,22 +190,36 @@ impl Upstream {
             // A relay may not have noticed yet that its cluster was replaced.
             return Ok(Finding::Stay);
         }
+        if has_last_copy && verdict.is_err() {
+            return Ok(Finding::Stranger);
+        }
         match verdict? {
             Verdict::Clear(now) if now.cluster_id == found.cluster_id => checks.on_own(&now),
-            Verdict::Clear(now) if own.is_outvoted_by(&now) => {
-                let is_gone = own.is_gone(&now, self.period / 2) && !own.awaits_history_of(&now);
-                return Ok(match (is_gone, is_emptied) {
-                    (true, true) => Finding::KeepCopy,
-                    (true, false) => Finding::Leave(now.cluster_id),
-                    (false, _) => Finding::Undecided(now.cluster_id),
-                });
-            }
+            Verdict::Clear(now) if own.is_outvoted_by(&now) => return Ok(self.judge_other(own, &now, silence).await),
             Verdict::Clear(now) | Verdict::Doubtful(now) if now.cluster_id != found.cluster_id => {
                 checks.on_stranger(now.cluster_id);
             }
             Verdict::Clear(_) | Verdict::Doubtful(_) | Verdict::Silent => {}
         }
         Ok(Finding::Stay)
+    }
+
+    /// Decides about the cluster that the upstreams belong to now.
+    async fn judge_other(&self, own: OwnCluster, other: &Found, silence: Duration) -> Finding {
+        if !own.is_gone(other, silence) || own.awaits_history_of(other) {
+            return Finding::Undecided(other.cluster_id);
+        }
+        let Some(fanout) = own.fanout.filter(|_| own.copy.has_writes()) else {
+            return Finding::Leave(other.cluster_id);
+        };
+        match is_stranger(other, fanout, &self.link).await {
+            Ok(true) => Finding::Stranger,
+            Ok(false) => Finding::Leave(other.cluster_id),
+            Err(error) => {
+                tracing::info!(%error, "can't compare this node's keys with those of the other cluster");
+                Finding::Undecided(other.cluster_id)
+            }
+        }
     }
 }
 
@@ -234,7 +269,8 @@ mod tests {
             is_complete: true,
         };
         let led_ago = Some(Duration::from_secs(led_seconds_ago));
-        let own = OwnCluster { contact: Contact::Lost, led_ago, members: members("abc"), copy: HeldCopy::default() };
+        let (members, copy) = (members("abc"), HeldCopy::default());
+        let own = OwnCluster { contact: Contact::Lost, led_ago, members, copy, fanout: None };
         own.is_gone(&other, Duration::from_secs(3))
     }
 

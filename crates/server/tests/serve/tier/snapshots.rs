@@ -77,7 +77,8 @@ fn a_member_without_a_quorum_saves_only_on_request() {
 fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     let mut members = Members::start(3);
     let mut fanout = members.fanout("front", &[]);
-    fanout.wait_ready();
+    let mut not_ahead = members.fanout("not-ahead", &["--prefixes=other"]);
+    [&mut fanout, &mut not_ahead].into_iter().for_each(Server::wait_ready);
     put_soon(&fanout, "early");
     members.servers[2].signal("TERM");
     members.servers[2].wait();
@@ -96,12 +97,21 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     assert!(row.contains("not ready"), "{status}");
     let (errors, saved) = save(&fanout, &["--allow-stale"]);
     assert!(saved.is_some_and(|saved| saved < revision) && errors.contains("may lack acknowledged writes"), "{errors}");
-    let rescued = members.home.path().join("rescued").display().to_string();
-    fanout.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
 
     members.kill(2);
     members.restart(2, &["--force-new-cluster"]);
+    wait_until("a fanout that has lost nothing follows", || not_ahead.command("put other 1").is_ok());
+    wait_until("the other says why not", || get(fanout.port, "/readyz").body.contains("its cluster has lost"));
+    let status = fanout.command("status").unwrap();
+    assert!(status.contains("--from-memory") && !status.contains("start the nodes in its --upstream"), "{status}");
+    let rescued = members.home.path().join("rescued").display().to_string();
+    let rescue = format!("snapshot save {rescued} --from-memory");
+    fanout.command(&rescue).unwrap();
+
+    drop(fanout);
+    let fanout = members.fanout("restarted", &[]);
     wait_until("the fanout has the survivor's keys", || fanout.command("get late") == Ok(String::new()));
+    assert!(fanout.command(&rescue).unwrap_err().contains("Save to another file"));
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=late");
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
     assert_eq!(fanout.command("get early z").unwrap(), "early\n2\nlate\n1\n");
@@ -116,6 +126,8 @@ fn a_fanout_keeps_the_last_copy_until_the_members_are_restored() {
         let mut allowed = members.fanout("allowed", &["--allow-unsafe=empty-cluster"]);
         [&mut keeping, &mut allowed].into_iter().for_each(Server::wait_ready);
         put_soon(&keeping, "only-copy");
+        let lease = keeping.command("lease grant 600").unwrap().split(' ').nth(1).unwrap().to_owned();
+        keeping.command(&format!("put leased 1 --lease={lease}")).unwrap();
         let has = |node: &Server, keys: &str| node.command("get only-copy").is_ok_and(|found| found == keys);
         wait_until("both have the key", || has(&allowed, "only-copy\n1\n"));
         let data = members.home.path().join("m0");
@@ -138,5 +150,43 @@ fn a_fanout_keeps_the_last_copy_until_the_members_are_restored() {
         command(&format!("snapshot restore {rescued} {member} --data-dir={}", data.display())).unwrap();
         members.restart(0, &[]);
         wait_until("both serve the key", || [&keeping, &allowed].iter().all(|node| has(node, "only-copy\n1\n")));
+        let left = keeping.command(&format!("lease timetolive {lease}")).unwrap();
+        assert!(left.contains("TTL(3600s)"), "{left}");
     }
+}
+
+#[test]
+fn a_fanout_with_prefixes_keeps_its_keys_from_a_stranger_and_saves_them() {
+    let (mut members, stranger) = (Members::start(1), Server::start(&[]));
+    let mut keeping = members.fanout("keeping", &["--prefixes=/a/,/b/"]);
+    keeping.wait_ready();
+    let file = |name: &str| members.home.path().join(name).display().to_string();
+    let [foreign, rescued, data, unused] = ["foreign", "rescued", "m0", "unused"].map(file);
+    for key in ["/a/own", "/b/own"] {
+        put_soon(&keeping, key);
+    }
+    wait_until("it has the keys", || keeping.command("get /b/own").is_ok());
+    for key in ["/a/foreign", "/c/foreign"] {
+        put_soon(&stranger, key);
+    }
+    stranger.command(&format!("snapshot save {foreign}")).unwrap();
+
+    members.kill(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    let url = members.url(0);
+    let member = format!("--name=m0 --initial-cluster=m0={url} --initial-advertise-peer-urls={url}");
+    command(&format!("snapshot restore {foreign} {member} --initial-cluster-token=other --data-dir={data}")).unwrap();
+    members.restart(0, &[]);
+    wait_until("it says why it stays", || get(keeping.port, "/readyz").body.contains("it keeps its old keys"));
+    keeping.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
+
+    let refusals = [
+        command(&format!("snapshot restore {rescued} --data-dir={unused}")),
+        stranger.command(&format!("restore --snapshot={rescued} --prefix=/ --yes")),
+    ];
+    for refusal in refusals.map(Result::unwrap_err) {
+        assert!(refusal.contains("only the keys that begin with /a/, and the keys that begin with /b/"), "{refusal}");
+    }
+    stranger.command(&format!("restore --snapshot={rescued} --prefix=/a/ --prefix=/b/ --yes")).unwrap();
+    assert_eq!(stranger.command("get /a /d").unwrap(), "/a/own\n1\n/b/own\n1\n/c/foreign\n1\n");
 }

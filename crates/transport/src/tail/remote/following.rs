@@ -19,7 +19,7 @@ use super::reports::Reports;
 use super::{Contact, Followed, Shared};
 use crate::tail::codec::{ANSWER_BYTES_MAX, HEARTBEAT_MS, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeReport;
-use crate::tail::held_copy::FOUNDED_EMPTY;
+use crate::tail::held_copy::LACKS_WRITES;
 use crate::tail::level::announcing_level;
 use crate::tail::pieces::Assembly;
 use crate::tail::ranking::Departure;
@@ -297,7 +297,7 @@ impl Open {
         shared.neighbors.merge(&message.neighbors, self.heard);
         if let Some(resync) = message.resync {
             if shared.copy.refuses(HistoryId(resync.history_id)) {
-                return Told::Leave(Departure::Failed, FOUNDED_EMPTY.into());
+                return Told::Leave(Departure::Failed, LACKS_WRITES.into());
             }
             return Told::Resync(resync.reason());
         }

@@ -19,7 +19,7 @@ use crate::tail::codec::{
     COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, add_rows, cursor_in, cursor_out, event_in, fact_in, range_out,
     transfer_point_in, transfer_point_out,
 };
-use crate::tail::held_copy::FOUNDED_EMPTY;
+use crate::tail::held_copy::LACKS_WRITES;
 use crate::tail::level::announcing_level;
 use crate::tail::metrics;
 use crate::tail::ranking::Departure;
@@ -135,7 +135,7 @@ impl Transferring {
         let (stream, first) = open(shared, None, &range, None, &self.point, &mut self.refusals).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
         if shared.copy.refuses(at.history) {
-            return Err(left(shared, &stream, FOUNDED_EMPTY));
+            return Err(left(shared, &stream, LACKS_WRITES));
         }
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();
         let facts = facts.map_err(|error| broken(shared, &stream, error))?;
