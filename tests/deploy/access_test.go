@@ -70,6 +70,10 @@ func TestOnlyTheNodesThatNeedItAllowSomethingUnsafe(t *testing.T) {
 			installed(t, valuesOf(t, "tls", "{allowUnsafe: {emptyArchive: true}, "+restoring+"}")),
 			map[string]string{"tailwater": "empty-cluster"},
 		},
+		{
+			installed(t, valuesOf(t, "tls", "{allowUnsafe: {otherArchive: true, incompleteArchive: true}, "+restoring+"}")),
+			map[string]string{"tailwater": "other-archive,incomplete-archive"},
+		},
 		{kustomized(t, root+"/deploy/kustomize/overlays/tls"), nil},
 		{kustomized(t, root+"/deploy/kustomize/overlays/open"), map[string]string{"tailwater": "open-peers"}},
 	} {

@@ -277,6 +277,19 @@ impl Archive {
         self.create(&name, &self.keys.seal(&name, &incarnation.encode_to_vec())).await
     }
 
+    /// Records that a restored cluster has started, and has no incarnation yet.
+    pub(crate) async fn mark_restore(&self, last: u64) -> Result<(), ArchiveError> {
+        let next = self.last_segment(last).await?.saturating_add(1);
+        Ok(self.create_marker(&numbered(&folder(last, "restored"), next)).await.map(drop)?)
+    }
+
+    /// Whether a restored cluster has started after an incarnation's end. If the incarnation has grown since, that
+    /// cluster was only a copy.
+    pub(crate) async fn is_restored_after(&self, incarnation: u64) -> Result<bool, ArchiveError> {
+        let next = self.last_listed(&folder(incarnation, "restored"), 0).await?;
+        Ok(next > 0 && self.last_segment(incarnation).await? < next)
+    }
+
     /// Returns the numbers of the last incarnation and its last segment.
     pub(crate) async fn end(&self) -> Result<(u64, u64), ArchiveError> {
         let incarnation = self.last_incarnation().await?;

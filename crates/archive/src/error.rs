@@ -87,6 +87,17 @@ pub enum ArchiveError {
         /// The last point that can be restored.
         reached: Point,
     },
+    /// The latest point that can be restored isn't the last one that clients have seen.
+    #[error(
+        "the archive lacks writes after {reached}: {reasons}. Put back any missing objects, or start the cluster that \
+         has those writes. If that cluster was restored and is lost, repeat its restore"
+    )]
+    Incomplete {
+        /// What shows that writes are missing.
+        reasons: String,
+        /// The last point that can be restored.
+        reached: Point,
+    },
     /// No base is old enough. Holds the oldest restorable point, if any.
     #[error("{}", .0.map_or("the archive has nothing to restore".into(), |oldest| format!("the archive begins later, at {oldest}")))]
     TooOld(Option<Point>),

@@ -16,6 +16,7 @@
 //! life-K/successors/H       the cluster with history H may begin the next incarnation
 //! life-K/fenced/H           the point at which that cluster raised CORRUPT because of this incarnation
 //! life-K/running/H          that cluster was running when this incarnation began, so it wasn't replaced
+//! life-K/restored/N         a restored cluster has started while N was the next segment
 //! policy                    the retention that flags have set, and whether the archive is encrypted
 //! revisions/R               a restored cluster has reached revision R, even if it never begins an incarnation
 //! cells/NAME/               the archive of another cell, if this is the home's

@@ -74,6 +74,9 @@ pub struct Replayed<S> {
     pub mark: Mark,
     /// Non-fatal problems to show to the operator.
     pub warnings: Vec<String>,
+    /// Whether the latest point was wanted, and a cluster has gone on beyond the point that was reached. `warnings`
+    /// says why.
+    is_incomplete: bool,
     /// The rows of leases, users and roles.
     rows: BTreeMap<Bytes, Bytes>,
     /// The data that the other cells add to the home cell's rows, if the sink also has their keys.
@@ -156,32 +159,38 @@ impl Archive {
     /// Like [`Archive::replay`], but passes on every key that the cell had stored.
     async fn replay_stored<S: Sink>(
         &self,
-        (incarnation, target): (Option<u64>, Target),
+        (chosen, target): (Option<u64>, Target),
         range: &KeyRange,
         mut new_sink: impl FnMut() -> Result<S, StorageError>,
     ) -> Result<Replayed<S>, ArchiveError> {
-        let incarnations = self.incarnations(incarnation).await?;
+        let incarnations = self.incarnations(chosen).await?;
         let mut oldest = None;
         let last = *incarnations.end();
         for incarnation in incarnations.rev() {
             let mut bases = pin!(self.bases(incarnation).await?);
             let mut later = None;
             let mut passed = None;
+            // A base that can't be used still proves that the cluster has reached its revision.
+            let mut proven = 0;
             while let Some(base) = bases.next().await {
                 let replayed = match base {
                     Ok(base) if !target.is_after(&base) => {
                         later = Some(first_point(&base));
                         continue;
                     }
-                    Ok(base) => self.replay_from(&base, target, range, new_sink()?).await,
+                    Ok(base) => {
+                        proven = proven.max(base.to.unwrap_or_default().revision);
+                        self.replay_from(&base, target, range, new_sink()?).await
+                    }
                     Err(error) => Err(error),
                 };
                 match replayed {
                     Ok((mut replayed, short)) => {
-                        if target == Target::Latest && incarnation < last {
-                            replayed
-                                .warnings
-                                .push(format!("incarnation {last} has no base, so its writes can't be restored"));
+                        if target == Target::Latest {
+                            let successor =
+                                if chosen.is_none() { self.lost_successor(incarnation, last).await? } else { None };
+                            replayed.is_incomplete = successor.is_some() || replayed.mark.revision < proven;
+                            replayed.warnings.extend(successor);
                         }
                         if let Target::Time(time) = target {
                             replayed.warnings.extend(self.warning_about(incarnation, time).await?);
@@ -197,6 +206,15 @@ impl Archive {
             oldest = later.or(oldest);
         }
         Err(ArchiveError::TooOld(oldest))
+    }
+
+    /// Describes a cluster that has run after `incarnation`, which is the newest one with a base.
+    async fn lost_successor(&self, incarnation: u64, last: u64) -> Result<Option<String>, ArchiveError> {
+        if incarnation < last {
+            return Ok(Some(format!("incarnation {last} has no base, so its writes can't be restored")));
+        }
+        let reason = "a restored cluster has started since the last segment, and has archived nothing yet";
+        Ok(self.is_restored_after(last).await?.then(|| reason.into()))
     }
 
     /// Replays from one base. Fails with [`ArchiveError::Object`] unless the replay ends at an exact state.
@@ -244,8 +262,15 @@ impl Archive {
     ) -> Result<Replayed<S>, ArchiveError> {
         let incarnation = base.life;
         let mark = base.from.unwrap_or_default();
-        let mut state =
-            Replayed { sink, life: incarnation, mark, warnings: Vec::new(), rows: BTreeMap::new(), merged: None };
+        let mut state = Replayed {
+            sink,
+            life: incarnation,
+            mark,
+            warnings: Vec::new(),
+            is_incomplete: false,
+            rows: BTreeMap::new(),
+            merged: None,
+        };
         let is_wanted = |PartSummary { first_key, last_key, .. }: &PartSummary| {
             first_key.is_empty() || last_key >= range.start() && !range.ends_before(first_key)
         };
@@ -290,6 +315,7 @@ fn judge<S>(
         }
         (Some(Short::Gap), None) if target == Target::Latest => {
             replayed.warnings.push("later writes can't be restored, because no base follows the last gap".into());
+            replayed.is_incomplete = true;
         }
         (Some(Short::Gap), None) => return Err(ArchiveError::Gap { before: reached, after: later }),
         (Some(Short::End), _) if target != Target::Latest => return Err(ArchiveError::TooNew(reached)),
@@ -338,6 +364,17 @@ impl<S: Sink> Replayed<S> {
 }
 
 impl<S> Replayed<S> {
+    /// Checks that a replay of [`Target::Latest`] has reached the last state that the archive knows of.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Incomplete`] if a cluster has gone on beyond the point that was reached.
+    pub fn check_complete(&self) -> Result<(), ArchiveError> {
+        if self.is_incomplete {
+            return Err(ArchiveError::Incomplete { reasons: self.warnings.join("; "), reached: self.mark.into() });
+        }
+        Ok(())
+    }
+
     /// Returns the leases, users and roles.
     ///
     /// # Errors

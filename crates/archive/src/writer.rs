@@ -131,7 +131,8 @@ pub struct Writer {
     stored_round: Cell<u64>,
     has_asked: Cell<bool>,
     has_checked_store: Cell<bool>,
-    has_named_revision: Cell<bool>,
+    /// The history ID of the restored cell whose start this node has recorded. A fanout outlasts several restores.
+    marked_restore: Cell<Option<u64>>,
     /// The incarnation that made this node raise CORRUPT, and the cell's mark after the alarm.
     fenced: Cell<Option<(u64, Mark)>>,
     /// The table of cells from the leader's last response.
@@ -169,7 +170,7 @@ impl Writer {
             stored_round: Cell::new(0),
             has_asked: Cell::new(false),
             has_checked_store: Cell::new(false),
-            has_named_revision: Cell::new(false),
+            marked_restore: Cell::new(None),
             fenced: Cell::new(None),
             table: RefCell::default(),
             health: Health::new(),

@@ -111,7 +111,7 @@ async fn a_cluster_is_restored_without_the_records_of_its_incarnations() {
     fs::remove_dir_all(folder.path().join("lives")).unwrap();
     assert!(!archive.is_empty().await.unwrap());
     assert_all_restored(&archive).await;
-    let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), || 0).await.unwrap();
+    let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), false, || 0).await.unwrap();
     assert_eq!((founded.life, founded.restored.revision), (3, Revision(1_000_000_009)));
 }
 

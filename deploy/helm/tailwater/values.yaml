@@ -219,6 +219,10 @@ allowUnsafe:
   plainArchive: false
   # With archive.restore, create an empty cluster if the archive is empty. Only a first install needs this.
   emptyArchive: false
+  # With archive.restore, take over the archive of a lost release that had another name or namespace.
+  otherArchive: false
+  # With archive.restore, go on from an older point if the archive lacks later writes.
+  incompleteArchive: false
 
 networkPolicy:
   enabled: false

@@ -95,12 +95,14 @@ impl CellArchives<'_> {
         }
         let mut unchecked = (target == Target::Latest).then_some(table);
         while let Some(table) = unchecked {
-            let (revision, warnings) = self.shared_end(&table, &all, range).await?;
+            let revision = self.shared_end(&table, &mut all, range).await?;
             if revision.0 < all.mark.revision {
-                drop(all);
+                let Replayed { sink, warnings, is_incomplete, .. } = all;
+                drop(sink);
                 all = self.home.replay((incarnation, Target::Revision(revision)), range, &mut new_sink).await?;
+                all.warnings.extend(warnings);
+                all.is_incomplete = is_incomplete;
             }
-            all.warnings.extend(warnings);
             // Before a move, the keys were in a cell whose archive may end even earlier.
             unchecked = table_of_home(&all)?.filter(|earlier| earlier.last_moved_at() < table.last_moved_at());
         }
@@ -192,15 +194,14 @@ impl CellArchives<'_> {
         Ok(part)
     }
 
-    /// Returns the lowest revision at which any cell's archive ends, along with any related warnings.
+    /// Returns the lowest revision at which any cell's archive ends. Adds the problems of these ends to `home`.
     async fn shared_end<S>(
         &self,
         table: &CellTable,
-        home: &Replayed<S>,
+        home: &mut Replayed<S>,
         range: &KeyRange,
-    ) -> Result<(Revision, Vec<String>), ArchiveError> {
+    ) -> Result<Revision, ArchiveError> {
         let mut ends = vec![(home.mark.revision, self.home.written_ms(home.life).await?, &table[Slot::HOME].name)];
-        let mut warnings = Vec::new();
         let no_keys = KeyRange::Key(bytes::Bytes::new());
         for slot in self.others(table, range) {
             let name = &table[slot].name;
@@ -208,7 +209,8 @@ impl CellArchives<'_> {
             let end = archive.replay_stored((None, Target::Latest), &no_keys, || Ok(Discard)).await;
             let end = end.map_err(|error| of_cell(name, &error))?;
             ends.push((end.mark.revision, archive.written_ms(end.life).await?, name));
-            warnings.extend(end.warnings.iter().map(|warning| format!("cell {name}: {warning}")));
+            home.warnings.extend(end.warnings.iter().map(|warning| format!("cell {name}: {warning}")));
+            home.is_incomplete |= end.is_incomplete;
         }
         ends.sort();
         let (revision, first_ms, first) = ends[0];
@@ -221,7 +223,7 @@ impl CellArchives<'_> {
                 apart.as_secs()
             )));
         }
-        Ok((Revision(revision), warnings))
+        Ok(Revision(revision))
     }
 
     /// Returns how far one healthy archive may lag behind another. An idle cell writes only heartbeats.

@@ -46,13 +46,13 @@ pub(crate) fn peer_hash(url: &str) -> u64 {
 }
 
 impl Archive {
-    /// Checks that founders with these peer URLs may replace the archive's cluster. Returns that cluster's ID if they
-    /// have nothing in common with it.
+    /// Checks that founders with these peer URLs may replace the archive's cluster. Returns `false` if they have
+    /// neither its ID nor any of its peer URLs, so that they may be a copy.
     ///
     /// # Errors
     /// [`ArchiveError::Refused`] if the founders are that cluster's original members but more members were added later,
     /// since those may still have data.
-    pub async fn check_founders(&self, cluster_id: u64, peer_urls: &[&str]) -> Result<Option<u64>, ArchiveError> {
+    pub async fn check_founders(&self, cluster_id: u64, peer_urls: &[&str]) -> Result<bool, ArchiveError> {
         let incarnation = self.last_incarnation().await?;
         let owner = self.cluster_id(incarnation).await?;
         let peers = self.head(incarnation).await?.unwrap_or_default().peers;
@@ -64,7 +64,8 @@ impl Archive {
                 peers.len()
             )));
         }
-        Ok(owner.filter(|owner| *owner != cluster_id && unnamed == peers.len()))
+        let is_unknown = owner.is_none() && peers.is_empty();
+        Ok(owner == Some(cluster_id) || unnamed < peers.len() || is_unknown)
     }
 
     /// Restores the latest point into a store at `path`, for one founder of the next incarnation. `founders` identifies
@@ -72,12 +73,14 @@ impl Archive {
     /// repeat.
     ///
     /// # Errors
-    /// [`ArchiveError::Refused`] if a cluster is still running or other founders finished first. Can also fail for the
+    /// [`ArchiveError::Refused`] if a cluster is still running or other founders finished first.
+    /// [`ArchiveError::Incomplete`] if later writes are missing, unless `accepts_loss` is set. Can also fail for the
     /// same reasons as a replay.
     pub async fn found_again(
         &self,
         path: &Path,
         (cluster_id, founders): (u64, &[u8]),
+        accepts_loss: bool,
         now_ms: impl Fn() -> u64,
     ) -> Result<Founded, ArchiveError> {
         let founders = sha256(founders);
@@ -92,6 +95,10 @@ impl Archive {
             let replayed = replay((None, Target::Latest)).await?;
             let highest = self.highest_revision().await?;
             self.check_quiet(end, &founders).await?;
+            // Another of these founders may have begun the next incarnation meanwhile, which has no base yet.
+            if !accepts_loss && self.incarnation_of(&founders).await?.is_none() {
+                replayed.check_complete()?;
+            }
             let number = end.0 + 1;
             // Add one bump for each incarnation since the restored one, because an incarnation that has archived
             // nothing may still have served clients.

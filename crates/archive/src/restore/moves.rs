@@ -35,11 +35,11 @@ impl Archive {
         let (key, range_end) = range.to_etcd();
         let copied = table.open_move().filter(|open| table[open.other()].name == table.message().part);
         let Some(copied) = copied.filter(|open| open.overlaps(&key, &range_end)) else { return Ok(replayed) };
-        let Replayed { sink, life, mark, warnings, rows, merged } = replayed;
+        let Replayed { sink, life, mark, warnings, is_incomplete, rows, merged } = replayed;
         drop(sink);
         let new_sink = || Ok(Except(new_sink()?, &copied.range));
         let sink = self.replay_stored((Some(life), Target::Mark(mark)), range, new_sink).await?.sink.0;
-        Ok(Replayed { sink, life, mark, warnings, rows, merged })
+        Ok(Replayed { sink, life, mark, warnings, is_incomplete, rows, merged })
     }
 
     /// Returns the tables of cells that this archive's cell had between two revisions, roughly in order, and then its

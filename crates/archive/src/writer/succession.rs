@@ -90,10 +90,12 @@ impl Writer {
             return self.begin_incarnation(self.new_incarnation(1, cell)).await;
         }
         let revision = cell.end.unwrap_or_default().revision.unsigned_abs();
-        if !cell.restored.is_empty() && !self.has_named_revision.get() {
-            // The cell is already serving clients, so the next restore must begin above its revision.
+        if !cell.restored.is_empty() && self.marked_restore.get() != Some(history_of(cell)) {
+            // The cell is already serving clients, so the next restore must begin above its revision. It must
+            // also not take the archive's end for the latest state, because the cell may have undone it.
             self.archive.create_marker(&numbered(REVISIONS, revision)).await?;
-            self.has_named_revision.set(true);
+            self.archive.mark_restore(last).await?;
+            self.marked_restore.set(Some(history_of(cell)));
         }
         if let Some(own) = cell.table.as_ref().filter(|own| own.version > 0)
             && let Some(earlier) = self.archive.head(last).await?.and_then(|head| head.table)

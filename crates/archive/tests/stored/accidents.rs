@@ -81,6 +81,37 @@ async fn a_copy_without_a_incarnation_is_not_whole() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn founders_drop_later_writes_only_if_they_accept_the_loss() {
+    for (lost, reached) in [
+        (&["life-2"][..], 8),
+        (&["life-2/bases"], 8),
+        // This base follows the gap.
+        (&["lives/00000000000000000002", "life-2", "life-1/bases/00000000000000000002"], 4),
+    ] {
+        let (archive, folder, names) = copy().await;
+        let lost: Vec<_> = names.into_iter().filter(|name| lost.iter().any(|it| name.starts_with(it))).collect();
+        store(folder.path()).delete(&lost).await.unwrap();
+        let state = folder.path().join("state");
+        let found = async |accepts_loss| archive.found_again(&state, (1, b"founders"), accepts_loss, || 0).await;
+        for _ in 0..2 {
+            assert!(matches!(found(false).await, Err(ArchiveError::Incomplete { .. })), "{lost:?}");
+        }
+        assert_eq!(found(true).await.unwrap().restored.revision, Revision(reached));
+        // The other founders follow the first one.
+        assert_eq!(found(false).await.unwrap().restored.revision, Revision(reached));
+    }
+}
+
+#[tokio::test]
+async fn a_restored_cluster_counts_only_until_the_archive_grows() {
+    let (archive, folder, _) = copy().await;
+    for (next_segment, is_whole) in [(2, true), (3, false)] {
+        store(folder.path()).put(&format!("life-2/restored/{next_segment:020}"), "mark".into()).await.unwrap();
+        assert_eq!(archive.check().await.unwrap().is_empty(), is_whole);
+    }
+}
+
 #[tokio::test]
 async fn a_incarnation_is_found_without_the_objects_before_it() {
     let (archive, _folder) = copy_without(&["lives", "life-1"]).await;

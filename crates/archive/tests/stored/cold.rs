@@ -75,8 +75,8 @@ async fn cold_records_and_a_cold_earlier_incarnation_stop_nothing() {
     // Later, the record that says that incarnation 1 has expired is cold too.
     let archive = with_cold(&folder, &["lives", "life-1"]).await;
     assert!(archive.check().await.unwrap().is_empty());
-    assert_eq!(archive.check_founders(1, &[]).await.unwrap(), None);
-    let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), || 0).await.unwrap();
+    assert!(archive.check_founders(1, &[]).await.unwrap());
+    let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), false, || 0).await.unwrap();
     assert_eq!((founded.life, founded.restored.revision), (3, Revision(1_000_000_009)));
 }
 

@@ -13,7 +13,11 @@ pub(crate) enum Unsafe {
     OpenPeers,
     /// Begin an archive in a bucket without --archive-key-file
     PlainArchive,
-    /// As a fanout, drop all keys to follow a new empty cluster. As a member, create one if --restore-from-archive finds nothing
+    /// With --restore-from-archive, take over the archive of a cluster that had other peer URLs
+    OtherArchive,
+    /// With --restore-from-archive, go on from an older point if the archive lacks later writes
+    IncompleteArchive,
+    /// As a fanout, drop all keys to follow a new empty cluster. As a member, create one if --restore-from-archive finds nothing, or if its systemd unit has lost its data
     EmptyCluster,
     /// Go on with the data that the member has, although it seems meant to be deleted or replaced
     OldData,
@@ -26,6 +30,8 @@ impl Unsafe {
             Self::OpenClients => "If everyone who can connect may be a client",
             Self::OpenPeers => "If everyone who can connect may read and change all keys",
             Self::PlainArchive => "If everyone who can read the bucket may read all values",
+            Self::OtherArchive => "If that cluster is lost, and this one replaces it",
+            Self::IncompleteArchive => "To go on from that point, and lose what came later",
             Self::EmptyCluster => "If the cluster is meant to start empty",
             Self::OldData => "To go on with the data that it has",
         };

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use tailwater_archive::{Archive, format_time};
+use tailwater_archive::{Archive, ArchiveError, format_time};
 
 use crate::config::{Config, Unsafe};
 use crate::data_dir::{DataDir, move_contents};
@@ -68,13 +68,14 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
     }
     let peer_urls: Vec<&str> = founding.members.iter().flat_map(|it| &it.peer_urls).map(String::as_str).collect();
     let checked = archive.check_founders(founding.identity.cluster_id, &peer_urls).await;
-    if let Some(owner) = checked.with_context(|| format!("cannot restore {url}"))? {
-        tracing::warn!(
-            cluster = format!("{owner:x}"),
-            "the archive belongs to another cluster, which this one will replace. To make a copy instead, stop now \
-             and use `tailwater archive restore`"
-        );
-    }
+    let is_own = checked.with_context(|| format!("cannot restore {url}"))?;
+    ensure!(
+        is_own || config.allowed.contains(&Unsafe::OtherArchive),
+        Unsafe::OtherArchive.refusal(format_args!(
+            "the archive {url} belongs to a cluster with other peer URLs, which a restore would stop. To make a copy, \
+             use `tailwater archive restore`, and start it with another --archive or none"
+        ))
+    );
     tracing::warn!(
         archive = url,
         "no member has any data; restoring from the archive, unless something writes to it within the next 30 s"
@@ -82,9 +83,14 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
     let (folder, disks): (_, Vec<u8>) = (config.data_dir.join(FOLDER), disks.flat_map(u64::to_be_bytes).collect());
     fs::create_dir(&folder).with_context(|| folder.display().to_string())?;
     let state = folder.join(STATE);
-    let founded = Box::pin(archive.found_again(&state, (founding.identity.cluster_id, &disks), now_ms));
+    let accepts_loss = config.allowed.contains(&Unsafe::IncompleteArchive);
+    let founded = Box::pin(archive.found_again(&state, (founding.identity.cluster_id, &disks), accepts_loss, now_ms));
     let founded =
         archive.showing_progress(founded, |progress| tracing::info!(%progress, "restoring the archive")).await;
+    if let Err(error @ ArchiveError::Incomplete { .. }) = founded {
+        discard(&config.data_dir)?;
+        bail!(Unsafe::IncompleteArchive.refusal(format_args!("cannot restore {url}: {error}")));
+    }
     let founded = founded.with_context(|| format!("cannot restore {url}"))?;
     sync(&folder).and_then(|()| sync(&config.data_dir))?;
     for reason in &founded.warnings {

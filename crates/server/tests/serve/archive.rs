@@ -288,7 +288,10 @@ fn no_second_cluster_begins_while_the_first_is_alive() {
     let mut empty = second(&[]);
     empty.wait_for("start all members with --restore-from-archive");
     assert_eq!(empty.wait().code(), Some(1));
-    let mut restoring = second(&["--restore-from-archive"]);
+    let mut copy = second(&["--restore-from-archive"]);
+    copy.wait_for("set --allow-unsafe=other-archive");
+    assert_eq!(copy.wait().code(), Some(1));
+    let mut restoring = second(&["--restore-from-archive", "--allow-unsafe=other-archive"]);
     restoring.wait_for("restoring from the archive, unless");
     restoring.wait_for("the archive still grows, so its cluster is alive");
     assert_eq!(restoring.wait().code(), Some(1));
@@ -302,6 +305,7 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept
     let (port, mut arguments) =
         (free_port(), vec![archived.flag.clone(), "--restore-from-archive".into(), SHORTEST_CLOCK.into()]);
     arguments.splice(..0, serve_flags(port, &archived.path("second")));
+    arguments.push("--allow-unsafe=other-archive".into());
     let mut second = Server::spawn(port, archived.path("second.log"), &arguments);
     second.wait_ready();
     assert_eq!(ask(&second, "get key"), "key\nkept\n");

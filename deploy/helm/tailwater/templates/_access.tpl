@@ -62,7 +62,14 @@
 {{- $allowed = append $allowed "plain-archive" }}
 {{- end }}
 {{- $values := .root.Values }}
-{{- $mayFound := and (eq .component "member") $values.archive.restore (include "tailwater.allows" (dict "root" .root "name" "emptyArchive")) }}
+{{- $restores := and (eq .component "member") $values.archive.restore }}
+{{- if and $restores (include "tailwater.allows" (dict "root" .root "name" "otherArchive")) }}
+{{- $allowed = append $allowed "other-archive" }}
+{{- end }}
+{{- if and $restores (include "tailwater.allows" (dict "root" .root "name" "incompleteArchive")) }}
+{{- $allowed = append $allowed "incomplete-archive" }}
+{{- end }}
+{{- $mayFound := and $restores (include "tailwater.allows" (dict "root" .root "name" "emptyArchive")) }}
 {{- /* A member without a volume comes back empty whenever its pod is replaced. */}}
 {{- $mayFollow := and (not (has .component (list "member" "gateway"))) (not $values.members.persistence.enabled) }}
 {{- if or $mayFound $mayFollow }}{{ $allowed = append $allowed "empty-cluster" }}{{ end }}

@@ -46,7 +46,7 @@ async fn check(archive: &Archive) -> anyhow::Result<()> {
             bail!("objects in cold storage weren't checked, but `archive restore --latest` can restore up to {point}")
         }
         Ok(point) => bail!(
-            "the archive is incomplete or damaged, but `archive restore --latest` can restore up to {point}. See \
+            "the archive is incomplete or damaged, but `archive restore` can restore up to {point}. See \
              \"Repair an archive\" in docs/operating/backup.md"
         ),
         Err(reason) => bail!(

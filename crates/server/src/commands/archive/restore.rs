@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
 use tailwater_consensus::revision_clock::{Backup, Raise};
@@ -35,6 +35,13 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
     let build = async |scratch: &Path| {
         let state = scratch.join("state");
         let mut replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
+        if let Err(error) = replayed.check_complete() {
+            bail!(
+                "{error}. To restore that point anyway, replace --latest by --incarnation={} --revision={}",
+                replayed.life,
+                replayed.mark.revision
+            );
+        }
         let restored = describe(&replayed);
         let (revision, highest) = (Revision(replayed.mark.revision), archive.highest_revision().await?);
         let cell = replayed.part()?.filter(|_| flags.snapshot.is_none());

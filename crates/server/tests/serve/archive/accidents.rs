@@ -202,6 +202,30 @@ fn the_first_member_of_a_grown_cluster_does_not_restore_alone() {
     assert_eq!(archived.server.wait().code(), Some(1));
 }
 
+/// A restored cluster takes writes while it waits for the archive, which still ends with the writes that it has undone.
+#[test]
+fn a_disaster_just_after_a_restore_does_not_bring_back_undone_writes() {
+    let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+    archived.write(2, "put key good");
+    archived.write(3, "put key undone");
+    // With the default heartbeat, the restored cluster waits for 30 s.
+    archived.server.arguments.retain(|flag| flag != SHORTEST_CLOCK);
+    archived.replace("--revision=2");
+    archived.server.wait_for("the archive's latest history differs from this cluster's");
+    archived.restart(&["--restore-from-archive", SHORTEST_CLOCK], |it| it.rename("data", "lost"));
+    assert!(archived.command("check").unwrap_err().contains("incomplete"));
+    let refusal = archived.command(&format!("restore --latest {}", archived.restore_flags("copy"))).unwrap_err();
+    assert!(refusal.contains("--incarnation=1 --revision=3"), "{refusal}");
+    archived.server.wait_for("set --allow-unsafe=incomplete-archive");
+    assert_eq!(archived.server.wait().code(), Some(1));
+
+    let flags = ["--restore-from-archive", "--allow-unsafe=incomplete-archive", SHORTEST_CLOCK];
+    archived.server.arguments.extend(flags.map(String::from));
+    archived.server = archived.server.again(archived.path("allowed.log"));
+    archived.server.wait_ready();
+    assert_eq!(ask(&archived.server, "get key"), "key\nundone\n");
+}
+
 #[test]
 fn a_survivor_continues_the_archive_but_an_empty_cluster_with_its_id_does_not() {
     let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);

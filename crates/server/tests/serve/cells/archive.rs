@@ -111,7 +111,7 @@ fn a_dead_cell_is_left_out_or_replaced_from_its_own_end() {
     command(&format!("{restore} --without=b --snapshot={}", one.path("part"))).unwrap();
     one.refuses(&format!("restore --prefix=b --snapshot={}", one.path("part")), "saved without the cell b");
 
-    let mut new = Cell::started(&format!("{} --restore-from-archive", cell.flags));
+    let mut new = Cell::started(&format!("{} --restore-from-archive --allow-unsafe=other-archive", cell.flags));
     home.ok(&replace("b", &new));
     put(&home, &archive, "bb 3");
     one.restore(&restore);
