@@ -43,6 +43,7 @@ pub use self::urls::{authority, parse as check_urls};
 use crate::data_dir::{DataDir, Founding, Identity, forced};
 use crate::etcd_name::table::has_flag;
 use crate::flags::{Flags, Given};
+use crate::startup::served::Served;
 use crate::telemetry::LogConfig;
 use crate::telemetry::audit::AuditConfig;
 use crate::telemetry::traces::TraceConfig;
@@ -105,6 +106,8 @@ pub struct Config {
     pub ignored_settings: Vec<String>,
     /// Whether the program runs under the name `etcd`.
     pub is_named_etcd: bool,
+    /// `None` unless a systemd unit runs this node.
+    pub served: Option<Served>,
     pub log: LogConfig,
     pub(crate) audit: Option<AuditConfig>,
     /// `None` if tracing is off.
@@ -263,6 +266,7 @@ impl Config {
             founding,
             ignored_settings: Vec::new(),
             is_named_etcd: false,
+            served: None,
             log: LogConfig::from_flags(flags)?,
             audit: AuditConfig::from_flags(roles, flags)?,
             traces: TraceConfig::from_flags(&flags.traces)?,

@@ -8,6 +8,7 @@ pub(crate) mod from_archive;
 pub mod open_files;
 pub mod prefixes;
 pub(crate) mod removed;
+pub mod served;
 pub(crate) mod threads;
 pub mod unit;
 pub(crate) mod welcome;

@@ -177,6 +177,17 @@ class NewInstall(Machine):
             systemctl start tailwater""")
         self.assert_has_the_key()
 
+    def test_member_whose_disk_is_missing_founds_nothing_unless_it_was_emptied_by_the_manual(self):
+        self.install("new")
+        self.start_with_a_key()
+        self.sh("systemctl stop tailwater; mv /var/lib/tailwater /var/disk; systemctl start --no-block tailwater")
+        self.wait_for("grep 'has served before' /run/units.log")
+        self.sh("""systemctl stop tailwater; systemctl reset-failed
+            mount --bind /var/disk /var/lib/tailwater; systemctl start tailwater""")
+        self.assert_has_the_key()
+        self.sh(manual("installing.md", "tailwater.old") + "systemctl start tailwater")
+        self.assertEqual(self.sh("tailwater get greeting"), "")
+
     def test_services_come_back_after_sighup(self):
         self.install("new")
         self.set_up_fanout(FANOUT, FANOUT)

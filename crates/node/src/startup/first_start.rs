@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::from_archive;
+use super::{from_archive, served};
 use crate::config::Config;
 use crate::config::urls::lead_to_same;
 use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
@@ -101,7 +101,7 @@ fn begin_empty(
     }
     let mut founding =
         config.founding.clone().context("the data directory was emptied while this member was starting")?;
-    let restores = config.archiving.as_ref().is_some_and(|archiving| archiving.restores);
+    let restores = restores(config);
     // When restoring, don't assume that there is a cluster to join: the archive shows whether the cluster has run
     // before.
     founding.joins &= !restores;
@@ -110,7 +110,7 @@ fn begin_empty(
         if restores && empty.told.disk == 0 {
             empty.tell(drawn())?;
         }
-        handle.block_on(from_archive::prepare(config, [empty.told.disk].into_iter()))?;
+        handle.block_on(prepare_founding(config, [empty.told.disk].into_iter()))?;
         return Ok((empty.begin(founding.beginning())?, None));
     }
     // Use the name that the peers know. With DNS discovery, it differs from --name.
@@ -143,6 +143,18 @@ fn begin_empty(
         );
     }
     Ok((start.empty.begin(beginning)?, Some(port)))
+}
+
+/// Restores the archive if the flags ask for that. Fails if the members with these `disks` must not found a cluster.
+async fn prepare_founding(config: &Config, disks: impl Iterator<Item = u64>) -> anyhow::Result<()> {
+    if !restores(config) {
+        served::check_founding(config)?;
+    }
+    from_archive::prepare(config, disks).await
+}
+
+fn restores(config: &Config) -> bool {
+    config.archiving.as_ref().is_some_and(|archiving| archiving.restores)
 }
 
 fn drawn() -> Told {
@@ -216,7 +228,7 @@ impl Starting<'_> {
                 }
                 Step::Refuse(reason) => return Err(self.refuse(reason).await),
                 Step::Hold(founders) => {
-                    from_archive::prepare(self.config, founders.iter().map(|founder| founder.disk)).await?;
+                    prepare_founding(self.config, founders.iter().map(|founder| founder.disk)).await?;
                     self.tell(Told { founders, ..self.empty.told.clone() })?;
                     continue;
                 }

@@ -7,6 +7,7 @@ use tailwater_node::config::Config;
 use tailwater_node::etcd_name::{self, Note, dropped};
 use tailwater_node::flags::Flags;
 use tailwater_node::node::host::{self, Ending};
+use tailwater_node::startup::served::Served;
 use tailwater_node::startup::{bootstrap, prefixes, unit};
 use tailwater_node::{data_dir, serve, telemetry};
 
@@ -48,11 +49,13 @@ pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
 fn configure(flags: &mut Flags, notes: &[Note], as_etcd: bool) -> Result<Config, String> {
     dropped::check(flags, notes)?;
     // Under the name `etcd`, the unit is etcd's own.
+    let served = if as_etcd { None } else { Served::of_unit(flags) };
     let ignored_settings = if as_etcd { Vec::new() } else { unit::apply(flags)? };
     etcd_name::check_founding(flags, notes)?;
     bootstrap::find(flags)?;
     let mut config = Config::from_flags(flags)?;
     config.ignored_settings = ignored_settings;
     config.is_named_etcd = as_etcd;
+    config.served = served;
     Ok(config)
 }

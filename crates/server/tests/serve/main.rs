@@ -38,6 +38,7 @@ mod random_instruction;
 mod restore;
 mod restore_prefix;
 mod route;
+mod served;
 mod space;
 mod stalled;
 mod startup;

@@ -99,6 +99,9 @@ impl MemberNode {
         let telling = tell_waiting(&host, &consensus, &peer, &others);
         let Some(source) = unless_removed(source.wait())? else { return Ok(None) };
         drop(telling);
+        if let Some(served) = &config.served {
+            served.record();
+        }
 
         // 5. Start the write plane.
         let mirroring = mirroring::start(config, &consensus, &mirror, &source)?;
