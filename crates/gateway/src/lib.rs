@@ -126,7 +126,7 @@ pub use service::probe::{ProbeFailure, answer_probe, probe_without_store};
 pub use service::snapshot::{
     Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore, unconfirmed,
 };
-pub use service::tenants::{AuditLevel, Auditor, CallRecord, Effect, Operation, Traced};
+pub use service::tenants::{AUDIT_LOG_TARGET, AuditLevel, Auditor, CallRecord, Effect, Operation, Traced};
 pub use wire::batch::{PATH as BATCH_PATH, serve_batch};
 pub use wire::cors::{AccessControl, OverTls};
 pub use wire::identity::PeerIdentity;

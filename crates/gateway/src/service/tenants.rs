@@ -28,8 +28,8 @@ use tailwater_plane as plane;
 use tailwater_state::Right;
 
 pub(crate) use self::audit::AuditNotes;
-pub use self::audit::{AuditLevel, Auditor};
-pub(crate) use self::call_notes::take_note;
+pub use self::audit::{AUDIT_LOG_TARGET, AuditLevel, Auditor};
+pub(crate) use self::call_notes::{log_untaken_note, take_note};
 pub(crate) use self::observation::Observation;
 pub use self::outcome::Effect;
 pub use self::record::{CallRecord, Operation, Traced};

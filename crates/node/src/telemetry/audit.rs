@@ -1,6 +1,7 @@
 //! The audit log: one JSON line for each audited call. Calls only add their line to a queue, which a thread writes out.
 //!
-//! A fanout also audits what its members do. Without `--audit-log`, it writes those lines to its ordinary log.
+//! A fanout also audits what its members do. Without `--audit-log`, it writes those lines to its ordinary log. So
+//! does any node while its audit log can't be written.
 
 mod line;
 mod scope;
@@ -20,7 +21,6 @@ use tailwater_model::KeyRange;
 
 use self::scope::Scope;
 use self::share::Share;
-pub(super) use self::writer::LOG_TARGET;
 use self::writer::Thread;
 use super::rotation::Settings;
 use super::timestamp;

@@ -13,7 +13,9 @@ use super::{ForClient, within};
 use crate::route::connections::Purpose;
 use crate::route::unanswered::Retry;
 use crate::route::{Replica, name_sender, no_replica};
+use crate::service::auth::Credentials;
 use crate::service::body::{Answer, framed};
+use crate::service::tenants::log_untaken_note;
 use crate::wire::answers::Answers;
 use crate::wire::call::{TIMEOUT, post};
 use crate::wire::call_notes::{CallEnd, CallNote, Noted, PATH, RESPONSE_START_BYTES};
@@ -28,6 +30,7 @@ const DELIVERY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Notes {
     client: Arc<ForClient>,
     method: Method,
+    credentials: Credentials,
     headers: HeaderMap,
     request: Bytes,
 }
@@ -44,10 +47,11 @@ pub(super) struct Begun {
 
 impl Notes {
     pub(super) fn new(client: Arc<ForClient>, method: Method, head: &Parts, request: Bytes) -> Self {
+        let credentials = Credentials::of(head);
         let mut head = head.clone();
         name_sender(&mut head, client.peer);
         head.headers.remove(TIMEOUT);
-        Self { client, method, headers: head.headers, request }
+        Self { client, method, credentials, headers: head.headers, request }
     }
 
     /// Returns `None` if no replica agrees. The call itself then gets a replica's answer, and its audit line.
@@ -65,8 +69,7 @@ impl Notes {
             Ok(())
         };
         if within(Some(Instant::now() + DELIVERY_MAX), Box::pin(delivering)).await.is_err() {
-            let (method, remote) = (self.method.name(), self.client.peer);
-            tracing::warn!(method, %remote, user = end.user, "no replica took the audit line of a call");
+            log_untaken_note(self.method, &self.credentials, self.client.peer, &self.request, &end);
         }
     }
 

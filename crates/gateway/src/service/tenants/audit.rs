@@ -9,6 +9,8 @@ use crate::ApiServer;
 use crate::wire::methods::{Audited, Method};
 use crate::wire::status::{Code, Fault};
 
+/// The target of the audit lines that go to the ordinary log. No log level hides them.
+pub const AUDIT_LOG_TARGET: &str = "audit";
 const BLOCKED: &str = "tailwater: this node can't write its audit log";
 
 /// How much is audited. Each level includes the ones before it.

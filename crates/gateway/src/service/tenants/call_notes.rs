@@ -1,6 +1,8 @@
 //! Takes a gateway's [notes](crate::wire::call_notes), so that its lock and election calls are audited, logged and
 //! counted as if this node had served them.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -9,7 +11,7 @@ use http::Response;
 use http::request::Parts;
 use tailwater_api::grpc;
 
-use super::CallRecord;
+use super::{AUDIT_LOG_TARGET, CallRecord};
 use crate::ApiServer;
 use crate::service::auth::Credentials;
 use crate::service::body::{framed, streaming};
@@ -52,6 +54,30 @@ async fn take(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Re
     }
 }
 
+/// Writes the line of a call to a gateway's ordinary log, because no replica has taken its last note.
+pub(crate) fn log_untaken_note(method: Method, by: &Credentials, remote: SocketAddr, request: &Bytes, end: &CallEnd) {
+    let call = ended(CallRecord::new(method, by, end.user.clone(), request.len()), method, request, end);
+    let fields = serde_json::json!({
+        "user": call.user,
+        "certificate": call.certificate,
+        "remote": remote.to_string(),
+        "method": call.method.rsplit('.').next(),
+        "request": BTreeMap::from_iter(call.fields.clone()),
+        "outcome": call.outcome(),
+        "code": call.code(),
+        "revision": call.revision,
+    });
+    tracing::warn!(target: AUDIT_LOG_TARGET, fields = fields.to_string().as_str(), "audit");
+}
+
+/// Adds the request and the outcome to a call's description.
+fn ended(mut call: CallRecord, method: Method, request: &Bytes, end: &CallEnd) -> CallRecord {
+    call.fault = (end.code != 0).then(|| Fault::Other(Code::from_number(end.code), end.text.clone()));
+    call.response_bytes = end.response_bytes;
+    call.read(method, request.clone(), call.fault.is_none().then(|| end.response_start.clone()));
+    call
+}
+
 impl NotedCall<'_> {
     /// Returns the user, unless this node would refuse the call. The calls that it makes check the user's rights.
     async fn begin(&self) -> Result<String, Fault> {
@@ -75,10 +101,7 @@ impl NotedCall<'_> {
     fn end(&self, end: CallEnd) -> String {
         let Self { server, method, request, .. } = self;
         let took = Duration::from_micros(end.took_micros);
-        let mut call = self.describe(end.user);
-        call.fault = (end.code != 0).then(|| Fault::Other(Code::from_number(end.code), end.text));
-        call.response_bytes = end.response_bytes;
-        call.read(*method, request.clone(), call.fault.is_none().then_some(end.response_start));
+        let call = ended(self.describe(end.user.clone()), *method, request, &end);
         server.audit(&call);
         server.calls().started(*method);
         server.calls().received(*method, request.len());

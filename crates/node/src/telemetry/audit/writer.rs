@@ -1,4 +1,5 @@
-//! The thread that writes the audit log. After an error, it keeps the unwritten lines and retries.
+//! The thread that writes the audit log. After an error, it copies new lines to the ordinary log, keeps them, and
+//! retries.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -9,14 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use metrics::{counter, gauge};
 use serde_json::json;
+use tailwater_gateway::AUDIT_LOG_TARGET;
 
-use super::{AuditConfig, AuditLog, STDOUT};
+use super::{AuditConfig, AuditLog, QUEUE_BYTES_MAX, STDOUT};
 use crate::health::{Condition, Health, Specifics};
 use crate::telemetry::rotation::{Rotated, open_log};
 
-/// The target of the lines that go to the ordinary log. No log level hides them.
-pub(in crate::telemetry) const LOG_TARGET: &str = "audit";
-/// Lines that were dropped because the queue was full.
+/// Lines that the audit log lacks, because too many were waiting.
 pub(super) const LOST: &str = "tailwater_audit_lost_lines_total";
 /// Reads and failed calls that weren't logged, because their share of the log was used up.
 pub(super) const OMITTED: &str = "tailwater_audit_omitted_lines_total";
@@ -132,21 +132,32 @@ impl Writer {
     fn step(&mut self, log: &AuditLog, health: &Health) -> bool {
         log.report_omitted(false);
         let mut queue = log.queue.lock();
-        if self.unwritten.is_empty() {
-            if queue.lines.is_empty() && !queue.is_stopping {
-                log.changed.wait_until(&mut queue, self.unsynced.unwrap_or_else(Instant::now) + INTERVAL);
-            }
-            self.unwritten = std::mem::take(&mut queue.lines);
+        if self.unwritten.is_empty() && queue.lines.is_empty() && !queue.is_stopping {
+            log.changed.wait_until(&mut queue, self.unsynced.unwrap_or_else(Instant::now) + INTERVAL);
         }
-        let is_last = queue.is_stopping && queue.lines.is_empty();
-        let lost = queue.lost;
+        let new = std::mem::take(&mut queue.lines);
+        let has_room = self.unwritten.len() < QUEUE_BYTES_MAX;
+        if !has_room {
+            queue.lost += String::from_utf8_lossy(&new).lines().count() as u64;
+        }
+        let (is_last, lost) = (queue.is_stopping, queue.lost);
         drop(queue);
+        if has_room {
+            self.unwritten.extend_from_slice(&new);
+        }
         let path = self.path.clone().unwrap_or_default();
         let error = self.write(is_last).err().map(|error| format!("{path}: {error}"));
         let is_failing = error.is_some();
+        if is_failing || !has_room {
+            write_to_ordinary_log(&new);
+        }
         if self.file.is_some() && !is_failing {
             // The file may have been replaced. Keep writing even if it can't be locked.
             self.lock(&path).ok();
+        }
+        if !is_failing {
+            // Frees the memory of a backlog.
+            self.unwritten = Vec::new();
         }
         let was_failing = std::mem::replace(&mut log.queue.lock().is_failing, is_failing);
         if was_failing && !is_failing {
@@ -158,15 +169,13 @@ impl Writer {
         gauge!(FAILING).set(u8::from(is_failing));
         counter!(LOST).absolute(lost);
         counter!(OMITTED).increment(0);
-        std::thread::sleep(if is_failing { INTERVAL } else { PAUSE });
-        is_failing || !is_last
+        std::thread::sleep(if is_failing && !is_last { INTERVAL } else { PAUSE });
+        !is_last
     }
 
     fn write(&mut self, is_last: bool) -> io::Result<()> {
         if self.path.is_none() {
-            for line in String::from_utf8_lossy(&std::mem::take(&mut self.unwritten)).lines() {
-                tracing::info!(target: LOG_TARGET, fields = line, "audit");
-            }
+            write_to_ordinary_log(&std::mem::take(&mut self.unwritten));
             return Ok(());
         }
         let Some(file) = &self.file else {
@@ -182,5 +191,11 @@ impl Writer {
             self.unsynced = None;
         }
         Ok(())
+    }
+}
+
+fn write_to_ordinary_log(lines: &[u8]) {
+    for line in String::from_utf8_lossy(lines).lines() {
+        tracing::info!(target: AUDIT_LOG_TARGET, fields = line, "audit");
     }
 }

@@ -108,6 +108,23 @@ async fn a_log_that_cannot_be_written_keeps_its_lines_or_refuses_calls() {
 }
 
 #[tokio::test]
+async fn lines_that_never_reach_their_file_are_in_the_ordinary_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let flag = format!("--audit-log={}", folder.path().join("audit").display());
+    let mut server = Server::start(&[&flag, "--audit-level=writes"]);
+    until("the folder is gone", async || fs::remove_dir_all(&folder).is_ok()).await;
+    until("the node notices", async || server.find_metric("tailwater_audit_failing") == Some(1.0)).await;
+    run_all(&server, "put during v");
+    server.signal("TERM");
+    server.wait();
+    let log = server.log();
+    let all = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let audited: Vec<_> = all.filter(|line| line["msg"] == "audit" && line["method"] != "Audit/Start").collect();
+    let seen: Vec<_> = audited.iter().map(|line| json!([line["method"], line["keys"][0]["key"]])).collect();
+    assert_eq!(seen, [json!(["KV/Put", "during"]), json!(["Audit/Stop", null])], "{log}");
+}
+
+#[tokio::test]
 async fn compared_keys_leases_and_rights_are_named() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let flag = format!("--audit-log={}", file.path().display());
