@@ -114,7 +114,7 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     assert!(fanout.command(&rescue).unwrap_err().contains("Save to another file"));
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=late");
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
-    assert_eq!(fanout.command("get early z").unwrap(), "early\n2\nlate\n1\n");
+    assert_eq!(fanout.command("get early m").unwrap(), "early\n2\nlate\n1\n");
 }
 
 /// Another token gives the empty cluster another ID, which a fanout notices in another way.
