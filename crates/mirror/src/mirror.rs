@@ -41,6 +41,8 @@ pub struct MirrorConfig {
     pub cluster_id: u64,
     /// This member's storage quota; 0 means none.
     pub quota_bytes: u64,
+    /// Returns the Unix time in milliseconds.
+    pub now_ms: fn() -> u64,
 }
 
 /// A member's write plane. In a cell that isn't a mirror, it passes every call to raft. Clones share their
@@ -178,6 +180,10 @@ impl Shared {
     /// This member's newest revision.
     pub(crate) fn revision(&self) -> i64 {
         self.views.borrow().log.revision.0
+    }
+
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        (self.config.now_ms)() / 1000
     }
 
     /// Waits until the view satisfies `is_wanted`, and returns that view.

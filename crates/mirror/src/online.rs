@@ -90,7 +90,7 @@ impl OnlineCopy {
 async fn fill(mut watch: Watch, spool: Arc<File>, written: watch::Sender<u64>) -> Trouble {
     loop {
         let batch = match watch.next().await {
-            Ok(events) => Records { events }.encode_to_vec(),
+            Ok(events) => Records { events, ..Records::default() }.encode_to_vec(),
             Err(trouble) => return trouble,
         };
         let length = batch.len() as u64;

@@ -122,6 +122,29 @@ async fn a_standby_can_be_dropped_and_can_change_its_address_after_an_undo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restart_neither_hides_a_direct_client_nor_invents_one() {
+    let Some(_turn) = turn("a restart before a move").await else { return };
+    let etcd = start_etcd(1, QUICK).await;
+    let ((used, front), old) = (mirror_of(etcd.url(0)).await, client(etcd.urls()));
+    put(&front, "through", "").await;
+    let used = restart(used, etcd.url(0)).await;
+    assert!(steer(&used, &["--plan"]).await.unwrap().contains("No client was seen"));
+
+    // One mirror sees the put before its restart, and the other is down.
+    let (mut unused, _) = mirror_of(etcd.url(0)).await;
+    unused.kill().unwrap();
+    put(&old, "direct", "").await;
+    client([used.endpoint()]).range(everything()).await.unwrap();
+    unused.start(Vec::new()).await.unwrap();
+    for node in [&restart(used, etcd.url(0)).await, &unused] {
+        let refused = refusal(steer(node, &[]).await);
+        assert!(refused.contains("clients are writing directly") && refused.contains("or add --yes"), "{refused}");
+    }
+    put(&old, "not fenced", "").await;
+    etcd.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn forgotten_clients_are_named_and_keep_their_locks() {
     let Some(_turn) = turn("forgotten clients").await else { return };
     let etcd = start_etcd(1, QUICK).await;

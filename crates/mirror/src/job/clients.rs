@@ -15,7 +15,7 @@ use crate::etcd::LEASE_CALLS_MAX;
 use crate::mirror::Shared;
 use crate::report::{NAMED_MAX, Side, quoted, some_of};
 use crate::source::session::Session;
-use crate::source::traffic::Written;
+use crate::source::traffic::{WINDOW, Written};
 
 /// Adds the source's current problems to the report as warnings, because a move or an undo can make them permanent.
 pub(super) fn warn_of_problems(shared: &Shared) {
@@ -38,13 +38,14 @@ pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Faile
     let leases = renewed_leases(session).await?;
     let say = |line| shared.jobs.say(line);
     let window = session.traffic.lock().window().as_secs();
-    if !keys.is_empty() {
-        say(format!("{WARNING_PREFIX}clients are writing directly to the etcd, most recently {}.", keys.join(", ")));
+    let writes = if keys.is_empty() { recorded_put(shared) } else { Some(keys.join(", ")) };
+    if let Some(writes) = &writes {
+        say(format!("{WARNING_PREFIX}clients are writing directly to the etcd, most recently {writes}."));
     }
     if !leases.is_empty() {
         say(format!("{WARNING_PREFIX}clients are renewing leases directly at the etcd: {}.", some_of(&leases)));
     }
-    if keys.is_empty() && leases.is_empty() {
+    if writes.is_none() && leases.is_empty() {
         say(format!("No client was seen writing or renewing a lease directly at the etcd in the last {window} s."));
     }
     let counts = watchers(shared).await;
@@ -65,6 +66,12 @@ pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Faile
         ),
     });
     Ok(())
+}
+
+/// Describes a recent direct put that the state has recorded. That record outlasts a restart and a change of the leader.
+fn recorded_put(shared: &Shared) -> Option<String> {
+    let age = shared.unix_seconds().abs_diff(shared.state().direct_put_at);
+    (age <= WINDOW.as_secs()).then(|| format!("{age} s ago"))
 }
 
 /// Describes the last few keys that were written directly.

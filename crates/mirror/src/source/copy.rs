@@ -49,7 +49,7 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
         stepped => drop(stepped?),
     }
     while let Some(events) = copy.take_records()? {
-        shared.step(&state, Change::Records(Records { events })).await?;
+        shared.step(&state, Change::Records(Records { events, ..Records::default() })).await?;
     }
     Ok(())
 }

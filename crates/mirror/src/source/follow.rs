@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::mirror::{Records, State, step::Change};
+use tailwater_api::mvccpb::Event;
 use tailwater_consensus::ProposeError;
 use tokio::time::{Instant, sleep_until};
 
@@ -39,7 +40,8 @@ pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration)
     // Check the alarms first: if another move has fenced this etcd, its revision must not be treated as current.
     poll::alarms(shared, &session).await?;
     let current = poll::current_revision(shared, &session).await?;
-    session.traffic.lock().begin_after(current);
+    // An earlier session may have forwarded the writes that the cell lacks.
+    session.traffic.lock().begin_after(if state.has_forwarded { current } else { own });
     let watch = match shared.compare_record(&session.etcd, own).await? {
         Some(watch) => watch,
         None => session.etcd.watch(own + 1).await?,
@@ -114,11 +116,11 @@ async fn repeat(
             continue;
         }
         session.learn(last);
-        session.traffic.lock().on_events(&events);
+        let records = observe(shared, session, events);
         shared.auth.until_current().await;
         shared.set_problem(Side::Source, None);
         shared.lag.lock().on_progress();
-        match shared.step(state, Change::Records(Records { events })).await {
+        match shared.step(state, Change::Records(records)).await {
             // Fall back to a new copy, which can split an oversized record into chunks.
             Err(ProposeError::TooLarge) => {
                 return Err(Trouble::OtherHistory(format!("its revision {last} is too large for one proposal")));
@@ -143,4 +145,12 @@ async fn repeat(
             *patience = PATIENCE;
         }
     }
+}
+
+/// Returns the step for `events`. It carries what is known about their writers, so that a later leader knows it too.
+fn observe(shared: &Shared, session: &Session, events: Vec<Event>) -> Records {
+    let mut traffic = session.traffic.lock();
+    traffic.on_events(&events);
+    let direct_put_at = if traffic.take_direct_put() { shared.unix_seconds() } else { 0 };
+    Records { events, direct_put_at, has_forwarded: traffic.has_forwarded() }
 }

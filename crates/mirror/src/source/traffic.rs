@@ -15,7 +15,7 @@ use crate::etcd::revision_of;
 use crate::{CallError, Etcd};
 
 /// How far back a plan looks when examining traffic.
-const WINDOW: Duration = Duration::from_secs(600);
+pub(crate) const WINDOW: Duration = Duration::from_secs(600);
 /// Maximum number of revisions, and of unanswered writes, to track.
 const REMEMBERED_MAX: usize = 10_000;
 /// Longer keys are truncated to this length.
@@ -39,6 +39,8 @@ pub(crate) struct Traffic {
     begun: Instant,
     /// Writes up to this revision may have been forwarded by an earlier session.
     after: i64,
+    /// [`Traffic::take_direct_put`] has reported the puts up to this revision.
+    taken: i64,
     /// The revisions that aren't accounted for by any response to our own writes.
     unexplained: BTreeMap<i64, Written>,
     /// For each unanswered write, the revision just before it was sent.
@@ -80,6 +82,7 @@ impl Traffic {
         Self {
             begun: Instant::now(),
             after: 0,
+            taken: 0,
             unexplained: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             sent: 0,
@@ -144,11 +147,24 @@ impl Traffic {
         self.begun.elapsed().min(WINDOW)
     }
 
-    /// Returns the revisions that this session didn't cause, oldest first. Each unanswered write may have caused one.
+    pub(super) fn has_forwarded(&self) -> bool {
+        self.sent > 0
+    }
+
+    /// Returns the revisions that this session didn't cause, oldest first.
     pub(crate) fn direct_writes(&self) -> Vec<Written> {
-        let mut unanswered = self.unanswered.values().peekable();
-        let direct = self.unexplained.values().filter(|it| unanswered.next_if(|after| **after < it.revision).is_none());
+        let direct = not_caused_by(self.unanswered.values(), self.unexplained.values());
         direct.filter(|written| written.seen.elapsed() <= WINDOW).cloned().collect()
+    }
+
+    /// Returns whether a direct put has turned up since the last call. A delete doesn't count, because only the source
+    /// can tell it from the end of a lease.
+    pub(super) fn take_direct_put(&mut self) -> bool {
+        let unanswered = self.unanswered.values().filter(|after| **after >= self.taken);
+        let puts = self.unexplained.range(self.taken + 1..).map(|(_, written)| written).filter(|it| !it.only_deletes);
+        let Some(newest) = not_caused_by(unanswered, puts).map(|put| put.revision).max() else { return false };
+        self.taken = newest;
+        true
     }
 
     /// Returns whether a renewal of this lease, known to have happened at `at` or later, must have come from a direct
@@ -156,6 +172,15 @@ impl Traffic {
     pub(crate) fn is_direct_renewal(&self, id: i64, at: Instant) -> bool {
         at.elapsed() <= WINDOW && at > self.term.1 + ELECTION_TIME && self.renewed.get(&id).is_some_and(|own| at > *own)
     }
+}
+
+/// Each unanswered write may have caused one revision after the one at which it was sent. Returns the others.
+fn not_caused_by<'a>(
+    unanswered: impl Iterator<Item = &'a i64>,
+    unexplained: impl Iterator<Item = &'a Written>,
+) -> impl Iterator<Item = &'a Written> {
+    let mut unanswered = unanswered.peekable();
+    unexplained.filter(move |written| unanswered.next_if(|after| **after < written.revision).is_none())
 }
 
 fn remember<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) {
@@ -172,4 +197,24 @@ fn has_changed(txn: &pb::TxnResponse) -> bool {
         Some(Response::ResponseTxn(inner)) => has_changed(inner),
         Some(Response::ResponseRange(_)) | None => false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn a_put_is_direct_only_if_no_unanswered_write_explains_it() {
+        let mut traffic = Traffic::new();
+        traffic.on_send(1);
+        let kinds = [EventType::Delete, EventType::Put, EventType::Put, EventType::Delete, EventType::Put];
+        let found = (2..).zip(kinds).map(|(mod_revision, kind)| {
+            let kv = Some(KeyValue { mod_revision, ..Default::default() });
+            traffic.on_events(&[Event { r#type: kind.into(), kv, ..Default::default() }]);
+            traffic.take_direct_put()
+        });
+        assert_eq!(Vec::from_iter(found), [false, false, true, false, true]);
+    }
 }

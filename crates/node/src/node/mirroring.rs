@@ -39,6 +39,7 @@ pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Conse
         request_timeout: config.request_timeout(),
         cluster_id: identity.cluster_id,
         quota_bytes: config.quota_bytes,
+        now_ms: super::archiving::now_ms,
     };
     Mirror::new(consensus.clone(), config)
 }

@@ -94,6 +94,7 @@ pub(super) fn start(world: &Arc<World>, index: usize) {
         request_timeout: REQUEST_TIMEOUT,
         cluster_id,
         quota_bytes: 0,
+        now_ms: || 1000,
     };
     let mirror = Mirror::new(consensus.clone(), config);
     world.members.lock()[index].running = Some(Running { consensus, mirror, source: None, shown: BTreeMap::new() });

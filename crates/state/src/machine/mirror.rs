@@ -57,7 +57,10 @@ impl Machine {
             Change::BeginCopy(_) => self.begin_copy(),
             Change::Piece(piece) => self.store_piece(&piece),
             Change::EndCopy(end) => self.mirror.whole_copy = Some(Box::new(end)),
-            Change::Records(records) => self.repeat(values, &records.events)?,
+            Change::Records(records) => {
+                self.repeat(values, &records.events)?;
+                self.note_writers(&records);
+            }
             Change::Compact(revision) => self.compact_as_source(revision),
             Change::Leases(changes) => self.change_leases(&changes.granted, &changes.gone),
             Change::Alarms(alarms) => self.mirror_alarms(alarms.alarms),
@@ -103,6 +106,18 @@ impl Machine {
         }
     }
 
+    fn note_writers(&mut self, records: &mirror::Records) {
+        let state = &mut self.mirror.state;
+        let before = (state.direct_put_at, state.has_forwarded);
+        if records.direct_put_at > 0 {
+            state.direct_put_at = records.direct_put_at;
+        }
+        state.has_forwarded |= records.has_forwarded;
+        if (state.direct_put_at, state.has_forwarded) != before {
+            self.store_mirror();
+        }
+    }
+
     fn begin_attempt(&mut self, phase: Phase) {
         self.mirror.state.attempt += 1;
         self.enter(phase);
@@ -125,6 +140,7 @@ impl Machine {
         self.mirror.state.source_cluster_id = cluster_id;
         self.mirror.state.has_returned = true;
         self.mirror.state.moved_at = 0;
+        self.mirror.state.direct_put_at = 0;
         self.mirror.state.epoch += 1;
         self.enter(Phase::Following);
     }

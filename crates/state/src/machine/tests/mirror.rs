@@ -34,7 +34,8 @@ impl World {
     }
 
     fn repeat(&mut self, events: impl IntoIterator<Item = mvccpb::Event>) -> i64 {
-        self.step(Change::Records(proto::Records { events: events.into_iter().collect() })).unwrap();
+        self.step(Change::Records(proto::Records { events: events.into_iter().collect(), ..Default::default() }))
+            .unwrap();
         self.revision()
     }
 
@@ -112,8 +113,21 @@ fn the_late_steps_of_an_abandoned_attempt_are_refused() {
 }
 
 #[test]
+fn a_direct_put_is_remembered_until_the_source_changes() {
+    let mut world = World::following();
+    let noted = |world: &World| (world.machine.mirror().direct_put_at, world.machine.mirror().has_forwarded);
+    world.step(Change::Records(proto::Records { events: Vec::new(), direct_put_at: 7, has_forwarded: true })).unwrap();
+    world.repeat([written("a", 2, 2, 1)]);
+    assert_eq!(noted(&world), (7, true));
+    for change in [CLOSE, open(2), standby(), BEGIN_RETURN, end_return(2)] {
+        world.step(change).unwrap();
+    }
+    assert_eq!(noted(&world), (0, true));
+}
+
+#[test]
 fn records_of_an_earlier_source_are_refused() {
-    let late = || Change::Records(proto::Records { events: vec![written("a", 2, 2, 1)] });
+    let late = || Change::Records(proto::Records { events: vec![written("a", 2, 2, 1)], ..Default::default() });
     let mut world = World::moved();
     assert_eq!(world.step(late()), Err(ApplyError::WrongPhase));
     for change in [standby(), BEGIN_RETURN, end_return(1)] {
