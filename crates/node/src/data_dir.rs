@@ -38,6 +38,7 @@ mod owner;
 mod restore;
 
 pub use access::{keep_new_files_private, original_umask};
+pub use etcd_folder::is_outdated as has_outdated_etcd_folder;
 pub(crate) use log_owner::claim as claim_log;
 pub(crate) use log_place::move_to as move_log_to;
 #[doc(hidden)]

@@ -37,6 +37,15 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether a member has run beside etcd's folder as it is now, so that the member's data is the newer one.
+pub fn is_outdated(data_dir: &Path) -> bool {
+    // The command may have rights that the member lacked.
+    match recorded(data_dir).filter(|known| known != UNREADABLE) {
+        Some(known) => known != NONE && is_same(&known, &fingerprint(data_dir)),
+        None => data_dir.join(IDENTITY_FILE).exists() && !came_after_last_run(data_dir),
+    }
+}
+
 /// Records the folder as it is now. A full disk must not prevent a start, so a failure is only logged.
 pub(crate) fn record(data_dir: &Path) {
     let found = fingerprint(data_dir);
@@ -148,6 +157,18 @@ mod tests {
         assert!(check(home.path()).is_ok(), "the directory was copied");
         put_folder(home.path(), "new");
         assert!(check(home.path()).is_err());
+    }
+
+    #[test]
+    fn only_a_folder_that_the_member_has_run_beside_is_outdated() {
+        let home = with_both(FOLDER);
+        assert!(is_outdated(home.path()));
+        fs::write(home.path().join(RECORD_FILE), format!("{UNREADABLE}\n")).unwrap();
+        assert!(is_outdated(home.path()));
+        record(home.path());
+        assert!(is_outdated(home.path()));
+        put_folder(home.path(), "new");
+        assert!(!is_outdated(home.path()));
     }
 
     #[test]

@@ -51,7 +51,7 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
             let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, flags.keys.missing)?;
             let mut plan = put_back.preview(earlier).await?;
             origin.warn_if_foreign(&put_back, &mut plan).await;
-            if let Err(lack) = file.check_etcd_log() {
+            if let Err(lack) = file.check_is_newest() {
                 plan.warn(&format!("{lack:#}"));
             }
             plan

@@ -50,6 +50,31 @@ fn a_restored_folder_stops_the_member_and_both_ways_out_work() {
 }
 
 #[test]
+fn the_folder_that_a_move_has_left_is_not_restored_in_place_of_the_newer_data() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut server, data) = (Server::start_in(home.path(), &[]), home.path().join("data"));
+    server.command("put key old").unwrap();
+    fs::create_dir_all(data.join("member/snap")).unwrap();
+    server.command(&format!("snapshot save {}/member/snap/db", data.display())).unwrap();
+    server.command("put key current").unwrap();
+    kill(&mut server);
+    // Without a record, a member accepts a folder that it has run beside.
+    fs::remove_file(data.join("ETCD_FOLDER")).unwrap();
+    fs::File::open(data.join("member")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let mut server = server.again(home.path().join("log"));
+    server.wait_ready();
+    let (data, new) = (data.display(), home.path().join("new"));
+    assert!(server.command(&format!("restore --snapshot={data} --key=key")).unwrap_err().contains("or add --yes"));
+    kill(&mut server);
+    for source in [data.to_string(), format!("{data}/member/snap/db")] {
+        let refusal = command(&format!("snapshot restore {source} --data-dir={}", new.display())).unwrap_err();
+        assert!(refusal.contains(&format!("`tailwater snapshot export {data} FILE`")) && !new.exists(), "{refusal}");
+    }
+    let old = restored(home.path(), "new", &format!("{data} --accept-loss"), &[]);
+    assert_eq!(old.command("get key").unwrap(), "key\nold\n");
+}
+
+#[test]
 fn a_new_store_resumes_quiet_watches_only_if_it_was_founded_with_the_flag() {
     for flags in [&[][..], &["--resume-quiet-watches=true"]] {
         let home = tempfile::tempdir().unwrap();

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tailwater_node::data_dir::{ETCD_DATABASE, IDENTITY_FILE};
+use tailwater_node::data_dir::{ETCD_DATABASE, has_outdated_etcd_folder};
 use tailwater_snapshot::{Limits, SnapshotError, SnapshotReader};
 
 use super::etcd_log;
-use crate::commands::print::remark;
 
 /// An open file, which may not have been checked yet.
 pub(in crate::commands) struct SnapshotFile {
@@ -22,11 +21,6 @@ pub(in crate::commands) struct SnapshotFile {
 impl SnapshotFile {
     /// Opens the file, and makes only the checks that take no time.
     pub(in crate::commands) fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<Self> {
-        if path.join(IDENTITY_FILE).exists() && path.join(ETCD_DATABASE).exists() {
-            remark(
-                "Warning: this reads etcd's folder `member`. For Tailwater's data beside it, use `tailwater snapshot export`.",
-            );
-        }
         let checks_hash = !path.is_dir() && !skips_hash_check;
         let path = if path.is_dir() { path.join(ETCD_DATABASE) } else { path.to_owned() };
         let name = path.display().to_string();
@@ -60,9 +54,18 @@ impl SnapshotFile {
         checked.as_ref().copied().map_err(|damage| anyhow!("{}: {damage}", self.name()))
     }
 
-    /// Fails if this is the database of an etcd whose log has later writes.
-    pub(in crate::commands) fn check_etcd_log(&self) -> anyhow::Result<()> {
+    /// Fails if this is the database in a data directory that has later writes, in Tailwater's data or in etcd's log.
+    pub(in crate::commands) fn check_is_newest(&self) -> anyhow::Result<()> {
         let path = std::path::absolute(&self.path)?;
+        if let Some(data_dir) = path.ancestors().nth(3).filter(|_| path.ends_with(ETCD_DATABASE)) {
+            ensure!(
+                !has_outdated_etcd_folder(data_dir),
+                "{} is etcd's old data, and Tailwater has newer data beside it. Save that with `tailwater snapshot \
+                 export {} FILE`, and restore the file",
+                self.name(),
+                data_dir.display()
+            );
+        }
         let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db"));
         let Some(log) = member.map(|member| member.join("wal")).filter(|log| log.is_dir()) else { return Ok(()) };
         let applied = self.reader.facts()?.consistent_index;
@@ -76,9 +79,9 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Like [`SnapshotFile::check_etcd_log`], for a command that has the flag `--accept-loss`.
-    pub(super) fn require_etcd_log(&self, accepts_loss: bool) -> anyhow::Result<()> {
-        match self.check_etcd_log() {
+    /// Like [`SnapshotFile::check_is_newest`], for a command that has the flag `--accept-loss`.
+    pub(super) fn require_newest(&self, accepts_loss: bool) -> anyhow::Result<()> {
+        match self.check_is_newest() {
             Err(lack) if accepts_loss => tracing::warn!("{lack:#}"),
             Err(lack) => bail!("{lack:#}. To restore the database as it is, add --accept-loss"),
             Ok(()) => {}

@@ -96,7 +96,7 @@ pub(crate) struct RestoreFlags {
     /// With --cell: a file with the ranges of all cells, to split the snapshot [default: the cells that it was taken of]
     #[arg(long, value_name = "FILE", requires = "cell")]
     pub(crate) layout: Option<PathBuf>,
-    /// Restore even if the snapshot lacks a cell or a range, or etcd's database lacks writes that are in its log
+    /// Restore even if the snapshot lacks a cell or a range, or etcd's database lacks later writes in its directory
     #[arg(long, conflicts_with = "from")]
     pub(crate) accept_loss: bool,
     #[command(flatten, next_help_heading = "For a separate cluster, which gets only these keys and no history")]

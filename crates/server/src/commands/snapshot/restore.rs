@@ -45,7 +45,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
         (Some(path), _) => {
             let file = SnapshotFile::open(path, flags.skip_hash_check)?;
-            file.require_etcd_log(flags.accept_loss)?;
+            file.require_newest(flags.accept_loss)?;
             file.while_checking(|| restore_file(flags, &file, &config.data_dir, founding))?
         }
         (None, _) if founding.members.len() > 1 => bail!(
