@@ -2,10 +2,11 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use tailwater_client::Client;
 use tailwater_testkit::{async_command, own_peer_flags};
-use tailwater_tests::cluster::printed;
+use tailwater_tests::cluster::{Gate, Link, printed};
 use tailwater_tests::{Kind, Options, Server, program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
@@ -44,6 +45,30 @@ async fn the_copy_has_the_writes_after_its_snapshot_even_if_they_are_compacted()
     let server = serve(&data).await;
     assert_equal(&client([server.url()]), &direct).await;
     assert!(history(&client([server.url()]), first, last).await == written);
+    etcd.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_turns_up_after_the_quiet_time_begins_it_again() {
+    let Some(_turn) = turn("a late write").await else { return };
+    let etcd = start_etcd(1, QUICK).await;
+    let (direct, home) = (client(etcd.urls()), tempfile::tempdir().unwrap());
+    let (gate, data) = (Gate::start(etcd.url(0)).await.unwrap(), home.path().join("data"));
+    put(&direct, "early", "").await;
+    let mut command = restore(gate.url(), &data);
+    command.args(own_peer_flags().split(' '));
+    let mut child = command.arg("--until-quiet=2s").stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
+    while !log.next_line().await.unwrap().expect("it catches up").contains("stop the writers now") {}
+    gate.set(Link::Held);
+    put(&direct, "held", "").await;
+    tokio::time::sleep(Duration::from_millis(2200)).await;
+    gate.set(Link::Open);
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    put(&direct, "late", "").await;
+    assert!(child.wait().await.unwrap().success());
+    let server = serve(&data).await;
+    assert_equal(&client([server.url()]), &direct).await;
     etcd.finish();
 }
 

@@ -75,15 +75,38 @@ struct Later {
 impl Later {
     async fn add_all(&mut self, dialer: &dyn Dialer, urls: &[String], quiet: Option<Duration>) -> anyhow::Result<()> {
         self.add_arrived()?;
-        if let Some(quiet) = quiet {
+        if quiet.is_some() {
             tracing::info!(revision = self.restoration.revision().0, "the copy has caught up; stop the writers now");
-            while let Ok(arrived) = timeout(quiet, self.copy.await_records()).await {
+        }
+        let known = self.restoration.state().leases.iter().map(|lease| Lease { id: lease.id.0, ttl: lease.ttl });
+        let known: Vec<Lease> = known.collect();
+        let (current, behind) = loop {
+            while let Some(quiet) = quiet
+                && let Ok(arrived) = timeout(quiet, self.copy.await_records()).await
+            {
                 arrived?;
                 self.add_arrived()?;
             }
+            let quiet_at = self.restoration.revision().0;
+            // The last connection's token may have expired by now.
+            let (current, revision) = self.catch_up(&Etcd::connect(dialer, urls).await?, &known).await?;
+            // A silent watch doesn't prove that etcd was quiet.
+            if quiet.is_none() || revision == quiet_at {
+                break (current, revision - self.restoration.revision().0);
+            }
+        };
+        if behind > 0 {
+            tracing::warn!(behind, "etcd is still receiving writes; the latest ones are not included in this copy");
+            self.used_leases.extend(known.iter().map(|lease| lease.id));
+        } else {
+            self.used_leases.clear();
         }
-        // The first connection's token may have expired by now.
-        let etcd = Etcd::connect(dialer, urls).await?;
+        set_leases(self.restoration.state(), &current, &self.used_leases);
+        Ok(())
+    }
+
+    /// Adds the writes that etcd has now. Returns its leases, and the revision that it has after all other calls.
+    async fn catch_up(&mut self, etcd: &Etcd, known: &[Lease]) -> anyhow::Result<(Vec<Lease>, i64)> {
         let wanted = etcd.revision().await?;
         while self.restoration.revision().0 < wanted {
             timeout(SILENCE_MAX, self.copy.await_records())
@@ -91,27 +114,20 @@ impl Later {
                 .context("timed out waiting for events from the watch on etcd")??;
             self.add_arrived()?;
         }
-        let known = self.restoration.state().leases.iter().map(|lease| Lease { id: lease.id.0, ttl: lease.ttl });
-        let known: Vec<Lease> = known.collect();
         // Do a linearizable read first, so that the list of leases is up to date.
         etcd.revision().await?;
-        let current = etcd.leases(&known).await?;
-        let behind = etcd.revision().await? - self.restoration.revision().0;
-        ensure!(behind >= 0, "etcd's revision went backwards during the copy; run the command again");
-        if behind > 0 {
-            tracing::warn!(behind, "etcd is still receiving writes; the latest ones are not included in this copy");
-            self.used_leases.extend(known.iter().map(|lease| lease.id));
-        } else {
-            self.used_leases.clear();
-        }
-        let state = self.restoration.state();
-        set_leases(state, &current, &self.used_leases);
+        let leases = etcd.leases(known).await?;
         let auth_revision = etcd.auth_status().await?.auth_revision.max(1);
+        let revision = etcd.revision().await?;
         ensure!(
-            auth_revision == state.auth.revision,
+            revision >= self.restoration.revision().0,
+            "etcd's revision went backwards during the copy; run the command again"
+        );
+        ensure!(
+            auth_revision == self.restoration.state().auth.revision,
             "etcd's users or roles changed during the copy; run the command again"
         );
-        Ok(())
+        Ok((leases, revision))
     }
 
     fn add_arrived(&mut self) -> anyhow::Result<()> {
