@@ -240,7 +240,8 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
         if !found.absent.is_empty() {
             let absent = found.absent.join(", ");
             plan.push(format!(
-                "Warning: these members aren't responding, and may have different or newer data: {absent}."
+                "Warning: these members aren't responding, and may have different or newer data: {absent}. Start \
+                 them first."
             ));
         }
         let misplaced = misplaced_archive(&home.archive, cell, &found.archive).filter(|_| *slot != Slot::HOME);
@@ -253,7 +254,7 @@ fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> Repa
         plan.push("Later writes to the replaced cells are lost. Make sure that their old members are stopped.".into());
     }
     plan.push("Clients that watch these cells list again.".into());
-    planned(plan, is_lossy)
+    planned(plan, is_lossy || new.values().any(|found| !found.absent.is_empty()))
 }
 
 /// Adapts the open move in `next` to a repair that replaces the cells in `replaced`. Returns lines for the plan.

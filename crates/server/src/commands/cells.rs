@@ -79,7 +79,9 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
             let repair = Repair::open(repair).await?;
             repair.run(Action::Replace, repair.named(names, cell).await?, *accept_loss).await
         }
-        CellsCommand::Assemble { cell, dry_run, connect } => repair::assemble(cell, *dry_run, connect).await,
+        CellsCommand::Assemble { cell, accept_loss, dry_run, connect } => {
+            repair::assemble(cell, *accept_loss, *dry_run, connect).await
+        }
         CellsCommand::Remove { name, accept_loss, repair } => {
             let cell = Cell { name: name.clone(), ..Cell::default() };
             Repair::open(repair).await?.run(Action::Remove, vec![cell], *accept_loss).await

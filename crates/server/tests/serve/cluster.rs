@@ -30,21 +30,36 @@ impl Cluster {
         self.home.path().join(format!("m{at}"))
     }
 
+    fn member_flags(&self, at: usize) -> [String; 4] {
+        let named =
+            self.peer_urls.iter().enumerate().flat_map(|(at, urls)| urls.iter().map(move |url| format!("m{at}={url}")));
+        [
+            format!("--name=m{at}"),
+            format!("--data-dir={}", self.data(at).display()),
+            format!("--initial-advertise-peer-urls={}", self.peer_urls[at].join(",")),
+            format!("--initial-cluster={}", named.collect::<Vec<_>>().join(",")),
+        ]
+    }
+
+    /// Replaces a member's data by a snapshot, and returns what the command says.
+    pub(crate) fn restore(&self, at: usize, source: &str) -> String {
+        std::fs::remove_dir_all(self.data(at)).ok();
+        let line = format!("snapshot restore {source} {}", self.member_flags(at).join(" "));
+        let (code, said) = outcome(tailwater(&line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(code, Some(0), "{said}");
+        said
+    }
+
     pub(crate) fn start(&mut self, at: usize, flags: &[&str]) -> Server {
         let (client, peer) = self.ports[at];
         let url = format!("http://127.0.0.1:{client}");
-        let named =
-            self.peer_urls.iter().enumerate().flat_map(|(at, urls)| urls.iter().map(move |url| format!("m{at}={url}")));
         let mut arguments = vec![
             "serve".to_owned(),
-            format!("--name=m{at}"),
-            format!("--data-dir={}", self.data(at).display()),
             format!("--listen-client-urls={url}"),
             format!("--advertise-client-urls={url}"),
             format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-advertise-peer-urls={}", self.peer_urls[at].join(",")),
-            format!("--initial-cluster={}", named.collect::<Vec<_>>().join(",")),
         ];
+        arguments.extend(self.member_flags(at));
         arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
         self.starts += 1;
         Server::spawn(client, self.home.path().join(format!("log{}", self.starts)), &arguments)

@@ -1,11 +1,9 @@
 //! A restored or forced cluster begins above every revision of the old one, without any flag.
 
-use std::fs;
-
 use tailwater_testkit::wait_until;
 
 use crate::cluster::{Cluster, kill};
-use crate::support::{Server, outcome, tailwater};
+use crate::support::Server;
 
 /// Revisions from the clock lie in this range. Lua rounds higher ones.
 const FROM_CLOCK: std::ops::Range<i64> = 1 << 40..10_i64.pow(14);
@@ -17,22 +15,6 @@ fn backup(cluster: &Cluster) -> String {
         origin.command(line).unwrap();
     }
     file
-}
-
-/// Replaces a member's data by the snapshot, and returns what the command says.
-fn restore(cluster: &Cluster, at: usize, source: &str) -> String {
-    fs::remove_dir_all(cluster.data(at)).ok();
-    let urls =
-        cluster.peer_urls.iter().enumerate().flat_map(|(at, urls)| urls.iter().map(move |url| format!("m{at}={url}")));
-    let line = format!(
-        "snapshot restore {source} --name=m{at} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={}",
-        cluster.data(at).display(),
-        cluster.peer_urls[at].join(","),
-        urls.collect::<Vec<_>>().join(",")
-    );
-    let (code, said) = outcome(tailwater(&line.split(' ').collect::<Vec<_>>()));
-    assert_eq!(code, Some(0), "{said}");
-    said
 }
 
 fn start<const N: usize>(cluster: &mut Cluster, members: [usize; N]) -> [Server; N] {
@@ -53,7 +35,7 @@ fn a_majority_that_was_restored_separately_agrees_on_a_revision_above_the_last_r
     let (file, mut seen) = (backup(&cluster), 3);
     for flags in ["", "", " --bump-revision=min:1000000000"] {
         for at in [0, 1] {
-            let said = restore(&cluster, at, &format!("{file}{flags}"));
+            let said = cluster.restore(at, &format!("{file}{flags}"));
             assert!(said.contains("it raises the revision from 3 to at least"), "{said}");
         }
         let members = start(&mut cluster, [0, 1]);
@@ -65,7 +47,7 @@ fn a_majority_that_was_restored_separately_agrees_on_a_revision_above_the_last_r
     }
 
     // Neither a restart nor a late member raises it again.
-    restore(&cluster, 2, &file);
+    cluster.restore(2, &file);
     let members = start(&mut cluster, [0, 1, 2]);
     assert_eq!(members.each_ref().map(|member| revision_of(member, "get /key")), [seen; 3]);
 }
@@ -74,9 +56,9 @@ fn a_majority_that_was_restored_separately_agrees_on_a_revision_above_the_last_r
 fn an_amount_of_zero_keeps_the_history_and_does_not_mix_with_the_default() {
     let mut cluster = Cluster::new();
     let file = backup(&cluster);
-    restore(&cluster, 0, &file);
+    cluster.restore(0, &file);
     for at in [1, 2] {
-        assert!(!restore(&cluster, at, &format!("{file} --bump-revision=0")).contains("raises"));
+        assert!(!cluster.restore(at, &format!("{file} --bump-revision=0")).contains("raises"));
     }
     let [kept, _other] = start(&mut cluster, [1, 2]);
     assert_eq!(revision_of(&kept, "get /key"), 3);

@@ -70,6 +70,9 @@ pub(crate) enum CellsCommand {
         /// Client URLs of a restored cell, separated by commas; once for each cell and for the home
         #[arg(long, required = true, value_name = "URLS")]
         cell: Vec<String>,
+        /// Go on even if some members don't answer
+        #[arg(long)]
+        accept_loss: bool,
         /// Only check, and print the plan
         #[arg(long)]
         dry_run: bool,

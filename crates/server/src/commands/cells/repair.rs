@@ -42,7 +42,12 @@ pub(super) async fn introduce(connection: &Connection, cells: &[Cell]) {
     tokio::time::timeout(STATUS_TIMEOUT, node.ask::<RepairResponse>(REPAIR, &request)).await.ok();
 }
 
-pub(super) async fn assemble(all: &[String], dry_run: bool, connect: &ConnectFlags) -> anyhow::Result<String> {
+pub(super) async fn assemble(
+    all: &[String],
+    accept_loss: bool,
+    dry_run: bool,
+    connect: &ConnectFlags,
+) -> anyhow::Result<String> {
     let repair = Repair::open(&RepairFlags { dry_run, cluster: ClusterFlags::at(&all[0], connect) }).await?;
     let mut cells = Vec::new();
     for urls in all {
@@ -53,7 +58,7 @@ pub(super) async fn assemble(all: &[String], dry_run: bool, connect: &ConnectFla
     for urls in all {
         introduce(&repair.connection.at(urls), &cells).await;
     }
-    repair.run(Action::Assemble, cells, false).await
+    repair.run(Action::Assemble, cells, accept_loss).await
 }
 
 /// Returns a cluster's ID and peer URLs. A restored cell has the users from its backup, so it may reject the current

@@ -3,10 +3,11 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use tailwater_testkit::time_limit;
+use tailwater_testkit::{time_limit, wait_until};
 
 use super::{Cell, assemble, assert_refused, replace, two_cells};
-use crate::support::{command, get, request, tailwater};
+use crate::cluster::Cluster;
+use crate::support::{Server, command, get, request, tailwater};
 
 #[test]
 fn an_emptied_cell_is_detached_until_it_is_replaced() {
@@ -206,6 +207,24 @@ fn a_home_at_a_new_address_is_found_and_cells_that_all_moved_are_located() {
     home.refuses(&format!("cells locate b --cell={}", new.url()), "another cluster");
     home.ok(&format!("cells locate b --cell={}", cell.url()));
     assert_eq!(cell.all(), "a 1 b 2");
+}
+
+#[test]
+fn cells_are_assembled_without_a_member_only_if_the_loss_is_accepted() {
+    let (mut home, _) = two_cells();
+    let (restore, mut cluster) = (home.save(""), Cluster::new());
+    home.restore(&format!("{restore} --cell=home"));
+    let mut members = [0, 1].map(|at| {
+        cluster.restore(at, &format!("{} --cell=b", home.path("snapshot")));
+        cluster.start(at, &[])
+    });
+    members.iter_mut().for_each(Server::wait_ready);
+    let line = format!("cells assemble --cell={} --cell=http://127.0.0.1:{}", home.url(), members[0].port);
+    let names_it = || command(&format!("{line} --dry-run")).is_ok_and(|plan| plan.contains("aren't responding"));
+    wait_until("the plan names the third member", names_it);
+    assert_refused(command(&line), "add --accept-loss");
+    command(&format!("{line} --accept-loss")).unwrap();
+    assert_eq!(home.all(), "a 1 b 1");
 }
 
 #[test]
