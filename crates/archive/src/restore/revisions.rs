@@ -15,22 +15,29 @@ impl Archive {
     /// Fails on an object store error.
     pub async fn highest_revision(&self) -> Result<Revision, ArchiveError> {
         let mut highest = i64::try_from(self.last_listed(REVISIONS, 0).await?).unwrap_or(0);
-        let incarnations = self.incarnations(None).await?;
-        for incarnation in incarnations.clone() {
-            let unknown = match self.last_revision(incarnation).await {
-                Err(reason) if reason.is_unreadable() => Some(reason),
-                last => {
-                    highest = highest.max(last?.unwrap_or(0));
-                    // A restored cluster starts above the revisions of earlier incarnations, so it hardly matters if
-                    // those are in cold storage.
-                    if incarnation == *incarnations.end() { self.cold_end(incarnation).await? } else { None }
+        for incarnation in self.incarnations(None).await? {
+            match self.last_revision(incarnation).await {
+                Err(reason) if reason.is_unreadable() => {
+                    tracing::warn!(incarnation, %reason, "can't determine the highest revision of an incarnation");
                 }
-            };
-            if let Some(reason) = unknown {
-                tracing::warn!(incarnation, %reason, "can't determine the highest revision of an incarnation");
+                last => highest = highest.max(last?.unwrap_or(0)),
             }
         }
         Ok(Revision(highest))
+    }
+
+    /// Returns why [`Archive::highest_revision`] may be too low, if the end of the last incarnation can't be read.
+    /// Earlier ones don't matter, because a restored cluster starts above their revisions.
+    ///
+    /// # Errors
+    /// Fails on an object store error.
+    pub async fn unknown_end(&self) -> Result<Option<ArchiveError>, ArchiveError> {
+        let last = self.last_incarnation().await?;
+        match self.last_revision(last).await {
+            Err(reason) if reason.is_unreadable() => Ok(Some(reason)),
+            Err(error) => Err(error),
+            Ok(_) => self.cold_end(last).await,
+        }
     }
 
     async fn last_revision(&self, incarnation: u64) -> Result<Option<i64>, ArchiveError> {

@@ -63,6 +63,7 @@ async fn cold_records_and_a_cold_earlier_incarnation_stop_nothing() {
     let archive = with_cold(&folder, &["lives", "life-1"]).await;
     assert_eq!(restore(&archive, Target::Latest).await.unwrap(), (LATEST.into(), vec![]));
     assert_eq!(archive.highest_revision().await.unwrap(), Revision(1_000_000_009));
+    assert!(archive.unknown_end().await.unwrap().is_none());
     assert_eq!(archive.summary().await.unwrap()[1].stretches.len(), 1);
     let mut versions = 0;
     archive.history(None, "e".into(), (Revision(0), Revision(i64::MAX)), |_| versions += 1).await.unwrap();
@@ -88,6 +89,7 @@ async fn a_cold_object_that_is_needed_is_named_and_nothing_is_pruned_before_it()
         let error = restore(&archive, Target::Latest).await.unwrap_err().to_string();
         assert!(error.contains(prefix) && error.contains("is in cold storage"), "{error}");
         assert!(archive.verify().await.unwrap().latest.is_err());
+        assert_eq!(archive.unknown_end().await.unwrap().is_none(), prefix == "life-2/parts");
         archive.summary().await.unwrap();
     }
     let archive = with_cold(&folder, &["life-2/parts"]).await;

@@ -25,6 +25,7 @@ use self::cells::Chosen;
 use super::print::{escaped, remark, say, say_difference};
 use crate::commands::archive::flags::{ArchiveCommand, ArchiveFlags};
 use crate::commands::restore::flags::PutBackFlags;
+use crate::commands::snapshot::flags::Bump;
 
 /// Runs the command.
 pub(crate) fn run(flags: &ArchiveFlags) -> ExitCode {
@@ -52,9 +53,13 @@ pub(super) async fn put_back(flags: &PutBackFlags) -> anyhow::Result<()> {
     with_archive(&flags.store, None, true, work).await
 }
 
-/// Returns the highest revision recorded in the archive of any cell.
-pub(super) async fn highest_revision(store: &StoreFlags) -> anyhow::Result<Revision> {
-    with_archive(store, None, false, async |chosen: &Chosen<'_>| Ok(chosen.highest_revision().await?)).await
+/// Returns the highest revision recorded in the archive of any cell, for a restore with `bump`.
+pub(super) async fn highest_revision(store: &StoreFlags, bump: Bump) -> anyhow::Result<Revision> {
+    let work = async |chosen: &Chosen<'_>| {
+        chosen.require_known_end(bump).await?;
+        Ok(chosen.highest_revision().await?)
+    };
+    with_archive(store, None, false, work).await
 }
 
 /// Opens the archive and runs `work`, showing its progress.

@@ -102,7 +102,12 @@ fn a_restored_store_resumes_quiet_watches_only_if_its_revision_came_from_a_clock
     let fixed = format!("{file} --bump-revision=5000000000000000 --mark-compacted");
     let fixed = restored(home.path(), "fixed", &fixed, &["--resume-quiet-watches=true"]);
     fixed.command(&format!("snapshot save {file}")).unwrap();
-    let ahead = restored(home.path(), "ahead", &format!("{file} --bump-revision=auto"), &[]);
+    for flags in ["", " --bump-revision=auto"] {
+        let data = home.path().join("ahead");
+        let refusal = command(&format!("snapshot restore {file} --data-dir={}{flags}", data.display())).unwrap_err();
+        assert!(refusal.contains("ahead of the clock") && !data.exists(), "{refusal}");
+    }
+    let ahead = restored(home.path(), "ahead", &format!("{file} --bump-revision=min:1000000000"), &[]);
     assert_eq!([&clock, &fixed, &ahead].map(resumes_a_quiet_watch), [true, false, false]);
 }
 

@@ -7,6 +7,8 @@ use tailwater_node::config::open_archive;
 use tailwater_node::flags::StoreFlags;
 
 use super::{remark, say};
+use crate::commands::bump::require_amount;
+use crate::commands::snapshot::flags::Bump;
 
 /// The archives that a command reads: a single one, or one for each cell.
 pub(super) struct Chosen<'a> {
@@ -103,6 +105,19 @@ impl<'a> Chosen<'a> {
             highest = highest.max(archive.highest_revision().await?);
         }
         Ok(highest)
+    }
+
+    /// Fails if `bump` relies on the highest revision, and an archive can't show it.
+    pub(super) async fn require_known_end(&self, bump: Bump) -> anyhow::Result<()> {
+        for archive in self.all().into_iter().filter_map(|(_, archive)| archive.ok()) {
+            if let Some(reason) = archive.unknown_end().await? {
+                require_amount(
+                    bump,
+                    &format!("the archive's highest revision is unknown, because {reason}. Make that readable"),
+                )?;
+            }
+        }
+        Ok(())
     }
 }
 

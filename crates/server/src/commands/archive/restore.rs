@@ -47,6 +47,10 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         let cell = replayed.part()?.filter(|_| flags.snapshot.is_none());
         let has_leader = cell.is_none() && flags.snapshot.is_none();
         let chosen = if has_leader { flags.bump_revision } else { flags.bump_revision.without_leader() };
+        // A replay to the end has shown where that is.
+        if point != (None, Target::Latest) {
+            archive.require_known_end(chosen).await?;
+        }
         let backup = Backup { revision, archived: highest.max(revision), ..Backup::default() };
         let (Raise { amount: asked, is_from_clock }, pending) = plan(chosen, || Ok(backup))?;
         let bump = match cell {

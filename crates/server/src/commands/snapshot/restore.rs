@@ -167,7 +167,7 @@ fn backup(flags: &RestoreFlags, reader: &SnapshotReader<File>, path: &Path) -> a
     let mut archived = Revision(0);
     if !flags.store.archive.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        archived = runtime.block_on(Box::pin(archive::highest_revision(&flags.store)))?;
+        archived = runtime.block_on(Box::pin(archive::highest_revision(&flags.store, chosen_bump(flags))))?;
     }
     let written = path.metadata()?.modified()?.duration_since(UNIX_EPOCH);
     Ok(Backup {

@@ -109,6 +109,23 @@ fn a_fanout_without_the_members_key_serves_and_leaves_the_archive_to_them() {
 }
 
 #[test]
+fn a_restore_needs_an_amount_if_it_cannot_read_the_end_of_its_archive() {
+    let keys = tempfile::tempdir().unwrap();
+    let key = key_flag(keys.path(), "a");
+    let archived = Archived::start_with(&[&key]);
+    let file = keys.path().join("backup").display().to_string();
+    ask(&archived.server, &format!("snapshot save {file}"));
+    let restore = |name, flags: &[&str]| {
+        let data = format!("--data-dir={}", archived.path(name).display());
+        run(&[&["snapshot", "restore", &file, &archived.flag, &data], flags].concat())
+    };
+    let refusal = restore("refused", &[]).unwrap_err();
+    assert!(refusal.contains("highest revision is unknown") && !archived.path("refused").exists(), "{refusal}");
+    restore("with the key", &[&key]).unwrap();
+    restore("with an amount", &["--bump-revision=min:1000000000"]).unwrap();
+}
+
+#[test]
 fn a_cell_follows_the_policy_of_its_home() {
     let keys = tempfile::tempdir().unwrap();
     let key = key_flag(keys.path(), "a");
