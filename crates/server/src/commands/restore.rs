@@ -6,7 +6,7 @@ pub(super) mod plan;
 pub(super) mod put_back;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ use self::put_back::{Earlier, PutBack};
 use super::connection::plain;
 use super::history::AFTER_A_MOVE;
 use super::history::replay::replay_all;
-use super::print::remark;
+use super::print::{escaped, remark};
 use super::snapshot::{Partial, SnapshotFile};
-use crate::commands::restore::flags::PutBackFlags;
+use crate::commands::restore::flags::{KeysFlags, PutBackFlags};
 
 /// How long the search for earlier deletes may delay a restore.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
     let plan = match (&flags.snapshot, flags.revision) {
         (Some(path), revision) => {
             let file = SnapshotFile::open(path, false)?;
-            let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, flags.keys.missing)?;
+            let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, &flags.keys)?;
             let mut plan = put_back.preview(earlier).await?;
             origin.warn_if_foreign(&put_back, &mut plan).await;
             if let Err(lack) = file.check_is_newest() {
@@ -105,7 +105,7 @@ fn of_snapshot(
     file: &SnapshotFile,
     revision: Option<i64>,
     scope: &Scope,
-    only_creates: bool,
+    flags: &KeysFlags,
 ) -> anyhow::Result<(Earlier, Origin)> {
     file.check()?;
     let (name, reader) = (file.name(), &file.reader);
@@ -125,7 +125,7 @@ fn of_snapshot(
         if let Some(cell) = owners.into_iter().find(|cell| cell.is_left_out) {
             let lack = format!("{name} was saved without the cell {}, which holds some of these keys", cell.name);
             ensure!(
-                only_creates,
+                flags.missing,
                 "{lack}. Restoring would delete them; select different keys, or add --missing to restore only keys \
                  that no longer exist"
             );
@@ -150,18 +150,33 @@ fn of_snapshot(
     );
     let mut keys = BTreeMap::new();
     let mut deleted = BTreeMap::new();
+    // The prefix `/` is usually meant to select all keys.
+    let is_meant_for_all = flags.prefix.iter().any(|prefix| prefix == "/");
+    let mut unselected = BTreeSet::new();
     let mut history = reader.history()?;
     while let Some((at, change)) = history.next()?.filter(|(at, _)| at.main <= revision) {
         match change {
             Change::Put { key_value, .. } if scope.contains(&key_value.key) => {
                 keys.insert(key_value.key.clone(), Version::from(&key_value));
             }
+            Change::Put { key_value, .. } if is_meant_for_all => {
+                unselected.insert(key_value.key.clone());
+            }
             Change::Delete { key } => {
+                unselected.remove(key.as_slice());
                 let removed = keys.remove_entry(key.as_slice()).filter(|(_, version)| version.lease == 0);
                 deleted.extend(removed.map(|(key, _)| (key, at.main)));
             }
             Change::Put { .. } | Change::Bump => {}
         }
+    }
+    if let Some(first) = unselected.first() {
+        remark(&format!(
+            "note: keys of {name} that don't begin with / are not restored: {}. The first is {}; add --prefix or --key \
+             for those that you need",
+            unselected.len(),
+            escaped(first)
+        ));
     }
     if keys.is_empty() && oldest < revision {
         remark(&format!("{name} also has earlier revisions, from {oldest} on; --revision chooses one."));

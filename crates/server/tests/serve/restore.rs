@@ -60,7 +60,7 @@ fn an_ended_lease_is_granted_again_only_if_its_ttl_is_known() {
         &format!("put /ended 1 --lease={ended}, put /alive 1 --lease={alive}, put /plain 1, put /plain 2"),
     );
     run_all(&server, &format!("snapshot save {file}, lease revoke {ended}, del / --prefix"));
-    assert!(server.command("restore --revision=5 --prefix=/ --dry-run").unwrap().contains("! /ended\n"));
+    assert!(server.command("restore --revision=5 --prefix=/ --dry-run").unwrap_err().contains("such as /ended\n"));
     assert!(server.command("restore --revision=5 --prefix=/").unwrap_err().contains("only 2 of 3 keys"));
     assert_eq!(all(&server), "/alive 1 /plain 2");
     server.command(&format!("restore --snapshot={file} --revision=4 --prefix=/")).unwrap();

@@ -147,7 +147,9 @@ impl<'a> PutBack<'a> {
     pub(in crate::commands) async fn finish(&self, plan: &Plan) -> anyhow::Result<()> {
         let Plan { name, repairs, .. } = plan;
         if self.flags.dry_run {
-            return say(&format!("Keys that differ from {name}: {}. Nothing was written.", repairs.len()));
+            say(&format!("Keys that differ from {name}: {}. Nothing was written.", repairs.len()))?;
+            let Some(first) = plan.left_out.keys().next() else { return Ok(()) };
+            bail!("the keys that are listed with ! would be left out, such as {}", escaped(first));
         }
         if !self.flags.yes && !repairs.is_empty() {
             let safe_way = plan.has_warning.then_some("Check the cluster, the backup and the keys that you have named");

@@ -50,7 +50,9 @@ fn locks_change_only_if_they_are_named() {
     let [released, held] = [grant(&server), grant(&server)];
     run_all(&server, &format!("put /job/{released} 1 --lease={released}, put /worker 1 --lease={released}"));
     run_all(&server, &format!("del / --prefix, put /job/{held} 2 --lease={held}"));
-    let preview = server.command("restore --revision=3 --prefix=/ --dry-run").unwrap();
+    let output = prepare(&server, "restore --revision=3 --prefix=/ --dry-run").stdout(Stdio::piped()).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "the dry run fails as the real one does");
+    let preview = String::from_utf8(output.stdout).unwrap();
     assert!(preview.starts_with(&format!("+ /worker  (lease {released})\n! /job/")), "{preview}");
     assert!(server.command("restore --revision=3 --prefix=/").unwrap_err().contains("only 1 of 3 keys"));
     assert_eq!(all(&server), format!("/job/{held} 2 /worker 1"));
@@ -72,6 +74,16 @@ fn a_lease_that_ends_after_the_preview_does_not_stop_the_rest() {
     assert!(output.stdout.ends_with(b"! /a\nKeys left out (!), because their leases ended during the restore: 1.\n"));
     assert!(!output.status.success());
     assert_eq!(all(&server), format!("/b 1 /{long} 1"));
+}
+
+#[test]
+fn keys_of_a_snapshot_that_the_root_prefix_misses_are_named() {
+    let (server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let file = folder.path().join("backup").display().to_string();
+    run_all(&server, &format!("put /a 1, put gone 1, del gone, put other 1, snapshot save {file}"));
+    let notes = |flags| warnings(&server, &format!("restore --snapshot={file} {flags}"));
+    assert!(notes("--prefix=/").contains("are not restored: 1. The first is other;"));
+    assert_eq!([notes("--prefix=/ --key=other"), notes("--prefix=/a")], ["", ""]);
 }
 
 #[test]
