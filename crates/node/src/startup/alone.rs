@@ -50,7 +50,9 @@ fn check_founding(
     }
     Err(StartError::Config(Unsafe::OldData.refusal(format_args!(
         "data directory {} was created for a cluster of one, {} at {}, so this member would share no writes with the \
-         rest of {}. Move the directory away, and start again. See \"A member is alone\" in docs/operating/runbook.md",
+         rest of {}. Move the directory away. If it was restored from a backup, restore again with this member's \
+         --name, --initial-cluster and --initial-advertise-peer-urls, because empty members would start without the \
+         keys. See \"A member is alone\" in docs/operating/runbook.md",
         config.data_dir.display(),
         founder.name,
         founder.peer_urls.join(","),

@@ -42,6 +42,7 @@ fn member_that_began_without_its_settings_is_refused_or_warns_until_it_has_compa
     for _ in 0..2 {
         let log = refusal(cluster.start(1, &[]));
         assert!(log.contains("was created for a cluster of one") && log.contains(ALLOW), "{log}");
+        assert!(log.contains("restore again with this member's --name"), "{log}");
     }
     let mut server = cluster.start(1, &[ALLOW]);
     server.wait_for(WARNING);
