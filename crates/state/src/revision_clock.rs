@@ -171,8 +171,7 @@ fn slow_clock(now_ms: u64) -> u64 {
     now_ms.saturating_sub(SLOW_CLOCK_START_MS).saturating_mul(100)
 }
 
-/// Returns the revision that the fast clock shows at this time.
-pub fn fast_clock(now_ms: u64) -> u64 {
+fn fast_clock(now_ms: u64) -> u64 {
     now_ms.saturating_mul(1000)
 }
 
