@@ -34,14 +34,15 @@ pub(super) fn plan(
     let (backup, now_ms) = (backup()?, now_ms());
     let raise = backup.raise_by_at_least(amount_min, now_ms)?;
     if !backup.has_current_archive() {
-        if !backup.raise_at(now_ms)?.is_from_clock {
+        let by_clock = backup.raise_at(now_ms)?;
+        if !by_clock.is_from_clock {
             require_amount(
                 bump,
                 "the backup's revision is ahead of the clock, so two restores could use the same revisions. Correct \
                  this machine's clock if it is wrong, add --archive",
             )?;
         }
-        remark(&format!("{} {MANUAL}", advice(&backup, backup.raised(raise))));
+        remark(&format!("{} {MANUAL}", advice(&backup, by_clock, raise)));
     }
     if bump == Bump::Auto {
         return Ok((raise, None));
@@ -80,15 +81,15 @@ pub(super) fn prepare_for_others(bump: Bump, data_dir: &Path, founding: &Foundin
 }
 
 /// Returns what the operator must know about a result of the clock that no archive confirms.
-fn advice(backup: &Backup, raised: Revision) -> String {
+fn advice(backup: &Backup, by_clock: Raise, raise: Raise) -> String {
     let is_long = |revision: Revision| revision.0.unsigned_abs() >= LONG_REVISION_MIN;
-    if is_long(raised) && !is_long(backup.revision) {
+    if is_long(backup.raised(by_clock)) && !is_long(backup.revision) {
         let cause = if backup.has_cells { "has cells" } else { "was ahead of this machine's clock" };
         format!(
             "Warning: revisions get 16 digits, which clients in Lua round. The cluster {cause}, so a shorter one may \
              have been used already. To avoid that, restore again with --archive or with an amount."
         )
     } else {
-        format!("Check that no client has seen a revision above {raised}.")
+        format!("Check that no client has seen a revision above {}.", backup.raised(raise))
     }
 }
