@@ -258,7 +258,7 @@ fn the_cure_for_nospace_reaches_every_cell() {
     let (home, cell) = (Cell::started(""), Cell::started("--quota-backend-bytes=1000000"));
     home.add("b", &cell);
     let value = || (0..6000).map(|_| format!("{:x}", rand::random::<u64>())).collect::<String>();
-    tailwater_testkit::wait_until("the cell is full", || home.run(&format!("put b {}", value())).is_err());
+    wait_until("the cell is full", || home.run(&format!("put b {}", value())).is_err());
     home.says("cells show", "it has the alarm NOSPACE");
     home.ok("put a 1");
     let status: serde_json::Value = serde_json::from_str(&home.ok("endpoint status -w json")).unwrap();
