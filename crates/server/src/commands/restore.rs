@@ -135,7 +135,7 @@ fn of_snapshot(
     let facts = reader.facts()?;
     if let Some(partial) = Partial::lacking(&facts, scope.ranges()) {
         ensure!(
-            only_creates,
+            flags.missing,
             "{name} has {partial}. Restoring would delete the others; select only those keys, or add --missing to \
              restore only keys that no longer exist"
         );
