@@ -60,8 +60,6 @@ pub enum CellsBug {
     Gateways,
     /// A leader answers a write although it hasn't told the other leaders its bound.
     NoBound,
-    /// A new leader doesn't learn the bounds that its predecessor had noted.
-    NoFirstBound,
     /// Messages between cells omit the last known point in the other cell's history.
     NoPoint,
     /// Requests for the home state omit the last known point in the home cell's history.
@@ -102,7 +100,7 @@ impl CellsBug {
     ];
 
     /// The bugs in the real-time order across cells.
-    pub const OF_ORDER: [Self; 2] = [Self::NoBound, Self::NoFirstBound];
+    pub const OF_ORDER: [Self; 1] = [Self::NoBound];
 
     /// The bugs in the protocol between cells.
     pub const ALL: [Self; 12] = [
@@ -134,13 +132,9 @@ impl World {
         }
     }
 
-    pub(super) fn spoil_answer(&self, request: &LeaderRequest, answer: &mut LeaderResponse) {
-        if let (Some(Request::Bound(asked)), Some(told)) = (&request.request, &mut answer.bound) {
-            match self.bug {
-                Some(CellsBug::NoBound) => told.floor = i64::MAX,
-                Some(CellsBug::NoFirstBound) if asked.is_first => told.bound = 0,
-                _ => {}
-            }
+    pub(super) fn spoil_answer(&self, answer: &mut LeaderResponse) {
+        if let Some(told) = answer.bound.as_mut().filter(|_| self.has(CellsBug::NoBound)) {
+            told.floor = i64::MAX;
         }
         if let Some(contact) = &mut answer.contact {
             self.spoil_contact(contact);

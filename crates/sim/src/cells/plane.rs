@@ -171,7 +171,7 @@ impl Plane for SimPlane {
                     self.world().spoil_word(request, word);
                     self.world().check_home_state(self.from, word);
                 }
-                self.world().spoil_answer(request, answer);
+                self.world().spoil_answer(answer);
                 self.world().spoil_move_answer(self.cell, answer);
             }
             Ok(response)

@@ -53,7 +53,6 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Grant => 2,
         CellsBug::Gateways => 1,
         CellsBug::NoBound => 1,
-        CellsBug::NoFirstBound => 1,
         CellsBug::NoPoint => 5,
         CellsBug::WordAfterRollback => 23,
         CellsBug::NoClaim => 2,

@@ -32,6 +32,8 @@ pub(crate) struct Order {
     applied: Revision,
     floor: Revision,
     bound: Revision,
+    /// A cell with a lower floor gets a request. At most `bound`.
+    due: Revision,
     /// The number of writes that have begun since the last batch, and their highest floor.
     unbatched: (usize, Revision),
     peers: BTreeMap<Slot, Peer>,
@@ -90,6 +92,7 @@ impl Order {
             applied: Revision(0),
             floor: Revision(0),
             bound: Revision(0),
+            due: Revision(0),
             unbatched: (0, Revision(0)),
             peers: BTreeMap::new(),
             pause_max: election_timeout / 2,
@@ -115,7 +118,7 @@ impl Order {
 
     /// Whether an answer may be waiting for another cell. A former leader goes on until none is.
     pub(crate) fn is_telling(&self) -> bool {
-        self.bound > Revision(0) && self.noted() < Some(self.bound)
+        self.due > Revision(0) && self.noted() < Some(self.due)
     }
 
     /// Returns the cells that are given up.
@@ -176,20 +179,24 @@ impl Order {
         Some(floor)
     }
 
-    /// Raises the bound to the revision that the writes since the last batch are expected to reach. Returns whether
-    /// there were any. A wrong guess only costs time, because [`Order::cover`] follows it.
-    pub(crate) fn on_batch(&mut self) -> bool {
+    /// Raises the bound to the revision that the writes since the last batch are expected to reach. A wrong guess only
+    /// costs time, because [`Order::cover`] follows it. Returns whether requests are due.
+    ///
+    /// They are if the batch `is_alone`, which means that all earlier entries are applied. A busier leader waits until
+    /// a write needs a request, so that one covers several batches.
+    pub(crate) fn on_batch(&mut self, is_alone: bool) -> bool {
         let (writes, floor) = std::mem::take(&mut self.unbatched);
         let Some((_, own)) = self.own.as_ref().filter(|_| writes > 0) else { return false };
         self.bound = (0..writes).fold(self.bound.max(self.applied).max(floor), |last, _| own.revision_after(last));
-        true
+        is_alone && self.cover(self.bound)
     }
 
-    /// Raises the bound to the revision of a write that is about to be answered. Returns whether it was lower.
+    /// Has the other cells note `revision`, such as that of a write to be answered. Returns whether it is new.
     pub(crate) fn cover(&mut self, revision: Revision) -> bool {
-        let is_lower = self.bound < revision;
+        let is_new = self.due < revision;
+        self.due = self.due.max(revision);
         self.bound = self.bound.max(revision);
-        is_lower
+        is_new
     }
 
     /// Returns the requests that are due. A cell has at most one in flight.
@@ -198,7 +205,7 @@ impl Order {
         let mut requests = Vec::new();
         for (slot, peer) in &mut self.peers {
             let is_first = !peer.has_answered_first;
-            let is_due = is_first || peer.floor < self.bound || peer.silent_ticks >= PROBE_TICKS;
+            let is_due = is_first || peer.floor < self.due || peer.silent_ticks >= PROBE_TICKS;
             if is_due && peer.link == Link::Idle {
                 self.last_request += 1;
                 let number = self.last_request;
@@ -280,7 +287,7 @@ impl Order {
             since: table[*own].since,
             term: self.term.0,
             bound: self.bound.max(self.applied).0,
-            floor: self.floor.0,
+            floor: self.floor.max(self.applied).0,
             is_first: false,
         })
     }

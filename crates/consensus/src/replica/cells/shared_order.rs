@@ -58,9 +58,9 @@ impl SharedOrder {
         }
     }
 
-    /// Has the other cells told of the writes in a new raft entry.
-    pub(crate) fn on_batch(&self) {
-        if self.is_on() && self.core.lock().on_batch() {
+    /// See [`Order::on_batch`].
+    pub(crate) fn on_batch(&self, is_alone: bool) {
+        if self.is_on() && self.core.lock().on_batch(is_alone) {
             self.due.notify_one();
         }
     }

@@ -38,7 +38,7 @@ impl Leader {
         for _ in 0..writes {
             self.admit().unwrap();
         }
-        assert!(self.order.on_batch());
+        assert!(self.order.on_batch(true));
         self.order.bound
     }
 
@@ -78,6 +78,18 @@ fn a_batch_is_answered_once_the_other_leader_has_noted_its_exact_bound() {
     home.tell(&mut other);
     assert!(home.may_answer(bound));
     assert_eq!(other.write(1), Revision(193));
+}
+
+#[test]
+fn a_busy_leader_sends_one_request_for_several_batches() {
+    let (mut home, mut other) = two();
+    for _ in 0..3 {
+        home.admit().unwrap();
+        assert!(!home.order.on_batch(false) && home.order.take_requests().is_empty());
+    }
+    assert!(home.order.cover(Revision(64)));
+    home.tell(&mut other);
+    assert!(home.may_answer(Revision(192)));
 }
 
 #[test]
