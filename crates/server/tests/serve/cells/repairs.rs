@@ -211,8 +211,9 @@ fn a_home_at_a_new_address_is_found_and_cells_that_all_moved_are_located() {
 
 #[test]
 fn cells_are_assembled_without_a_member_only_if_the_loss_is_accepted() {
-    let (mut home, _) = two_cells();
+    let (mut home, cell) = two_cells();
     let (restore, mut cluster) = (home.save(""), Cluster::new());
+    drop(cell);
     home.restore(&format!("{restore} --cell=home"));
     let mut members = [0, 1].map(|at| {
         cluster.restore(at, &format!("{} --cell=b", home.path("snapshot")));
