@@ -20,6 +20,8 @@ impl Unit {
     }
 
     fn start(&self, flags: &[&str]) -> Process {
+        // systemd creates this directory.
+        fs::create_dir_all(self.data()).unwrap();
         let mut command = tailwater(&Vec::from_iter(self.flags.iter().map(String::as_str)));
         command.args(flags).env("STATE_DIRECTORY", self.data()).env("CACHE_DIRECTORY", self.home.path());
         Process::logged(&mut command, &self.home.path().join(format!("{}.log", free_port()))).unwrap()
