@@ -186,7 +186,7 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
     let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
     let wire = Wire { world: Arc::downgrade(world), from: node };
     let (consensus, parts, waiting) =
-        match assemble_at(config, Arc::new(disk), Arc::new(wire), chosen, world.unix_seconds()) {
+        match assemble_at(config, Arc::new(disk), Arc::new(wire), chosen, world.unix_seconds() * 1000) {
             Ok(assembled) => assembled,
             Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
         };
