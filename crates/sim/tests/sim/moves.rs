@@ -34,13 +34,13 @@ fn moves_keep_all_guarantees() {
 /// A cell that hadn't heard of a switch gave its table to the emptied target, which was then refused for its ranges.
 #[test]
 fn an_emptied_cell_is_accepted_after_a_contact_with_an_old_table() {
-    assert_passes_case("an outdated table", 21, |report| report.outdated_tables);
+    assert_passes_case("an outdated table", 147, |report| report.outdated_tables);
 }
 
 /// The home state raised a rolled-back cell to the revision of a list that was under way, before the cell detached.
 #[test]
 fn a_rolled_back_cell_serves_no_part_of_a_list() {
-    assert_passes_case("an early home state", 72, |report| report.early_home_states);
+    assert_passes_case("an early home state", 27, |report| report.early_home_states);
 }
 
 /// Runs a world with a repair, which must reach the case that `count` counts and keep all guarantees.
