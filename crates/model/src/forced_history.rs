@@ -32,6 +32,12 @@ impl HistoryId {
         Self(Self::RESERVED_MIN.0 | revision | term | (self.0 & RANDOM_MASK))
     }
 
+    /// Whether `--force-new-cluster` has begun this history.
+    #[must_use]
+    pub fn is_forced(self) -> bool {
+        self.0 >> TAG_SHIFT == TAG
+    }
+
     /// Whether this history was forced, and may lack a write of a reader that has `reached` that far in another one. The
     /// reader's last write is at `written`.
     #[must_use]
@@ -42,7 +48,7 @@ impl HistoryId {
         // A later leader may have given the revisions of unconfirmed writes to other ones.
         let term = (self.0 >> TERM_SHIFT) & TERM_MASK;
         let is_same_log = [0, digest(written.term), digest(reached.term)].contains(&term);
-        self.0 >> TAG_SHIFT == TAG && (written.revision > survivor || !is_same_log)
+        self.is_forced() && (written.revision > survivor || !is_same_log)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Keeps a reader from giving up writes that its cluster has lost by accident.
 //!
 //! If all members come back without their disks, they found an empty cluster. If a survivor is forced to continue alone,
-//! it may lack the newest writes. A fanout then has the last copy, so the reader treats such nodes as no source at all.
+//! it may lack the newest writes. If the members that it left behind return in its place, they lack all of its writes.
+//! A fanout then has the last copy, so the reader treats such nodes as no source at all.
 //! It does follow members that were restored from a backup, because those go back on purpose.
 
 use std::collections::BTreeSet;
@@ -24,6 +25,8 @@ struct Held {
     written: Cursor,
     /// The histories whose writes the reader has had. One of them returns if a restore is undone.
     followed: BTreeSet<HistoryId>,
+    /// The last history in which the reader has seen a write happen.
+    last_written_in: HistoryId,
 }
 
 impl HeldCopy {
@@ -37,6 +40,7 @@ impl HeldCopy {
             held.reached = held.reached.after(frame);
             if let Some(last) = frame.events.last() {
                 held.written = Cursor { revision: last.revision(), ..held.reached };
+                held.last_written_in = cursor.history;
             }
         }
         if held.has_writes() {
@@ -50,18 +54,32 @@ impl HeldCopy {
         self.0.lock().has_writes()
     }
 
+    /// Whether this history was founded empty, and isn't one whose writes the reader has had.
+    #[must_use]
+    pub fn is_emptied(&self, history: HistoryId) -> bool {
+        history.is_founded_empty() && !self.0.lock().followed.contains(&history)
+    }
+
     /// Whether the reader must not follow a source with this history.
     #[must_use]
     pub fn refuses(&self, history: HistoryId) -> bool {
         let held = self.0.lock();
+        if held.followed.contains(&history) {
+            return history != held.reached.history && held.has_survivors_writes();
+        }
         let lacks_writes = history.is_founded_empty() || history.is_forced_without(held.written, held.reached);
-        held.has_writes() && lacks_writes && !held.followed.contains(&history)
+        held.has_writes() && lacks_writes
     }
 }
 
 impl Held {
     fn has_writes(&self) -> bool {
         self.written.revision > Revision(1)
+    }
+
+    /// Whether the reader follows the survivor of `--force-new-cluster`, and has seen it take a write.
+    fn has_survivors_writes(&self) -> bool {
+        self.reached.history.is_forced() && self.last_written_in == self.reached.history
     }
 }
 

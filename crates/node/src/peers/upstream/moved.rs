@@ -175,7 +175,7 @@ impl Upstream {
         checks.no_credential = refusal(&answers).filter(|_| own.contact == Contact::Lost);
         let has_last_copy = own.may_have_last_copy(silence);
         let refused = || answers.iter().flatten().filter(|answer| own.copy.refuses(answer.node.reached.history));
-        if has_last_copy && refused().any(|answer| answer.node.reached.history.is_founded_empty()) {
+        if has_last_copy && refused().any(|answer| own.copy.is_emptied(answer.node.reached.history)) {
             return Ok(Finding::Emptied);
         }
         if has_last_copy && refused().any(|answer| answer.node.cluster_id == found.cluster_id) {

@@ -1,5 +1,7 @@
 //! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file, and reports what the file contains.
 
+mod replaced;
+
 use std::fs::File;
 use std::path::Path;
 use std::pin::pin;
@@ -11,7 +13,6 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::SNAPSHOT;
 use tailwater_client::{Client, SnapshotError};
 use tailwater_ctl::{complain, without_controls};
-use tailwater_snapshot::{Limits, Shape, SnapshotReader};
 use tailwater_text::progress::Progress;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -19,6 +20,7 @@ use tonic::Streaming;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
+use self::replaced::{read, revision_of};
 use crate::commands::connection::{self, Connection, Purpose};
 use crate::commands::print::say;
 use crate::commands::question;
@@ -51,17 +53,13 @@ struct Download {
 /// # Errors
 /// Fails if no such endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
-    // The fanout may have restarted since, and have a higher revision without the rescued writes.
-    ensure!(
-        !(flags.from_memory && flags.file.is_file() && revision_of(&flags.file).is_ok()),
-        "{} has a snapshot already, which may be the last copy of some writes. Save to another file",
-        flags.file.display()
-    );
+    replaced::check(flags)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (source, version) = runtime.block_on(async {
         // Suppress logging, because the command reports its own failures.
         let (source, download) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
-        let version = match later_revision(flags, &source) {
+        let reported = source.header.filter(|_| source.is_current).map(|header| header.revision);
+        let version = match reported.and_then(|reported| replaced::later_revision(&flags.file, reported)) {
             Some(later) => store_if_not_below(download, &source.connection, &flags.file, later).await?,
             None => store(download, &source.connection, &flags.file).await?,
         };
@@ -95,12 +93,6 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the revision of the snapshot that would be replaced, if it is above what `source` has reported.
-fn later_revision(flags: &SaveFlags, source: &Source) -> Option<i64> {
-    let reported = source.header.filter(|_| source.is_current && flags.file.is_file())?.revision;
-    revision_of(&flags.file).ok().filter(|stored| *stored > reported)
-}
-
 /// Like [`store`], but keeps `file` if the new snapshot is below its `revision`. The cluster may have come back empty,
 /// and `file` may then be the last copy. A node's own report can lag, so only the new snapshot can tell.
 async fn store_if_not_below(
@@ -109,7 +101,7 @@ async fn store_if_not_below(
     file: &Path,
     revision: i64,
 ) -> anyhow::Result<String> {
-    let beside = file.with_added_extension("lower");
+    let beside = replaced::lower_path(file);
     let version = store(download, connection, &beside).await?;
     let saved = revision_of(&beside)?;
     ensure!(
@@ -231,13 +223,4 @@ impl Source {
             Err(error) => bail!("{}: {}", self.connection.urls().join(","), connection::reason(&error)),
         }
     }
-}
-
-fn read(file: &Path) -> anyhow::Result<SnapshotReader<File>> {
-    Ok(SnapshotReader::open(File::open(file)?, Limits::default())?)
-}
-
-fn revision_of(file: &Path) -> anyhow::Result<i64> {
-    let reader = read(file)?;
-    Ok(Shape::of(&reader, &reader.facts()?)?.revision)
 }

@@ -96,8 +96,11 @@ fn a_cell_on_old_disks_or_with_a_forced_quorum_serves_nothing_until_the_loss_is_
 fn a_lost_cell_is_left_out_of_a_snapshot_and_replaced_and_detaches_when_it_returns() {
     let ((home, mut cell), mut new) = (two_cells(), Cell::started(""));
     home.refuses(&replace("b", &new), "still serves");
+    let save_all = format!("snapshot save {}", home.path("all"));
+    home.ok(&save_all);
     cell.kill();
-    home.refuses(&format!("snapshot save {}", home.path("all")), "--without b");
+    home.refuses(&save_all, "--without b");
+    home.refuses(&format!("{save_all} --without b"), "has the keys of a cell that this snapshot would leave out");
     command(&format!("snapshot export {} {}", cell.path("data"), cell.path("own"))).unwrap();
     home.refuses(&format!("restore --prefix=a --snapshot={}", cell.path("own")), "saved without the cell home");
     let restore = home.save("--without=b");

@@ -58,6 +58,14 @@ fn a_cluster_that_came_back_empty_does_not_replace_its_backup() {
     assert!(code == Some(1) && errors.contains("so the file was kept"), "{errors}");
     assert_eq!(std::fs::read(&file).unwrap(), backup);
     command(&format!("snapshot status {file}.lower")).unwrap();
+
+    for key in ["a", "b"] {
+        put_soon(&empty, key);
+    }
+    assert!(save(&empty).1.contains("an earlier run found the cluster at a lower revision"));
+    assert_eq!(std::fs::read(&file).unwrap(), backup);
+    std::fs::remove_file(format!("{file}.lower")).unwrap();
+    assert_eq!(save(&empty).0, Some(0));
 }
 
 #[test]
@@ -115,6 +123,27 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=late");
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
     assert_eq!(fanout.command("get early m").unwrap(), "early\n2\nlate\n1\n");
+}
+
+#[test]
+fn a_fanout_keeps_the_survivors_writes_when_the_old_members_take_over() {
+    let mut members = Members::start(3);
+    let mut fanout = members.fanout("front", &[]);
+    fanout.wait_ready();
+    // The next write needs the survivor, so the fanout can't get ahead of it.
+    members.kill(0);
+    put_soon(&fanout, "early");
+    members.kill(1);
+    members.kill(2);
+    members.restart(2, &["--force-new-cluster"]);
+    wait_until("the fanout follows the survivor", || fanout.command("get early").is_ok());
+    let revision = put_soon(&fanout, "forced");
+
+    members.kill(2);
+    members.servers[0] = members.spawn(0, &[]);
+    members.restart(1, &[]);
+    wait_until("the fanout says why it refuses", || get(fanout.port, "/readyz").body.contains("its cluster has lost"));
+    assert_eq!(save(&fanout, &["--from-memory"]).1, Some(revision));
 }
 
 /// Another token gives the empty cluster another ID, which a fanout notices in another way.

@@ -35,6 +35,7 @@ fn a_home_from_before_a_move_is_accepted_with_todays_layout() {
             std::fs::rename(&old_disk, home.path("data")).unwrap();
             home.spawn();
             cell.says(&replace("home", &home), "snapshot save --detached");
+            std::fs::remove_file(&backup).unwrap();
             home.ok(&format!("snapshot save {backup} --detached"));
         } else {
             home.restore(&restore);
