@@ -213,7 +213,7 @@ impl Delivery {
             }
             // Continue right after the revision that was just checked.
             create.start = Revision(0);
-        } else if self.resumes_discarded(create.start, &published) {
+        } else if self.resumes_other_history(create.start, &published) {
             return self.cancel_new(watch_id, compacted.max(Revision(1)), &published);
         }
         self.progress.added(watch_id);

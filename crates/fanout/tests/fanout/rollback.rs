@@ -62,6 +62,20 @@ fn rest(stream: &mut WatchStream) -> (Vec<WatchResponse>, i32) {
     (decode(&bytes), stream.status().0)
 }
 
+/// Starts a watch at each revision, and returns the IDs of those that are cancelled as compacted.
+fn cancelled_of(fanout: &Fanout, starts: &[i64]) -> Vec<i64> {
+    let (control, mut stream) = fanout.open_stream();
+    for start in starts {
+        control.create(watch(KeyRange::all(), *start), None);
+    }
+    let Poll::Ready(Some(piece)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else {
+        panic!("the answers are ready");
+    };
+    let responses = decode(&piece);
+    assert_eq!(responses.iter().filter(|it| it.created).count(), starts.len());
+    responses.iter().filter(|it| it.canceled && it.compact_revision == 1).map(|it| it.watch_id).collect()
+}
+
 fn decode(mut left: &[u8]) -> Vec<WatchResponse> {
     let mut responses = Vec::new();
     while !left.is_empty() {
@@ -139,16 +153,18 @@ fn a_watch_that_resumes_in_the_discarded_state_is_told_to_list_again() {
     old.settle(&fanout);
     choice.go(1);
     wait_until("the fanout shows what the members have", || keys(&fanout) == expected(7, 3));
-    let (control, mut stream) = fanout.open_stream();
-    for start in [new.revision() + 1, new.revision() + 2, old.revision() + 1, old.revision() + 2] {
-        control.create(watch(KeyRange::all(), start), None);
-    }
-    let Poll::Ready(Some(piece)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else {
-        panic!("the answers are ready");
-    };
-    let responses = decode(&piece);
-    let cancelled = responses.iter().filter(|it| it.canceled).map(|it| (it.watch_id, it.compact_revision));
-    assert_eq!((responses.len(), Vec::from_iter(cancelled)), (6, vec![(1, 1), (2, 1)]));
+    let starts = [new.revision() + 1, new.revision() + 2, old.revision() + 1, old.revision() + 2];
+    assert_eq!(cancelled_of(&fanout, &starts), [1, 2]);
+    fanout.stop();
+}
+
+/// Regression test: once a restore or a forced cluster was undone, its watchers waited in silence at the members.
+#[test]
+fn a_watch_from_a_raised_history_is_told_to_list_again() {
+    let old = world(6, 20);
+    let fanout = Fanout::start(config(), Choice::new(vec![old.clone()]));
+    old.settle(&fanout);
+    assert_eq!(cancelled_of(&fanout, &[1_000_000, 1_000_000_005, 3_200_000_000_000, i64::MAX]), [1, 2]);
     fanout.stop();
 }
 

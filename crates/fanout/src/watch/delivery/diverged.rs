@@ -6,6 +6,9 @@
 //!
 //! Most streams have ended earlier, while the fanout had no source. Their clients resume from the discarded state's
 //! revisions. If the new state hasn't reached those, the watches would wait in silence, so they are cancelled too.
+//! So are watches from a restored or forced history that this node has never followed, such as one that was undone.
+
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use tailwater_model::Revision;
@@ -15,10 +18,17 @@ use super::{Delivery, compacted_cancel};
 use crate::metrics::Ended;
 use crate::store::Published;
 
+/// How far ahead the revisions of a restored or forced history are. A watch from even further ahead, such as from the
+/// largest number, is meant to get no events.
+const RAISED_BY: Range<i64> = 500_000_000..1 << 53;
+
 impl Delivery {
-    /// Whether a watch from `start` continues a discarded state, beyond the end of the published one.
-    pub(super) fn resumes_discarded(&self, start: Revision, published: &Published) -> bool {
-        start > published.revision().next() && self.hub.discarded_revision().is_some_and(|last| start <= last.next())
+    /// Whether a watch from `start` continues another history, beyond the end of the published state.
+    pub(super) fn resumes_other_history(&self, start: Revision, published: &Published) -> bool {
+        let ahead = start.0.saturating_sub(published.revision().next().0);
+        // After a repair, one cell can be that far ahead of the others for a moment.
+        let is_raised = RAISED_BY.contains(&ahead) && published.snapshot.cells.is_none();
+        is_raised || (ahead > 0 && self.hub.discarded_revision().is_some_and(|last| start <= last.next()))
     }
 
     /// Returns the next piece of the final responses before the stream ends. Returns `None` once all are sent, or if
