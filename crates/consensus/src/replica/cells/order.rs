@@ -34,8 +34,8 @@ pub(crate) struct Order {
     bound: Revision,
     /// A cell with a lower floor gets a request. At most `bound`.
     due: Revision,
-    /// The number of writes that have begun since the last batch, and their highest floor.
-    unbatched: (usize, Revision),
+    /// The number of writes that have begun and that `bound` lacks, and their highest floor.
+    admitted: (usize, Revision),
     peers: BTreeMap<Slot, Peer>,
     /// A longer gap between two ticks may have made the other leaders give up on this one.
     pause_max: Duration,
@@ -93,7 +93,7 @@ impl Order {
             floor: Revision(0),
             bound: Revision(0),
             due: Revision(0),
-            unbatched: (0, Revision(0)),
+            admitted: (0, Revision(0)),
             peers: BTreeMap::new(),
             pause_max: election_timeout / 2,
             last_tick: None,
@@ -174,21 +174,27 @@ impl Order {
         let floor = self.floor.max(least);
         // The state machine refuses any other floor.
         if self.is_within_reach(floor) {
-            self.unbatched = (self.unbatched.0 + 1, self.unbatched.1.max(floor));
+            self.admitted = (self.admitted.0 + 1, self.admitted.1.max(floor));
         }
         Some(floor)
     }
 
-    /// Raises the bound to the revision that the writes since the last batch are expected to reach. A wrong guess only
-    /// costs time, because [`Order::cover`] follows it. Returns whether requests are due.
+    /// Takes note of a new raft entry, and returns whether requests are due.
     ///
     /// They are if the batch `is_alone`, which means that all earlier entries are applied. A busier leader waits until
     /// a write needs a request, so that one covers several batches.
     pub(crate) fn on_batch(&mut self, is_alone: bool) -> bool {
-        let (writes, floor) = std::mem::take(&mut self.unbatched);
-        let Some((_, own)) = self.own.as_ref().filter(|_| writes > 0) else { return false };
-        self.bound = (0..writes).fold(self.bound.max(self.applied).max(floor), |last, _| own.revision_after(last));
+        self.expect_admitted();
         is_alone && self.cover(self.bound)
+    }
+
+    /// Raises the bound to the revision that the writes which have begun are expected to reach. A wrong guess only costs
+    /// time, because [`Order::cover`] follows it.
+    fn expect_admitted(&mut self) {
+        let (writes, floor) = std::mem::take(&mut self.admitted);
+        if let Some((_, own)) = self.own.as_ref().filter(|_| writes > 0) {
+            self.bound = (0..writes).fold(self.bound.max(self.applied).max(floor), |last, _| own.revision_after(last));
+        }
     }
 
     /// Has the other cells note `revision`, such as that of a write to be answered. Returns whether it is new.
@@ -201,6 +207,7 @@ impl Order {
 
     /// Returns the requests that are due. A cell has at most one in flight.
     pub(crate) fn take_requests(&mut self) -> Vec<Request> {
+        self.expect_admitted();
         let Some(((table, _), message)) = self.own.as_ref().zip(self.message()) else { return Vec::new() };
         let mut requests = Vec::new();
         for (slot, peer) in &mut self.peers {

@@ -87,9 +87,10 @@ fn a_busy_leader_sends_one_request_for_several_batches() {
         home.admit().unwrap();
         assert!(!home.order.on_batch(false) && home.order.take_requests().is_empty());
     }
+    home.admit().unwrap();
     assert!(home.order.cover(Revision(64)));
     home.tell(&mut other);
-    assert!(home.may_answer(Revision(192)));
+    assert!(home.may_answer(Revision(256)), "it also covers the write that waits for its batch");
 }
 
 #[test]
