@@ -4,6 +4,7 @@
 mod answer;
 mod bucket;
 mod clouds;
+mod disk;
 mod error;
 mod http;
 mod proxy;
@@ -21,6 +22,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 
 use self::bucket::{Bucket, Store};
+use self::disk::Disk;
 pub use self::error::StoreError;
 use self::variables::Variables;
 
@@ -98,11 +100,12 @@ fn open(config: &StoreConfig, variables: &Variables) -> Result<Bucket, String> {
             // Like an unreachable bucket, an unusable directory must not prevent a node from starting. Each request
             // reports the error instead.
             let prefix = Path::from_absolute_path(directory).map_err(|error| wrong(&error))?;
-            return Ok(Bucket::new(Store::Directory(LocalFileSystem::new().with_fsync(true)), prefix));
+            return Ok(Bucket::new(Store::Directory(LocalFileSystem::new().with_fsync(true), None), prefix));
         }
         std::fs::read_dir(directory).map_err(|error| wrong(&error))?;
         let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(&error))?;
-        return Ok(Bucket::new(Store::Directory(store.with_fsync(true)), Path::default()));
+        let disk = Disk::of(directory.as_ref());
+        return Ok(Bucket::new(Store::Directory(store.with_fsync(true), Some(disk)), Path::default()));
     }
     let (scheme, rest) = config.url.split_once("://").ok_or(URL_FORMS)?;
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));

@@ -15,6 +15,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode};
 
+use super::disk::Disk;
 use super::error::Cause;
 use super::{Objects, StoreError, first_part};
 
@@ -22,7 +23,8 @@ const VERSIONS: &str = "the store keeps versions of objects, so retention frees 
                         deletes noncurrent versions";
 
 pub(super) enum Store {
-    Directory(LocalFileSystem),
+    /// The disk is unknown if the directory was unusable at first.
+    Directory(LocalFileSystem, Option<Disk>),
     /// Object Lock requires a checksum on every put, but some S3-compatible servers reject checksums.
     S3 {
         plain: AmazonS3,
@@ -49,7 +51,7 @@ impl Bucket {
 
     fn client(&self) -> &dyn ObjectStore {
         match &self.store {
-            Store::Directory(client) => client,
+            Store::Directory(client, _) => client,
             Store::S3 { with_checksums, .. } if self.needs_checksums.load(Relaxed) => with_checksums,
             Store::S3 { plain, .. } => plain,
             Store::Google(client) => client,
@@ -76,6 +78,10 @@ impl Bucket {
         };
         // Servers that implement an older version of Azure's API ignore a listing's start position.
         listed.try_filter_map(move |one| ready(Ok(self.name(&one.location).filter(|_| one.location > after))))
+    }
+
+    async fn check_disk(&self) -> Result<(), StoreError> {
+        if let Store::Directory(_, Some(disk)) = &self.store { disk.check().await } else { Ok(()) }
     }
 
     async fn write(&self, name: &str, object: Bytes, mode: PutMode) -> Result<(), Error> {
@@ -107,6 +113,7 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, StoreError> {
 #[async_trait]
 impl Objects for Bucket {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        self.check_disk().await?;
         let Err(error) = self.write(name, object, PutMode::Create).await else { return Ok(true) };
         match (&error, Cause::of(&error)) {
             // Only an object that exists can be immutable or cold.
@@ -119,6 +126,7 @@ impl Objects for Bucket {
     }
 
     async fn put(&self, name: &str, object: Bytes) -> Result<(), StoreError> {
+        self.check_disk().await?;
         match self.write(name, object.clone(), PutMode::Overwrite).await {
             // Azure can't overwrite a blob that is in the archive tier.
             Err(error) if Cause::of(&error) == Some(Cause::Cold) => {
@@ -159,7 +167,7 @@ impl Objects for Bucket {
 
     async fn list_until(&self, folder: &str, after: &str, last: &str) -> Result<Vec<String>, StoreError> {
         // Directory entries are unsorted, so every listing would have to read the whole directory.
-        if matches!(self.store, Store::Directory(_)) {
+        if matches!(self.store, Store::Directory(..)) {
             return Ok(Vec::new());
         }
         Ok(self.names(folder, after).try_take_while(|name| ready(Ok(name.as_str() <= last))).try_collect().await?)

@@ -167,6 +167,7 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Download)> {
             others.push(source);
             continue;
         }
+        replaced::check_continued(&flags.file, &source.connection.builder(QUESTION_TIMEOUT).build()?).await?;
         match source.begin(flags).await {
             Ok(download) => return Ok((source, download)),
             Err(error) => failures.push(error.to_string()),

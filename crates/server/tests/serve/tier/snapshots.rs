@@ -65,7 +65,12 @@ fn a_cluster_that_came_back_empty_does_not_replace_its_backup() {
     assert!(save(&empty).1.contains("an earlier run found the cluster at a lower revision"));
     assert_eq!(std::fs::read(&file).unwrap(), backup);
     std::fs::remove_file(format!("{file}.lower")).unwrap();
-    assert_eq!(save(&empty).0, Some(0));
+    assert!(save(&empty).1.contains("the file lacks the older key a."));
+    assert_eq!(std::fs::read(&file).unwrap(), backup);
+    for words in ["put key 2", "put later 1", "del key", "put key 3"] {
+        full.command(words).unwrap();
+        assert_eq!(save(&full).0, Some(0), "{words}");
+    }
 }
 
 #[test]
@@ -123,6 +128,9 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=late");
     wait_until("the keys are back", || fanout.command(&restore).is_ok());
     assert_eq!(fanout.command("get early m").unwrap(), "early\n2\nlate\n1\n");
+    put_soon(&fanout, "later");
+    assert!(fanout.command(&restore).unwrap_err().contains("this undoes writes"));
+    assert_eq!(fanout.command("get later").unwrap(), "later\n1\n");
 }
 
 #[test]

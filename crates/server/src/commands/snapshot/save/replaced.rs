@@ -1,12 +1,23 @@
 //! Keeps a new snapshot from replacing one that may be the last copy of some keys.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
-use tailwater_snapshot::{Limits, Shape, SnapshotReader};
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_client::Client;
+use tailwater_ctl::complain;
+use tailwater_model::KeyRange;
+use tailwater_snapshot::{Change, Limits, Shape, SnapshotReader};
 
+use crate::commands::connection::reason;
+use crate::commands::print::escaped;
 use crate::commands::snapshot::flags::SaveFlags;
+
+/// How many of the cluster's first keys are compared with the file.
+const COMPARED_KEYS_MAX: i64 = 1000;
 
 /// Fails if the file must be kept, whatever revision the cluster has.
 pub(super) fn check(flags: &SaveFlags) -> anyhow::Result<()> {
@@ -36,6 +47,56 @@ fn has_omitted_cell(reader: &SnapshotReader<File>, flags: &SaveFlags) -> bool {
     let Ok(Some(table)) = reader.cells() else { return flags.detached || !flags.without.is_empty() };
     let saved: Vec<_> = table.cells.iter().filter(|cell| !cell.is_left_out).collect();
     (flags.detached && saved.len() > 1) || saved.iter().any(|cell| flags.without.contains(&cell.name))
+}
+
+/// Fails if the cluster doesn't continue the history in `file`, although its revision may be higher.
+///
+/// A key that was created up to the file's revision, and still exists, must be in the file. One that isn't shows that
+/// the cluster came back empty or with older data, or is another one.
+pub(super) async fn check_continued(file: &Path, client: &Client) -> anyhow::Result<()> {
+    let Some(Ok(reader)) = file.is_file().then(|| read(file)) else { return Ok(()) };
+    let (key, range_end) = KeyRange::From(Bytes::from_static(&[0])).to_etcd();
+    let request = pb::RangeRequest { key, range_end, limit: COMPARED_KEYS_MAX, keys_only: true, ..Default::default() };
+    // A cluster that is too busy for this list must still get its backup.
+    let listed = match client.range(request).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            complain(&format!("note: {} can't be compared with the cluster: {}", file.display(), reason(&error)));
+            return Ok(());
+        }
+    };
+    // A damaged file is no backup.
+    if let Ok(Some(key)) = first_unknown(&reader, listed) {
+        bail!(
+            "{} was kept, because the cluster doesn't continue from it: the file lacks the older key {}. Check that \
+             this is the right cluster, and that it has its data. If so, move the file away",
+            file.display(),
+            escaped(&key)
+        );
+    }
+    Ok(())
+}
+
+/// Returns a listed key that the snapshot should have, but lacks.
+fn first_unknown(reader: &SnapshotReader<File>, listed: pb::RangeResponse) -> anyhow::Result<Option<Bytes>> {
+    let facts = reader.facts()?;
+    let revision = Shape::of(reader, &facts)?.revision;
+    let is_whole = facts.ranges.is_empty() && reader.cells()?.iter().flat_map(|it| &it.cells).all(|it| !it.is_left_out);
+    // A lower revision has its own check, which keeps the new snapshot too.
+    if !is_whole || listed.header.is_none_or(|header| header.revision < revision) {
+        return Ok(None);
+    }
+    let older = listed.kvs.into_iter().filter(|it| it.create_revision <= revision);
+    let mut unknown: BTreeSet<_> = older.map(|it| (it.key, it.create_revision)).collect();
+    let mut history = reader.history()?;
+    while !unknown.is_empty()
+        && let Some((_, change)) = history.next()?
+    {
+        if let Change::Put { key_value, .. } = change {
+            unknown.remove(&(key_value.key.clone(), key_value.create_revision));
+        }
+    }
+    Ok(unknown.pop_first().map(|(key, _)| key))
 }
 
 /// Returns the revision of the snapshot in `file`, if it is above what the cluster has `reported`.
