@@ -15,6 +15,7 @@
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a revision as in `key`, sub 0 |
 //! | | `storageVersion` | version as text |
 //! | | `tailwaterRanges` | JSON, see [`Facts::ranges`]. etcd ignores this row, which exists only if keys are left out |
+//! | | `tailwaterHistory` | 8 bytes, big endian, see [`Facts::history`]. etcd ignores this row |
 //! | `tailwaterCells` | `table` | `tailwater.cells.v1.Table` without its secret, in a snapshot of several cells. etcd ignores it |
 //! | `tailwaterQuotas` | a serial number (8, big endian) | `tailwater.tenants.v1.Quota`. etcd ignores this bucket, which exists only if it has rows |
 //!

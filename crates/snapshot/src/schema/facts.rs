@@ -22,6 +22,7 @@ const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const RANGES: &[u8] = b"tailwaterRanges";
+const HISTORY: &[u8] = b"tailwaterHistory";
 const REMOVED: &[u8] = b"removed";
 
 /// The rows of the small buckets, grouped by bucket and sorted by key.
@@ -70,6 +71,8 @@ pub struct Facts {
     pub storage_version: Option<String>,
     /// The `key` and `range_end` of each range that the snapshot has. Empty if it has all keys.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The ID of the history that the snapshot was taken of, or 0 if the file doesn't say.
+    pub history: u64,
 }
 
 impl Facts {
@@ -119,7 +122,7 @@ impl Facts {
     }
 
     fn meta_rows(&self, put: &mut impl FnMut(&'static str, &[u8], Vec<u8>)) {
-        for (key, number) in [(CONSISTENT_INDEX, self.consistent_index), (TERM, self.term)] {
+        for (key, number) in [(CONSISTENT_INDEX, self.consistent_index), (TERM, self.term), (HISTORY, self.history)] {
             if number != 0 {
                 put(bucket::META, key, number.to_be_bytes().to_vec());
             }
@@ -187,6 +190,7 @@ impl FactsReader {
         match at.key {
             CONSISTENT_INDEX => facts.consistent_index = at.number(value)?,
             TERM => facts.term = at.number(value)?,
+            HISTORY => facts.history = at.number(value)?,
             RANGES => facts.ranges = at.json(value)?,
             CONF_STATE => facts.conf_state = Some(at.json(value)?),
             SCHEDULED_COMPACTION => facts.scheduled_compaction = Some(at.revision(value)?),
@@ -275,6 +279,7 @@ mod tests {
             finished_compaction: Some(19),
             storage_version: Some("3.6.0".to_owned()),
             ranges: vec![(b"a".to_vec(), b"b".to_vec())],
+            history: 0x51,
         }
     }
 

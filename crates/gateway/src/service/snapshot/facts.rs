@@ -29,6 +29,7 @@ pub(super) fn facts(stored: &StoredState, numbers: &LogState) -> (Facts, Vec<Lea
         scheduled_compaction: compacted,
         finished_compaction: compacted,
         storage_version: Some(STORAGE_VERSION.to_owned()),
+        history: numbers.history.0,
         ..Facts::default()
     };
     let lease =

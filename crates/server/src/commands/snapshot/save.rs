@@ -2,12 +2,11 @@
 
 mod replaced;
 
-use std::fs::File;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::SNAPSHOT;
@@ -58,10 +57,14 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let (source, version) = runtime.block_on(async {
         // Suppress logging, because the command reports its own failures.
         let (source, download) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
-        let reported = source.header.filter(|_| source.is_current).map(|header| header.revision);
-        let version = match reported.and_then(|reported| replaced::later_revision(&flags.file, reported)) {
-            Some(later) => store_if_not_below(download, &source.connection, &flags.file, later).await?,
-            None => store(download, &source.connection, &flags.file).await?,
+        let version = if replaced::earlier(&flags.file).is_some() {
+            // Only the new snapshot can tell whether it may replace the file.
+            let new = flags.file.with_added_extension("part");
+            let version = store(download, &source.connection, &new).await?;
+            replaced::replace(&flags.file, &new, source.is_current)?;
+            version
+        } else {
+            store(download, &source.connection, &flags.file).await?
         };
         anyhow::Ok((source, version))
     })?;
@@ -91,32 +94,6 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
         ));
     }
     Ok(())
-}
-
-/// Like [`store`], but keeps `file` if the new snapshot is below its `revision`. The cluster may have come back empty,
-/// and `file` may then be the last copy. A node's own report can lag, so only the new snapshot can tell.
-async fn store_if_not_below(
-    download: Download,
-    connection: &Connection,
-    file: &Path,
-    revision: i64,
-) -> anyhow::Result<String> {
-    let beside = replaced::lower_path(file);
-    let version = store(download, connection, &beside).await?;
-    let saved = revision_of(&beside)?;
-    ensure!(
-        saved >= revision,
-        "{} has revision {revision}, but the cluster only {saved}, so the file was kept. Check that this is the right \
-         cluster, and that it has its data. If so, rename the new snapshot, which is {}",
-        file.display(),
-        beside.display()
-    );
-    let replace = || {
-        std::fs::rename(&beside, file)?;
-        File::open(file.with_file_name("."))?.sync_all()
-    };
-    replace().with_context(|| format!("cannot write {}", file.display()))?;
-    Ok(version)
 }
 
 /// Writes the file, and returns its format version. A signal or the command timeout aborts the stream, so that no

@@ -1,15 +1,15 @@
 //! Keeps a new snapshot from replacing one that may be the last copy of some keys.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_client::Client;
 use tailwater_ctl::complain;
-use tailwater_model::KeyRange;
+use tailwater_model::{HistoryId, KeyRange};
 use tailwater_snapshot::{Change, Limits, Shape, SnapshotReader};
 
 use crate::commands::connection::reason;
@@ -21,7 +21,7 @@ const COMPARED_KEYS_MAX: i64 = 1000;
 
 /// Fails if the file must be kept, whatever revision the cluster has.
 pub(super) fn check(flags: &SaveFlags) -> anyhow::Result<()> {
-    let Some(Ok(reader)) = flags.file.is_file().then(|| read(&flags.file)) else { return Ok(()) };
+    let Some(reader) = earlier(&flags.file) else { return Ok(()) };
     let name = flags.file.display();
     // The fanout may have restarted since, and have a higher revision without the rescued writes.
     ensure!(
@@ -52,9 +52,9 @@ fn has_omitted_cell(reader: &SnapshotReader<File>, flags: &SaveFlags) -> bool {
 /// Fails if the cluster doesn't continue the history in `file`, although its revision may be higher.
 ///
 /// A key that was created up to the file's revision, and still exists, must be in the file. One that isn't shows that
-/// the cluster came back empty or with older data, or is another one.
+/// the cluster came back with older data, or is another one.
 pub(super) async fn check_continued(file: &Path, client: &Client) -> anyhow::Result<()> {
-    let Some(Ok(reader)) = file.is_file().then(|| read(file)) else { return Ok(()) };
+    let Some(reader) = earlier(file) else { return Ok(()) };
     let (key, range_end) = KeyRange::From(Bytes::from_static(&[0])).to_etcd();
     let request = pb::RangeRequest { key, range_end, limit: COMPARED_KEYS_MAX, keys_only: true, ..Default::default() };
     // A cluster that is too busy for this list must still get its backup.
@@ -99,14 +99,49 @@ fn first_unknown(reader: &SnapshotReader<File>, listed: pb::RangeResponse) -> an
     Ok(unknown.pop_first().map(|(key, _)| key))
 }
 
-/// Returns the revision of the snapshot in `file`, if it is above what the cluster has `reported`.
-pub(super) fn later_revision(file: &Path, reported: i64) -> Option<i64> {
-    file.is_file().then(|| revision_of(file))?.ok().filter(|stored| *stored > reported)
+/// Renames the snapshot `new` to `file`, unless the cluster may have lost what `file` has. A snapshot that isn't current
+/// is expected to be lower.
+pub(super) fn replace(file: &Path, new: &Path, is_current: bool) -> anyhow::Result<()> {
+    let name = file.display();
+    let saved = revision_of(new)?;
+    // A damaged file is no backup.
+    if let Some(revision) = revision_of(file).ok().filter(|revision| is_current && *revision > saved) {
+        let lower = lower_path(file);
+        rename(new, &lower)?;
+        bail!(
+            "{name} has revision {revision}, but the cluster only {saved}, so the file was kept. Check that this is the \
+             right cluster, and that it has its data. If so, rename the new snapshot, which is {}",
+            lower.display()
+        );
+    }
+    let history = history_of(new)?;
+    if history.is_founded_empty() && history_of(file).is_ok_and(|before| before != history) {
+        fs::remove_file(new).with_context(|| format!("cannot remove {}", new.display()))?;
+        bail!(
+            "{name} was kept, because it is no snapshot of this cluster, which began empty. Check that this is the \
+             right cluster, and that it has its data. If so, move the file away"
+        );
+    }
+    rename(new, file)
 }
 
-/// Returns where a snapshot goes that may be below the one in `file`.
-pub(super) fn lower_path(file: &Path) -> PathBuf {
+fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let renamed = fs::rename(from, to).and_then(|()| File::open(to.with_file_name("."))?.sync_all());
+    renamed.with_context(|| format!("cannot write {}", to.display()))
+}
+
+/// Returns where a snapshot goes that is below the one in `file`.
+fn lower_path(file: &Path) -> PathBuf {
     file.with_added_extension("lower")
+}
+
+/// Opens the snapshot that a save to `file` would replace, if there is one.
+pub(super) fn earlier(file: &Path) -> Option<SnapshotReader<File>> {
+    file.is_file().then(|| read(file))?.ok()
+}
+
+fn history_of(file: &Path) -> anyhow::Result<HistoryId> {
+    Ok(HistoryId(read(file)?.facts()?.history))
 }
 
 pub(super) fn read(file: &Path) -> anyhow::Result<SnapshotReader<File>> {
