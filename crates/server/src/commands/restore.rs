@@ -4,6 +4,7 @@ pub(crate) mod flags;
 mod origin;
 pub(super) mod plan;
 pub(super) mod put_back;
+mod rescue;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ use super::print::{escaped, remark};
 use super::snapshot::{Partial, SnapshotFile};
 use crate::commands::restore::flags::{KeysFlags, PutBackFlags};
 
-/// How long the search for earlier deletes may delay a restore.
+/// How long the search for deletes may delay a restore.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the command.
@@ -50,7 +51,12 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
             let file = SnapshotFile::open(path, false)?;
             let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, &flags.keys)?;
             let mut plan = put_back.preview(earlier).await?;
-            origin.warn_if_foreign(&put_back, &mut plan).await;
+            // Only a file from a fanout's memory names no members.
+            if !origin.members.is_empty() {
+                origin.warn_if_foreign(&put_back, &mut plan).await;
+            } else if !flags.keys.missing {
+                rescue::warn_of_later_writes(&origin, &put_back, &mut plan).await;
+            }
             if let Err(lack) = file.check_is_newest() {
                 plan.warn(&format!("{lack:#}"));
             }

@@ -12,9 +12,6 @@ use super::put_back::PutBack;
 use crate::commands::connection::reason;
 use crate::commands::print::escaped;
 
-/// A cluster that is this far ahead of a rescued file has had its revision raised, usually by billions.
-const RAISED_MIN: i64 = 500_000_000;
-
 /// What a snapshot says about its cluster.
 pub(super) struct Origin {
     /// The file's name.
@@ -27,31 +24,13 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) async fn warn_if_foreign(&self, cluster: &PutBack<'_>, plan: &mut Plan) {
-        // A file from a fanout's memory names no members. If that fanout was ahead, its keys are meant to differ.
-        // Once the survivor has raised its revision, there is no way to tell whether it was.
-        if self.members.is_empty() && !(0..RAISED_MIN).contains(&(cluster.revision - self.revision)) {
-            return self.warn_of_other_writes(cluster, plan);
-        }
         if let Some(doubt) = self.doubt_about_members(cluster).await.or_else(|| self.doubt_about_keys(plan)) {
             plan.warn(&format!("{} may be from another cluster than {}: {doubt}", self.name, cluster.endpoints));
         }
     }
 
-    /// A rescue should bring back lost writes, and not undo those that the cluster has taken since they were lost.
-    fn warn_of_other_writes(&self, cluster: &PutBack<'_>, plan: &mut Plan) {
-        let newest = plan.newest_replaced();
-        // The file is from a raised history that the cluster doesn't continue, so revisions can't be compared.
-        let has_lost = self.revision - cluster.revision >= RAISED_MIN;
-        if newest > self.revision || (has_lost && newest > 0) {
-            plan.warn(&format!(
-                "this undoes writes that {} may never have seen, up to revision {newest}. --missing only adds keys",
-                self.name
-            ));
-        }
-    }
-
     async fn doubt_about_members(&self, cluster: &PutBack<'_>) -> Option<String> {
-        if self.members.is_empty() || self.cells.iter().any(|cell| cell.cluster_id == cluster.cluster_id) {
+        if self.cells.iter().any(|cell| cell.cluster_id == cluster.cluster_id) {
             return None;
         }
         let listed = match cluster.client.member_list(api::MemberListRequest::default()).await {
