@@ -71,6 +71,6 @@ pub use progress::Progress;
 pub use restore::{CellArchives, Directory, Founded, Replayed, Sink, Target, bump_above};
 pub use retention::{Expiry, Retention};
 pub use seal::Keys;
-pub use store::{Objects, StoreConfig, StoreError, open_store};
+pub use store::{Objects, StoreConfig, StoreError, open_store, record_mount};
 pub use summary::{IncarnationSummary, Stretch};
 pub use writer::{Feed, Writer, WriterConfig};

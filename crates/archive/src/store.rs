@@ -23,6 +23,7 @@ use object_store::path::Path;
 
 use self::bucket::{Bucket, Store};
 use self::disk::Disk;
+pub use self::disk::record_mount;
 pub use self::error::StoreError;
 use self::variables::Variables;
 
@@ -83,6 +84,8 @@ pub struct StoreConfig {
     pub asks_instance: bool,
     /// Whether to create the directory if it is missing, either immediately or as soon as possible. Defaults to false.
     pub creates_directory: bool,
+    /// The file that [`record_mount`] writes. Nothing is written to a directory that has lost that mount.
+    pub mount_record: Option<PathBuf>,
 }
 
 /// Opens a store without sending a request.
@@ -95,17 +98,17 @@ pub fn open_store(config: &StoreConfig) -> Result<Arc<dyn Objects>, String> {
 
 fn open(config: &StoreConfig, variables: &Variables) -> Result<Bucket, String> {
     let wrong = |reason: &dyn std::fmt::Display| format!("--archive={}: {reason}", config.url);
-    if let Some(directory) = config.url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
+    if let Some(directory) = directory_of(&config.url) {
+        let disk = || Disk::of(directory, config.mount_record.clone());
         if config.creates_directory && std::fs::create_dir_all(directory).and(std::fs::read_dir(directory)).is_err() {
             // Like an unreachable bucket, an unusable directory must not prevent a node from starting. Each request
             // reports the error instead.
             let prefix = Path::from_absolute_path(directory).map_err(|error| wrong(&error))?;
-            return Ok(Bucket::new(Store::Directory(LocalFileSystem::new().with_fsync(true), None), prefix));
+            return Ok(Bucket::new(Store::Directory(LocalFileSystem::new().with_fsync(true), disk()), prefix));
         }
         std::fs::read_dir(directory).map_err(|error| wrong(&error))?;
         let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(&error))?;
-        let disk = Disk::of(directory.as_ref());
-        return Ok(Bucket::new(Store::Directory(store.with_fsync(true), Some(disk)), Path::default()));
+        return Ok(Bucket::new(Store::Directory(store.with_fsync(true), disk()), Path::default()));
     }
     let (scheme, rest) = config.url.split_once("://").ok_or(URL_FORMS)?;
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -123,6 +126,10 @@ fn open(config: &StoreConfig, variables: &Variables) -> Result<Bucket, String> {
         _ => return Err(URL_FORMS.into()),
     };
     Ok(Bucket::new(store, Path::parse(prefix).map_err(|error| wrong(&error))?))
+}
+
+fn directory_of(url: &str) -> Option<&std::path::Path> {
+    url.strip_prefix("file://").map(std::path::Path::new).filter(|path| path.is_absolute())
 }
 
 fn first_part(name: &str) -> String {

@@ -30,8 +30,8 @@ use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 
 pub(crate) use self::allowed::Unsafe;
-pub(crate) use self::archiving::Archiving;
 pub use self::archiving::open_archive;
+pub(crate) use self::archiving::{ARCHIVE_MOUNT_FILE, Archiving};
 use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use self::follow::Follow;
 pub(crate) use self::healing::Healing;

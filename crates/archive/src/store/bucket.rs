@@ -23,8 +23,7 @@ const VERSIONS: &str = "the store keeps versions of objects, so retention frees 
                         deletes noncurrent versions";
 
 pub(super) enum Store {
-    /// The disk is unknown if the directory was unusable at first.
-    Directory(LocalFileSystem, Option<Disk>),
+    Directory(LocalFileSystem, Disk),
     /// Object Lock requires a checksum on every put, but some S3-compatible servers reject checksums.
     S3 {
         plain: AmazonS3,
@@ -81,7 +80,7 @@ impl Bucket {
     }
 
     async fn check_disk(&self) -> Result<(), StoreError> {
-        if let Store::Directory(_, Some(disk)) = &self.store { disk.check().await } else { Ok(()) }
+        if let Store::Directory(_, disk) = &self.store { disk.check().await } else { Ok(()) }
     }
 
     async fn write(&self, name: &str, object: Bytes, mode: PutMode) -> Result<(), Error> {

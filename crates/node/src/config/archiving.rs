@@ -1,7 +1,7 @@
 //! Validates the archive flags.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
@@ -22,6 +22,9 @@ const BASE_AFTER_BYTES: u64 = 256 << 20;
 const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
+/// The file in a member's data directory that names the mount point of its archive.
+pub(crate) const ARCHIVE_MOUNT_FILE: &str = "ARCHIVE_MOUNT";
+
 /// A node's archive settings.
 #[derive(Clone)]
 pub(crate) struct Archiving {
@@ -33,6 +36,8 @@ pub(crate) struct Archiving {
     pub(crate) restores: bool,
     /// Why this node must not begin a new archive, although it may continue one.
     pub(crate) refusal_to_begin: Option<String>,
+    /// Where a member records the mount point of the archive's directory.
+    pub(crate) mount_record: Option<PathBuf>,
 }
 
 impl fmt::Debug for Archiving {
@@ -87,7 +92,9 @@ impl Archiving {
             retention_bytes: flags.archive_retention_bytes,
         };
         let url = flags.store.archive.clone();
-        let archive = open_archive(&flags.store, true)?.with_heartbeat(heartbeat);
+        let mount_record = roles.is_member().then(|| super::data_dir_of(all).join(ARCHIVE_MOUNT_FILE));
+        let own = StoreConfig { mount_record: mount_record.clone(), ..store(&flags.store, true) };
+        let archive = open_with(&flags.store, &own)?.with_heartbeat(heartbeat);
         let home = home_of(&url).map(|url| open_store(&StoreConfig { url: url.into(), ..store(&flags.store, true) }));
         let archive = archive.with_home(home.transpose()?);
         let may_begin =
@@ -98,7 +105,8 @@ impl Archiving {
                  outside the cluster, and give it to all nodes with --archive-key-file"
             ))
         });
-        Ok(Some(Self { url, archive, writer, interval, restores: flags.restore_from_archive, refusal_to_begin }))
+        let restores = flags.restore_from_archive;
+        Ok(Some(Self { url, archive, writer, interval, restores, refusal_to_begin, mount_record }))
     }
 
     /// Returns what a member tells other nodes about its archive.
@@ -134,11 +142,15 @@ fn read_keys(path: &Path) -> Result<Keys, String> {
 /// # Errors
 /// Fails if a flag or the key file can't be used. The message names the flag.
 pub fn open_archive(flags: &StoreFlags, creates_directory: bool) -> Result<Archive, String> {
+    open_with(flags, &store(flags, creates_directory))
+}
+
+fn open_with(flags: &StoreFlags, store: &StoreConfig) -> Result<Archive, String> {
     let keys = match &flags.archive_key_file {
         Some(path) => read_keys(path)?,
         None => Keys::default(),
     };
-    Ok(Archive::new(open_store(&store(flags, creates_directory))?, keys))
+    Ok(Archive::new(open_store(store)?, keys))
 }
 
 fn store(flags: &StoreFlags, creates_directory: bool) -> StoreConfig {
@@ -148,6 +160,7 @@ fn store(flags: &StoreFlags, creates_directory: bool) -> StoreConfig {
         ca_file: flags.archive_ca_file.clone(),
         asks_instance: flags.archive_credentials == "instance",
         creates_directory,
+        mount_record: None,
     }
 }
 

@@ -9,6 +9,7 @@ use rustix::fs::Mode;
 
 use super::forced::FORCED_FILE;
 use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, etcd_folder, etcd_marker, is_written_here};
+use crate::config::ARCHIVE_MOUNT_FILE;
 
 /// Permission bits for group and others.
 const OTHERS: u32 = 0o077;
@@ -48,7 +49,7 @@ pub(super) fn close(data_dir: &Path) {
 
 /// Whether `name` is one of the entries that a member creates in its data directory.
 pub(super) fn is_ours(name: &str) -> bool {
-    let records = [etcd_folder::RECORD_FILE, etcd_marker::RECORD_FILE, FORCED_FILE];
+    let records = [etcd_folder::RECORD_FILE, etcd_marker::RECORD_FILE, FORCED_FILE, ARCHIVE_MOUNT_FILE];
     is_written_here(name)
         || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
         || records.contains(&name)

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use anyhow::Context as _;
 use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
-use tailwater_archive::{Feed, MemberPolicies, Writer};
+use tailwater_archive::{Feed, MemberPolicies, Writer, record_mount};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -37,7 +38,7 @@ pub(super) struct Running {
 /// Starts the writer, if the node has an archive.
 ///
 /// # Errors
-/// Fails if a thread can't be spawned.
+/// Fails if the data directory can't be written, or a thread can't be spawned.
 pub(super) fn start(
     config: &Config,
     Shared { health, inheritance, .. }: &Shared,
@@ -45,6 +46,9 @@ pub(super) fn start(
     source: Arc<dyn Source>,
 ) -> anyhow::Result<Option<Running>> {
     let Some(archiving) = config.archiving.clone() else { return Ok(None) };
+    if let Some(record) = &archiving.mount_record {
+        record_mount(&archiving.url, record).with_context(|| format!("cannot write {}", record.display()))?;
+    }
     let runtime = runtime_with(STORE_THREADS_MAX)?;
     let reads = runtime_with(READ_THREADS_MAX)?;
     let node = Node {
