@@ -73,6 +73,7 @@
 //! |---|---|
 //! | `synced` | the magic `TWRFTSYN`; version (u32, 1); then as u64 salt and sequence of the newest segment, its synced length, last entry (index, term), commit index; crc32c (u32) |
 //! | `cut` | last index that was synced and an index that was committed (u64 each), before entries were lost; crc32c (u32). A last index of 2^64 - 1 means unknown. Empty, or zeros, when nothing is known to be lost |
+//! | `SEGMENT.CHECKSUM.damaged` | a segment as it was before its damage was accepted. It is never read or removed |
 //! | `removed` | empty: this member was removed, and the remaining members know it ([`RaftLog::note_removed`]) |
 //! | `left-behind-` and an ID | empty: this member was forced to continue without that member ([`RaftLog::note_left_behind`]) |
 //! | `yielded-to-` and an ID | empty: `--force-new-cluster` split this member from that one, whose side continues ([`RaftLog::note_yielded_to`]) |

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile};
 use super::format::{Kind, SegmentHeader, segment_sequence};
-use super::recover::{Lost, Newest, Recovered, Replayed, replay};
+use super::recover::{Lost, Newest, Recovered, Replayed, read_whole, replay};
 use super::side_files::{Promised, Synced, note_recovering};
 use super::view::{RaftLogView, Segment};
 use super::zeros::Zeros;
@@ -15,6 +15,9 @@ use super::{RaftLog, RaftLogConfig, RaftLogError};
 
 /// File name suffix of a segment that isn't part of the log yet.
 const TEMPORARY: &str = ".new";
+
+/// File name suffix of the copy of a damaged segment.
+const DAMAGED: &str = ".damaged";
 
 /// A log that has been read, but whose files haven't been modified.
 pub struct FoundLog {
@@ -59,6 +62,11 @@ impl FoundLog {
         let Self { disk, config, view, newest, lost, headless, is_recovering } = self;
         remove_temporary(&*disk)?;
         let has_lost = lost.is_some();
+        if has_lost && config.accepts_damage {
+            let newest = newest.as_ref().filter(|newest| !newest.is_synced);
+            let rewritten = newest.map(|newest| view.shared.lock().segments[&newest.sequence].name.clone());
+            rewritten.iter().chain(&headless).try_for_each(|name| keep_copy(&*disk, name))?;
+        }
         if is_recovering {
             let promised =
                 lost.map(|lost| Promised { last_index: lost.last_index.unwrap_or(u64::MAX), commit: lost.commit });
@@ -129,10 +137,21 @@ fn durable_segment(
     Ok((newest.sequence, segment))
 }
 
-/// Removes any segment that was still being created when the process died.
+/// Copies a damaged segment, because the records after the damage may be the last copy of some writes.
+fn keep_copy(disk: &dyn Disk, name: &str) -> Result<(), RaftLogError> {
+    let file = disk.open(name).map_err(RaftLogError::io(name, "open"))?;
+    let bytes = read_whole(name, &*file, file.size().map_err(RaftLogError::io(name, "length"))?)?;
+    let copy = format!("{name}.{:08x}{DAMAGED}", crc32c::crc32c(&bytes));
+    write_whole(disk, &copy, &bytes)?;
+    tracing::warn!(file = copy, "kept a copy of the damaged part of the raft log");
+    Ok(())
+}
+
+/// Removes any file that was still being created when the process died.
 fn remove_temporary(disk: &dyn Disk) -> Result<(), RaftLogError> {
     for name in disk.list().map_err(RaftLogError::io("", "list"))? {
-        if name.strip_suffix(TEMPORARY).and_then(segment_sequence).is_some() {
+        if name.strip_suffix(TEMPORARY).is_some_and(|name| segment_sequence(name).is_some() || name.ends_with(DAMAGED))
+        {
             disk.remove(&name).map_err(RaftLogError::io(&name, "remove"))?;
         }
     }

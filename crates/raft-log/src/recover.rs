@@ -3,7 +3,7 @@
 
 use raft::eraftpb::HardState;
 
-use super::disk::Disk;
+use super::disk::{Disk, DiskFile};
 use super::format::{
     Kind, LogPoint, MARK_BYTES, Record, SEGMENT_HEADER_BYTES, SegmentHeader, check_record, decode_record,
     find_mark_above, put_numbers, segment_name, segment_sequence,
@@ -93,7 +93,7 @@ pub(super) fn replay(disk: &dyn Disk, config: &RaftLogConfig) -> Result<Replayed
             let reason = "segment header does not continue the segment before";
             return Err(RaftLogError::corrupt(&segment.name, 0, reason));
         }
-        let mut bytes = read_segment(&segment)?;
+        let mut bytes = read_whole(&segment.name, &*segment.file, segment.bytes)?;
         match headers.get(nth + 1) {
             Some(next) => replay_sealed(&mut shared, header, &segment, &mut bytes, next.previous_bytes)?,
             None => newest = Some(replay_newest(&mut shared, header, &segment, bytes, config)?),
@@ -191,11 +191,12 @@ fn open_segments(disk: &dyn Disk, shared: &mut Shared) -> Result<(Vec<SegmentHea
     Ok((headers, None))
 }
 
-fn read_segment(segment: &Segment) -> Result<Vec<u8>, RaftLogError> {
-    let len = usize::try_from(segment.bytes)
-        .map_err(|_| RaftLogError::corrupt(&segment.name, 0, "segment is too large to load into memory"))?;
+/// Reads the segment `name`, whose size is `bytes`.
+pub(super) fn read_whole(name: &str, file: &dyn DiskFile, bytes: u64) -> Result<Vec<u8>, RaftLogError> {
+    let len = usize::try_from(bytes)
+        .map_err(|_| RaftLogError::corrupt(name, 0, "segment is too large to load into memory"))?;
     let mut bytes = vec![0; len];
-    segment.file.read_at(0, &mut bytes).map_err(RaftLogError::io(&segment.name, "read"))?;
+    file.read_at(0, &mut bytes).map_err(RaftLogError::io(name, "read"))?;
     Ok(bytes)
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn refuse_loss(
     }
     Err(StartError::RaftLog(format!(
         "{missing}. No other member has them. Nothing was changed: put the missing files back, or restore a backup. \
-         To continue without these writes, copy the directory, and start once with --force-new-cluster"
+         To continue without these writes, start once with --force-new-cluster"
     )))
 }
 

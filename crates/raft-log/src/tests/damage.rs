@@ -161,7 +161,10 @@ fn damage_to_the_newest_segment_can_be_accepted() {
     let found = FoundLog::read(Arc::new(disk.clone()), config).unwrap();
     let lost = found.lost().unwrap();
     assert!(lost.last_index == Some(84) && lost.reason.contains("corrupt at offset"), "{lost:?}");
+    let damaged = disk.read(&name).unwrap();
     let (log, recovered) = found.open().unwrap();
+    let copy = format!("{name}.{:08x}.damaged", crc32c::crc32c(&damaged));
+    assert_eq!(disk.read(&copy).unwrap(), damaged);
     assert!(recovered.doubtful && recovered.last_index == 80);
     assert_eq!(all(&log), entries(recovered.first_index..=80, 1));
 }
