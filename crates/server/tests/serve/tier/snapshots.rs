@@ -73,6 +73,26 @@ fn a_cluster_that_came_back_empty_does_not_replace_its_backup() {
     }
 }
 
+/// Its clients write the same keys in the same order, so neither the keys nor the revision give it away.
+#[test]
+fn an_emptied_cluster_with_the_same_first_key_does_not_replace_its_backup() {
+    let (full, empty, folder) = (Server::start(&[]), Server::start(&[]), tempfile::tempdir().unwrap());
+    let file = folder.path().join("nightly.db");
+    let save = format!("snapshot save {}", file.display());
+    for key in ["heartbeat", "data"] {
+        put_soon(&full, key);
+    }
+    full.command(&save).unwrap();
+    let backup = std::fs::read(&file).unwrap();
+    let revision = (0..3).map(|_| put_soon(&empty, "heartbeat")).max().unwrap();
+    empty.command(&format!("compaction {revision}")).unwrap();
+    for flag in ["", " --allow-stale"] {
+        assert!(empty.command(&format!("{save}{flag}")).unwrap_err().contains("which began empty"));
+        assert_eq!(std::fs::read(&file).unwrap(), backup);
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}
+
 #[test]
 fn a_member_without_a_quorum_saves_only_on_request() {
     let mut cluster = Cluster::new();
@@ -131,6 +151,41 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     put_soon(&fanout, "later");
     assert!(fanout.command(&restore).unwrap_err().contains("this undoes writes"));
     assert_eq!(fanout.command("get later").unwrap(), "later\n1\n");
+    for words in ["del later", "del early", "del late"] {
+        fanout.command(words).unwrap();
+    }
+    assert!(fanout.command(&restore).unwrap_err().contains("this undoes writes"));
+    assert_eq!(fanout.command("get early m").unwrap(), "");
+    fanout.command(&format!("{restore} --missing")).unwrap();
+    assert_eq!(fanout.command("get early m").unwrap(), "early\n2\nlate\n1\n");
+}
+
+#[test]
+fn a_fanout_keeps_the_writes_that_a_rollback_of_all_disks_has_lost() {
+    let mut members = Members::start(1);
+    let mut fanout = members.fanout("front", &[]);
+    fanout.wait_ready();
+    put_soon(&fanout, "early");
+    members.kill(0);
+    let [data, old_disk] = ["m0", "old"].map(|name| members.home.path().join(name));
+    assert!(tailwater_testkit::command("cp").arg("-a").args([&data, &old_disk]).status().unwrap().success());
+    members.restart(0, &[]);
+    let revision = put_soon(&fanout, "lost");
+    wait_until("the fanout has it", || fanout.command("get lost").is_ok());
+    members.kill(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&old_disk, &data).unwrap();
+    members.restart(0, &[]);
+    assert_eq!(put_soon(&members.servers[0], "later"), revision);
+    wait_until("the fanout says why not", || get(fanout.port, "/readyz").body.contains("its cluster has lost"));
+    let rescued = members.home.path().join("rescued").display().to_string();
+    fanout.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
+
+    let member = &members.servers[0];
+    let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=l");
+    assert!(member.command(&restore).unwrap_err().contains("this undoes writes"));
+    member.command(&format!("{restore} --missing")).unwrap();
+    assert_eq!(member.command("get l m").unwrap(), "later\n1\nlost\n1\n");
 }
 
 #[test]

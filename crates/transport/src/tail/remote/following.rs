@@ -296,7 +296,9 @@ impl Open {
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
         shared.neighbors.merge(&message.neighbors, self.heard);
         if let Some(resync) = message.resync {
-            if shared.copy.refuses(HistoryId(resync.history_id)) {
+            let history = HistoryId(resync.history_id);
+            let has_other_log = resync.reason() == Reason::OtherHistory;
+            if shared.copy.refuses(history) || (has_other_log && shared.copy.refuses_other_log(history)) {
                 return Told::Leave(Departure::Failed, LACKS_WRITES.into());
             }
             return Told::Resync(resync.reason());
