@@ -1,7 +1,8 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
-mod allowed;
+pub(crate) mod allowed;
 mod archiving;
+pub(crate) mod audit;
 pub(crate) mod auth_flags;
 pub(crate) mod connections;
 mod follow;
@@ -10,11 +11,13 @@ mod guards;
 mod healing;
 pub(crate) mod ids;
 mod inherited;
+pub mod log;
 pub mod misleading;
 mod policy;
 pub(crate) mod roles;
 pub mod text_file;
 mod tls;
+pub(crate) mod traces;
 pub mod urls;
 
 use std::collections::BTreeSet;
@@ -22,6 +25,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tailwater_api::cells;
+use tailwater_consensus::first_start::{Founding, Identity};
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction, TokenConfig};
@@ -29,24 +33,22 @@ use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 
-pub(crate) use self::allowed::Unsafe;
+use self::allowed::Unsafe;
+pub(crate) use self::archiving::Archiving;
 pub use self::archiving::open_archive;
-pub(crate) use self::archiving::{ARCHIVE_MOUNT_FILE, Archiving};
+use self::audit::AuditConfig;
 use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use self::follow::Follow;
 pub(crate) use self::healing::Healing;
+use self::log::LogConfig;
 use self::roles::Roles;
 pub(crate) use self::tls::{TlsSides, explain};
-use self::urls::Urls;
-pub(crate) use self::urls::{CLIENT_URL_DEFAULT, Listen, PEER_FLAG, Place, with_small_scheme};
-pub use self::urls::{authority, parse as check_urls};
-use crate::data_dir::{DataDir, Founding, Identity, forced};
+use self::traces::TraceConfig;
+use self::urls::{Listen, PEER_FLAG, Urls};
+use crate::data_dir::{DataDir, forced};
 use crate::etcd_name::table::has_flag;
 use crate::flags::{Flags, Given};
 use crate::startup::served::Served;
-use crate::telemetry::LogConfig;
-use crate::telemetry::audit::AuditConfig;
-use crate::telemetry::traces::TraceConfig;
 
 /// Maximum size of the recent tail frames that a relay keeps for the nodes that follow it. Members keep a similar
 /// buffer.

@@ -18,33 +18,30 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-pub(crate) use tailwater_consensus::first_start::{Beginning, Founding, Identity, Told};
+use tailwater_consensus::first_start::{Beginning, Founding, Identity, Told};
 use tailwater_model::{Member, MemberId};
 
 use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
 pub(crate) mod choice;
-pub(crate) mod etcd_folder;
+pub mod etcd_folder;
 pub(crate) mod etcd_marker;
 pub(crate) mod forced;
 pub(crate) mod kept;
 pub mod lock_file;
 pub(crate) mod log_label;
-mod log_owner;
-mod log_place;
+pub(crate) mod log_owner;
+pub(crate) mod log_place;
 pub(crate) mod old_data;
 mod owner;
 mod restore;
 
-pub use access::{keep_new_files_private, original_umask};
-pub use etcd_folder::is_outdated as has_outdated_etcd_folder;
-pub(crate) use log_owner::claim as claim_log;
-pub(crate) use log_place::move_to as move_log_to;
+pub use self::access::{keep_new_files_private, original_umask};
 #[doc(hidden)]
-pub use owner::owner_in_cluster;
+pub use self::owner::owner_in_cluster;
 #[doc(hidden)]
-pub use restore::Restore;
+pub use self::restore::Restore;
 
 const FORMAT: u32 = 1;
 #[doc(hidden)]

@@ -13,15 +13,13 @@ mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
-use std::process::ExitCode;
 
 use self::dropped::Dropped;
 pub use self::misspelt_key::check_founding;
 use self::table::{Kind, Meaning, Row};
 pub use self::value::boolean;
-use crate::config::CLIENT_URL_DEFAULT;
+use crate::config::urls::CLIENT_URL_DEFAULT;
 use crate::flags;
-use crate::telemetry::{self, LogConfig};
 
 /// Prefix of the environment variables that set flags.
 const PREFIX: &str = "ETCD_";
@@ -103,7 +101,8 @@ impl Note {
 }
 
 impl Refused {
-    fn flags(error: impl Into<String>) -> Self {
+    /// Returns the refusal of invalid flags.
+    pub fn flags(error: impl Into<String>) -> Self {
         Self { message: "failed to verify flags", error: error.into(), variable: String::new() }
     }
 
@@ -114,13 +113,6 @@ impl Refused {
             variable => tracing::error!(environment_variable = variable, "{}", self.message),
         }
     }
-}
-
-/// Logs why a configuration is rejected, as etcd does, and returns exit code 1.
-pub fn refuse(reason: &str) -> ExitCode {
-    telemetry::start_log(&LogConfig::json());
-    Refused::flags(reason).log();
-    ExitCode::FAILURE
 }
 
 /// Whether the program was invoked under the name `etcd`.

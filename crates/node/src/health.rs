@@ -35,6 +35,9 @@ pub(crate) use self::lasting::Lasting;
 pub(crate) use self::monitor::Monitor;
 use self::service_manager::StatusLine;
 
+/// How a node with [`Condition::ClientsRefused`] begins its answer to each call. The remedy follows.
+pub(crate) const REFUSES_CLIENTS: &str = "tailwater: this node refuses its clients: ";
+
 /// How long a condition must last for [`Logged::WarningIfItLasts`]. Also the least time between two lines about one
 /// condition.
 const LOG_PATIENCE: Duration = Duration::from_secs(3);

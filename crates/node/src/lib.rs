@@ -30,6 +30,7 @@ pub mod node;
 #[doc(hidden)]
 pub mod peers;
 mod rejected;
+mod responses;
 mod rounds;
 mod runbook;
 mod serve;

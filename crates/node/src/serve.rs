@@ -2,9 +2,10 @@
 
 use anyhow::ensure;
 
+use crate::config::Config;
+use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
-use crate::config::{Config, Unsafe};
-use crate::data_dir::{self, DataDir, Locked, etcd_folder, etcd_marker, log_label};
+use crate::data_dir::{self, DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
 use crate::health::{Condition, Specifics};
 use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
@@ -50,9 +51,9 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
         log_label::check(&config.data_dir, data_dir.identity)?;
     }
     if let Some(place) = &config.wal_dir {
-        data_dir::move_log_to(&config.data_dir, place)?;
+        log_place::move_to(&config.data_dir, place)?;
     }
-    data_dir::claim_log(&config.data_dir)?;
+    log_owner::claim(&config.data_dir)?;
     let Some(node) = MemberNode::build(config, shared, locked)? else { return removed::go_on(config) };
     let outcome = node.run();
     shared.begin_stop();
@@ -69,7 +70,7 @@ fn check_reset(config: &Config, data_dir: &DataDir) -> anyhow::Result<()> {
     let is_reset = config.is_named_etcd && etcd_marker::is_deleted(&config.data_dir);
     ensure!(
         !is_reset || config.allowed.contains(&Unsafe::OldData) || removed::is_added_again(config, data_dir)?,
-        etcd_marker::refusal(&config.data_dir)
+        Unsafe::OldData.refusal(etcd_marker::describe_deletion(&config.data_dir))
     );
     Ok(())
 }

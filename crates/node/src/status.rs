@@ -6,13 +6,12 @@ mod moves;
 use serde::{Deserialize, Serialize};
 use tailwater_api::cells::{Cell, ConsultResponse, Detached, Table};
 use tailwater_api::tail::{self, StoreLoad};
-use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
+use tailwater_model::{CellTable, KeyRange, Member, MemberId, NodeLoad};
 use tailwater_text::without_controls;
 use tailwater_transport::{ClusterReport, NodeReport, RejectedNode};
 
 pub use self::moves::MoveStatus;
-use crate::health::Condition;
-use crate::node::checks;
+use crate::health::{Condition, Specifics};
 
 /// The state of a cell that serves no keys.
 pub(crate) const DETACHED: &str = Condition::Detached.row().kind;
@@ -371,7 +370,7 @@ impl From<ClusterReport> for Status {
             // Members without clients, and earlier releases, don't report this themselves.
             let problems = &mut description.node.problems;
             if problems.iter().all(|problem| problem.kind != DETACHED) {
-                problems.extend(checks::detached(&table).map(|specifics| specifics.problem(Condition::Detached)));
+                problems.extend(detached(&table).map(|specifics| specifics.problem(Condition::Detached)));
             }
             description.node.ready = false;
         }
@@ -454,6 +453,14 @@ impl From<Member> for MemberStatus {
         let Member { id, name, peer_urls, client_urls, is_learner } = member;
         Self { id: hex(id.0), name, peer_urls, client_urls, is_learner }
     }
+}
+
+/// Describes the cell if it is detached.
+pub(crate) fn detached(table: &CellTable) -> Option<Specifics> {
+    let refusal = table.message().detached().refusal()?;
+    let summary = format!("the cell {} is detached", table.message().part);
+    let detail = refusal.replacen("tailwater: a cell is detached and", "it", 1);
+    Some(Specifics::default().summary(summary).detail(detail).answer(refusal))
 }
 
 #[cfg(test)]

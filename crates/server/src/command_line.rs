@@ -10,10 +10,10 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use tailwater_node::config;
+use tailwater_node::config::log::LogConfig;
 use tailwater_node::etcd_name::{self, Asked, Note};
 use tailwater_node::flags::{Flags, StoreFlags};
-use tailwater_node::telemetry::{self, LogConfig};
+use tailwater_node::{config, telemetry};
 
 use self::environment::Environment;
 use crate::commands::archive::flags::ArchiveFlags;
@@ -24,7 +24,7 @@ use crate::commands::chart_scale;
 use crate::commands::dev::DevFlags;
 use crate::commands::history::KeyHistoryFlags;
 use crate::commands::moving::MoveFlags;
-use crate::commands::print::refuse;
+use crate::commands::print::{refuse, refuse_as_etcd};
 use crate::commands::proxy::{self, Started};
 use crate::commands::restore::flags::PutBackFlags;
 use crate::commands::snapshot::flags::SnapshotCommand;
@@ -129,7 +129,7 @@ fn with_command_first(mut arguments: Vec<String>) -> Vec<String> {
 fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Result<Parsed, clap::Error> {
     let read_with = |renamed: &[String]| read(arguments.to_vec(), renamed, |name| environment.get(name));
     let (renamed, mut notes) = etcd_name::variables::translate(&environment.variables, |line| match read_with(line) {
-        Ok(Command::Serve(flags)) => config::check_renamed(&flags),
+        Ok(Command::Serve(flags)) => check_renamed(&flags),
         Ok(_) => Ok(()),
         Err(_) => Err("its value is invalid".into()),
     });
@@ -140,7 +140,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Result
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "no log exists yet, and none is asked for")]
 fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Result<Parsed, ExitCode> {
     if let Some(variable) = environment.unreadable.iter().find(|variable| etcd_name::sets_flag(variable)) {
-        return Err(etcd_name::refuse(&format!("the value of {variable} is not UTF-8")));
+        return Err(refuse_as_etcd(&format!("the value of {variable} is not UTF-8")));
     }
     let started = proxy::start(arguments);
     let is_proxy = started.is_some();
@@ -360,7 +360,7 @@ mod tests {
                 return clap::Command::new("alone").arg(alone).try_get_matches_from(["alone", value]).is_ok();
             }
             let flags = tailwater_node::flags::serve_flags(&[format!("--{name}={value}")]);
-            is_of_serve && may_be && flags.is_ok_and(|flags| config::Config::from_flags(&flags).is_ok())
+            is_of_serve && may_be && flags.is_ok_and(|flags| tailwater_node::config::Config::from_flags(&flags).is_ok())
         };
         let (_, days) = [("24h", "1d"), ("0h", "0d")].into_iter().find(|(hours, _)| takes(hours) && !takes("24x"))?;
         Some(takes(days))
@@ -415,7 +415,7 @@ mod tests {
             let (flags, notes) = serve_with(&[(name, value)]);
             assert!(matches!(&notes[..], [Note::Ignored { variable, .. }, ..] if variable == name), "{notes:?}");
             etcd_name::dropped::check(&flags, &notes).expect("no guard is lost");
-            config::Config::from_flags(&flags).expect("valid");
+            tailwater_node::config::Config::from_flags(&flags).expect("valid");
         }
     }
 }

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use tailwater_node::config::urls;
 use tailwater_node::etcd_name::{self, Asked, config_file};
-use tailwater_node::{config, flags};
+use tailwater_node::flags;
 use tailwater_text::duration;
 
 /// Parses `text` as a duration and as a URL. Returns whether either succeeded.
@@ -21,7 +22,7 @@ pub fn value(text: &str) -> bool {
         let again = duration::parse(&format!("{}ns", found.as_nanos())).expect("whole nanoseconds");
         assert!(again.abs_diff(found) <= Duration::from_micros(1), "{text:?}: {found:?}, then {again:?}");
     }
-    let authority = config::authority(text);
+    let authority = urls::authority(text);
     if let Some((is_secure, authority)) = authority {
         let scheme = if is_secure { "https" } else { "http" };
         assert_eq!(format!("{scheme}://{authority}"), text, "a URL is scheme, host and port");

@@ -13,6 +13,7 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use tailwater_node::config::log::LogConfig;
 use tailwater_node::{etcd_name, telemetry};
 
 use crate::command_line::Command;
@@ -66,7 +67,7 @@ fn run_client() -> Option<ExitCode> {
     let command = words.next().and_then(|word| if word == "help" && !is_etcd { words.next() } else { Some(word) });
     let is_meant = tailwater_ctl::is_meant_by(&program, command);
     is_meant.then(|| {
-        telemetry::start_log(&telemetry::LogConfig::default());
+        telemetry::start_log(&LogConfig::default());
         tailwater_ctl::run(&program, arguments)
     })
 }

@@ -158,10 +158,10 @@ pub(super) async fn serve(
         Protocol::Other => tracing::debug!("closed a connection that doesn't use HTTP"),
         // Boxed, so that other connections don't pay for its size.
         Protocol::Http2 if !front.admission.is_open() => {
-            Box::pin(unadmitted::serve(stream, limits.http2(), answering)).await;
+            Box::pin(unadmitted::serve(stream, http2_config(&limits), answering)).await;
         }
         Protocol::Http2 => {
-            let mut connection = pin!(Connection::new(stream, limits.http2(), answering));
+            let mut connection = pin!(Connection::new(stream, http2_config(&limits), answering));
             if is_secure && !limits.keepalive.limits_tls {
                 connection.stop_only_ping_floods();
             }
@@ -523,17 +523,15 @@ fn part_of(whole: Duration, chance: u64) -> Duration {
     whole * u32::try_from(chance % 1000).expect("below 1000") / 1000
 }
 
-impl ConnectionLimits {
-    fn http2(&self) -> tailwater_http2::Config {
-        tailwater_http2::Config {
-            stream_window_bytes: STREAM_WINDOW_BYTES,
-            connection_window_bytes: CONNECTION_WINDOW_BYTES,
-            streams_max: self.streams_max,
-            headers_bytes_max: HEADERS_BYTES_MAX,
-            pings_apart: self.keepalive.pings_apart,
-            keepalive_interval: self.keepalive.interval,
-            keepalive_timeout: self.keepalive.timeout,
-        }
+fn http2_config(limits: &ConnectionLimits) -> tailwater_http2::Config {
+    tailwater_http2::Config {
+        stream_window_bytes: STREAM_WINDOW_BYTES,
+        connection_window_bytes: CONNECTION_WINDOW_BYTES,
+        streams_max: limits.streams_max,
+        headers_bytes_max: HEADERS_BYTES_MAX,
+        pings_apart: limits.keepalive.pings_apart,
+        keepalive_interval: limits.keepalive.interval,
+        keepalive_timeout: limits.keepalive.timeout,
     }
 }
 

@@ -10,6 +10,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
+use tailwater_consensus::first_start::Identity;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
     AccessControl, ApiServer, BATCH_PATH, Cells, Code, Forwarder, ListedTier, ListedUrls, answer_probe, serve_batch,
@@ -34,9 +35,9 @@ use crate::cluster_status::{
     Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
 };
 use crate::config::Config;
-use crate::data_dir::Identity;
 use crate::health::Health;
 use crate::metrics::{exposition, histogram, process};
+use crate::responses::{TEXT, is_call, refusal, response};
 use crate::settings::Inheritance;
 use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
@@ -44,7 +45,6 @@ use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;
 use crate::ui::{self, StatusSource, Ui};
 
-pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
 
 /// Limits for the cluster status that `/ui` collects every second: the timeout per node, the total timeout, and the
@@ -481,19 +481,6 @@ impl Front {
     }
 }
 
-/// Returns a gRPC response that has only trailers.
-pub(super) fn refusal(code: Code, text: &str) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    *response.headers_mut() = tailwater_api::grpc::trailers(code as i32, text);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
-}
-
-pub(super) fn is_call<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
-
 /// Like `Box::pin`, but allocates before creating the future. The compiler can then build the call's state in place
 /// instead of copying several kilobytes.
 fn boxed<F: Future<Output = Response<Body>> + Send + 'static>(start: impl FnOnce() -> F) -> Call<Body> {
@@ -556,14 +543,4 @@ fn status_source(
             })
         })
     }
-}
-
-pub(super) fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    if status == StatusCode::NOT_FOUND {
-        response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    }
-    response
 }

@@ -12,13 +12,12 @@ use tailwater_api::tail::policy::Needs;
 use tailwater_gateway::{Code, answer_probe};
 use tailwater_tls::{Closer, OpenConnections};
 
-use super::front::{TEXT, is_call, refusal, response};
+use crate::config::Config;
+use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
-use crate::config::{Config, Listen, Place, Unsafe};
-use crate::health::{Condition, Health, Specifics};
-
-/// How each refusal begins. The remedy follows.
-pub(crate) const REFUSES_CLIENTS: &str = "tailwater: this node refuses its clients: ";
+use crate::config::urls::{Listen, Place};
+use crate::health::{Condition, Health, REFUSES_CLIENTS, Specifics};
+use crate::responses::{TEXT, is_call, refusal, response};
 
 /// Who can connect to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +56,7 @@ impl Reach {
     }
 
     /// Whether a connection needs no certificate, whatever the members require.
-    pub(super) fn exempts(self, is_secure: bool) -> bool {
+    pub(crate) fn exempts(self, is_secure: bool) -> bool {
         self == Self::Socket || self == Self::Loopback && !is_secure
     }
 }
@@ -87,14 +86,14 @@ impl Gate {
     }
 
     /// Notes a connection without a certificate, so that it can be closed later.
-    pub(super) fn note(&self, closer: &Closer) {
+    pub(crate) fn note(&self, closer: &Closer) {
         if self.open_url.is_some() {
             self.state.lock().open.add(closer, ());
         }
     }
 
     /// Answers the request if the gate is closed and the request concerns it. Probes fail on every port then.
-    pub(super) fn answer(&self, request: &Request<Body>, lacks_certificate: bool) -> Option<Response<Body>> {
+    pub(crate) fn answer(&self, request: &Request<Body>, lacks_certificate: bool) -> Option<Response<Body>> {
         self.open_url.as_ref()?;
         let reason = self.reason.read().clone()?;
         let probe = || answer_probe(request.uri(), || self.health.current().probe_failures());

@@ -22,7 +22,7 @@ use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
 use crate::clients::gate::Reach;
 use crate::config::connections::ConnectionLimits;
-use crate::config::{Listen, Place};
+use crate::config::urls::{Listen, Place};
 
 /// Maximum number of connections waiting to be accepted. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 65_535;

@@ -9,7 +9,7 @@ use crate::health::Condition;
 use crate::status::{Node, Status};
 
 /// The conditions under which a node serves none of its clients, although another one might.
-pub(super) const CUT_OFF: [Condition; 10] = [
+pub(crate) const CUT_OFF: [Condition; 10] = [
     Condition::Quarantined,
     Condition::NoTail,
     Condition::Stuck,
@@ -33,7 +33,7 @@ pub(crate) fn neighbors_of(config: &Config) -> Neighbors {
 }
 
 /// Returns a text that this node has in common with those that can replace it.
-pub(super) fn group_of(config: &Config) -> String {
+pub(crate) fn group_of(config: &Config) -> String {
     let range = |range: &tailwater_model::KeyRange| {
         let (start, end) = range.to_etcd();
         format!("{}..{}", start.escape_ascii(), end.escape_ascii())
@@ -49,7 +49,7 @@ pub(super) fn group_of(config: &Config) -> String {
 ///
 /// # Errors
 /// Fails unless it is ready and belongs to this cluster. The message begins with the URL.
-pub(super) async fn ask_if_ready(client: &TextClient, url: &str, cluster_id: u64) -> Result<Node, String> {
+pub(crate) async fn ask_if_ready(client: &TextClient, url: &str, cluster_id: u64) -> Result<Node, String> {
     let text = client.fetch(url, "/status", PATIENCE).await.map_err(|error| error.to_string());
     let text = text.inspect_err(|error| tracing::debug!(url, %error, "a neighbor doesn't answer"))?;
     let node = serde_json::from_str::<Status>(&text).map_err(|_| format!("{url}: not a Tailwater node"))?.node;

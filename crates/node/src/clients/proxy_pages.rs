@@ -8,8 +8,8 @@ use http::{Request, StatusCode};
 use tailwater_http2::Call;
 use tailwater_transport::{LinkConfig, TextClient};
 
-use super::front::{TEXT, response};
 use crate::config::Config;
+use crate::responses::{TEXT, response};
 
 /// Prometheus gives up after this long by default.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);

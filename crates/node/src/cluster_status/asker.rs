@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Asking, ClusterStatus, Door, Doors, MEMBER_STATUS, NO_STATUS, Unanswered, answers, ask_at_peer_url, compose,
 };
-use crate::clients::gate::REFUSES_CLIENTS;
+use crate::health::REFUSES_CLIENTS;
 use crate::status::{Node, Status};
 
 /// Maximum number of endpoints asked to fetch the status of a member that has no client URL.

@@ -6,8 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{ClusterStatus, ListedNode, NO_STATUS};
-use crate::clients::gate::REFUSES_CLIENTS;
-use crate::health::{Condition, Effect};
+use crate::health::{Condition, Effect, REFUSES_CLIENTS};
 use crate::rejected;
 use crate::runbook::see;
 use crate::status::Problem;

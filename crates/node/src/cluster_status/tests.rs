@@ -388,7 +388,7 @@ fn the_page_says_that_a_fanout_has_the_last_copy() {
 
 #[test]
 fn a_node_that_refuses_its_clients_is_not_called_silent() {
-    let reason = format!("{}serve https", crate::clients::gate::REFUSES_CLIENTS);
+    let reason = format!("{}serve https", crate::health::REFUSES_CLIENTS);
     let errors = vec![Unanswered { endpoint: "http://c:9".into(), reason }];
     let text = render(&compose(&answers(), vec![node("9", &["1", "9"], 0)], errors));
     assert!(text.contains("n9: this node refuses its clients") && text.contains("serve https. "), "{text}");

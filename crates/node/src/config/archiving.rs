@@ -11,7 +11,8 @@ use tailwater_model::CellTable;
 use tailwater_text::list;
 
 use super::roles::Roles;
-use super::{Unsafe, text_file};
+use super::text_file;
+use crate::config::allowed::Unsafe;
 use crate::flags::{Flags, StoreFlags};
 
 /// In a small cell, a new base is written once this many bytes of segments have accumulated. A restore can read that

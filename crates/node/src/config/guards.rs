@@ -2,7 +2,9 @@
 
 use tailwater_tls::TlsConfig;
 
-use super::{Config, Listen, Unsafe};
+use super::Config;
+use crate::config::allowed::Unsafe;
+use crate::config::urls::Listen;
 
 /// The client side or the peer side, with the names of its flags.
 struct Side<'a> {

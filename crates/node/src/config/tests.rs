@@ -1,6 +1,7 @@
 use clap::Parser;
 
 use super::*;
+use crate::config::urls::Place;
 use crate::data_dir::Locked;
 
 #[derive(Parser)]

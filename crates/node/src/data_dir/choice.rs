@@ -18,7 +18,6 @@ use anyhow::{Context as _, ensure};
 
 use super::log_owner::is_same;
 use super::{IDENTITY_FILE, is_written_here, old_data};
-use crate::config::Unsafe;
 
 /// Earlier releases refuse to begin a member beside this name, so none of them comes up empty after a rollback. The
 /// package's `prerm` and the manual use the link too.
@@ -32,24 +31,30 @@ pub(crate) struct Choice {
     pub(crate) warning: Option<String>,
 }
 
+/// The operator must decide between two directories.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "TAILWATER_DATA_DIR asks for {wanted}, which holds data, but this member has run in {path}. If {wanted} is a \
+     restored backup, move the contents of {path} elsewhere. If it is an old copy, set the variable to {path}. See \
+     \"A setting is ignored\" in docs/operating/runbook.md"
+)]
+pub struct BothHoldData {
+    wanted: PathBuf,
+    path: PathBuf,
+}
+
 /// `own` is the unit's directory, and `wanted` is the same one unless the variable names another. If both hold data,
 /// `allows_old_data` lets the member stay where it has run.
 ///
 /// # Errors
-/// Fails if the operator must decide, the directory holds an old copy, or the choice can't be recorded.
+/// Fails with [`BothHoldData`], or if the directory holds an old copy or the choice can't be recorded.
 pub(crate) fn choose(own: &Path, wanted: &Path, allows_old_data: bool) -> anyhow::Result<Choice> {
     let linked = own.join(LINK).canonicalize().ok();
     let in_use = linked.as_deref().into_iter().chain([own]).find(|path| holds_data(path));
     let path = in_use.filter(|in_use| !is_same(in_use, wanted)).unwrap_or(wanted);
     ensure!(
         path == wanted || !holds_data(wanted) || wanted.join(UNUSED).exists() || allows_old_data,
-        Unsafe::OldData.refusal(format_args!(
-            "TAILWATER_DATA_DIR asks for {wanted}, which holds data, but this member has run in {path}. If {wanted} is \
-             a restored backup, move the contents of {path} elsewhere. If it is an old copy, set the variable to \
-             {path}. See \"A setting is ignored\" in docs/operating/runbook.md",
-            wanted = wanted.display(),
-            path = path.display()
-        ))
+        BothHoldData { wanted: wanted.to_owned(), path: path.to_owned() }
     );
     let mark = path.join(UNUSED);
     ensure!(
@@ -155,9 +160,9 @@ mod tests {
         let (_home, [own, disk, _]) = directories();
         fill(&own);
         fill(&disk);
-        let refusal = choose(&own, &disk, false).err().expect("both hold data").to_string();
+        let refusal = choose(&own, &disk, false).err().expect("both hold data");
+        let refusal = refusal.downcast::<BothHoldData>().expect("the operator may allow it").to_string();
         assert!([&own, &disk].iter().all(|path| refusal.contains(&path.display().to_string())), "{refusal}");
-        assert!(refusal.ends_with("--allow-unsafe=old-data"), "{refusal}");
         empty(&own);
         assert_eq!(chosen(&own, &disk), (disk, false), "the refusal has marked nothing");
     }

@@ -9,7 +9,6 @@ use std::io;
 use std::path::Path;
 
 use super::{ETCD_DATABASE, create_file};
-use crate::config::Unsafe;
 
 pub(super) const RECORD_FILE: &str = "ETCD_MARKER";
 pub(super) const FOLDER: &str = "member";
@@ -51,14 +50,14 @@ fn try_record(data_dir: &Path, is_named_etcd: bool) -> io::Result<()> {
     create_file(data_dir, RECORD_FILE, "")
 }
 
-/// Returns the refusal for a directory whose marker [is deleted](is_deleted).
-pub(crate) fn refusal(data_dir: &Path) -> String {
-    Unsafe::OldData.refusal(format_args!(
+/// Tells the operator of a directory whose marker [is deleted](is_deleted) what happened, and what to do.
+pub(crate) fn describe_deletion(data_dir: &Path) -> String {
+    format!(
         "the folder {} was deleted or emptied, but this member keeps its keys beside it, and still has them all. To \
          reset the member, empty all of {}",
         data_dir.join(FOLDER).display(),
         data_dir.display()
-    ))
+    )
 }
 
 #[cfg(test)]

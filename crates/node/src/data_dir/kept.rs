@@ -5,39 +5,18 @@
 //! a restart, and clears once the files are deleted.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use tokio::task::JoinHandle;
-
-use crate::health::{Condition, Health, Specifics};
+use std::path::Path;
 
 /// Name prefix for a replaced member's data directory.
 pub(super) const MEMBER: &str = "kept-member-";
 /// Name prefix for the snapshot that a mirror takes before copying etcd again.
 pub(crate) const MIRROR: &str = "kept-mirror-";
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Reports kept data for as long as there is any.
-pub(crate) fn check(health: &Health, data_dir: PathBuf) {
-    let mut last = None::<(Instant, JoinHandle<_>)>;
-    health.check(move |health| {
-        if last.as_ref().is_none_or(|(began, look)| began.elapsed() >= LOOK_INTERVAL && look.is_finished()) {
-            let (health, path) = (health.clone(), data_dir.clone());
-            let look = move || {
-                if let Ok(detail) = describe(&path) {
-                    health.report(Condition::KeptData, detail.map(|detail| Specifics::default().detail(detail)));
-                }
-            };
-            // Use a separate task: tokio panics if it can't start a thread, and the next check must still run.
-            last = Some((Instant::now(), tokio::spawn(async { tokio::task::spawn_blocking(look).await })));
-        }
-        LOOK_INTERVAL
-    });
-}
-
-fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
+/// Lists the kept data for the operator. Returns `None` if there is none.
+///
+/// # Errors
+/// Fails if the directory can't be read.
+pub(crate) fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(std::path::absolute(data_dir)?)? {
         let entry = entry?;

@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::bail;
+use tailwater_consensus::first_start::Identity;
 
-use super::Identity;
 use super::log_place::LOG;
 
 fn label(identity: Identity) -> String {

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use tailwater_consensus::first_start::Beginning;
 use tailwater_model::Member;
 use tailwater_text::list;
 
-use super::{Beginning, IDENTITY_FILE, read};
+use super::{IDENTITY_FILE, read};
 use crate::config::ids;
 
 /// Returns the member that owns the directory, as it was at its first start, if the data provably belongs to the
@@ -25,10 +26,11 @@ pub fn owner_in_cluster(path: &Path, initial_cluster: &str, token: &str) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use tailwater_consensus::first_start::Identity;
     use tailwater_model::MemberId;
 
     use super::*;
-    use crate::data_dir::{Identity, write};
+    use crate::data_dir::write;
 
     #[test]
     fn data_is_recognised_by_a_founder_or_by_the_id_of_the_cluster() {

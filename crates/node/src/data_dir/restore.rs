@@ -8,7 +8,9 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{DataDir, DataDirError, Founding, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, access, write};
+use tailwater_consensus::first_start::Founding;
+
+use super::{DataDir, DataDirError, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, access, write};
 
 /// The subdirectory in which a restore may build its store.
 const SCRATCH: &str = ".restoring";

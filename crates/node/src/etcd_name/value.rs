@@ -3,7 +3,7 @@
 use tailwater_text::{duration, list};
 
 use super::table::{GATES, Kind};
-use crate::config;
+use crate::config::urls::{authority, with_small_scheme};
 
 /// Checks that `text` is a valid value for a flag of this kind.
 ///
@@ -18,7 +18,7 @@ pub(super) fn check(kind: Kind, text: &str) -> Result<(), String> {
         Kind::Uint => parsed(text.parse::<u64>().is_ok()),
         Kind::Duration => parsed(duration::parse(text).is_ok()),
         Kind::Urls if text.is_empty() => Ok(()),
-        Kind::Urls => list::items(text).try_for_each(|url| check_url(&config::with_small_scheme(url))),
+        Kind::Urls => list::items(text).try_for_each(|url| check_url(&with_small_scheme(url))),
         Kind::Choice(choices) if choices.contains(&text) => Ok(()),
         Kind::Choice(_) => Err("invalid value".into()),
         Kind::Gates => gates(text).map(drop),
@@ -63,7 +63,7 @@ fn check_url(url: &str) -> Result<(), String> {
     if rest.contains('/') {
         return Err(format!("URL must not contain a path: {url}"));
     }
-    if config::authority(url).is_none() {
+    if authority(url).is_none() {
         return Err(format!("URL address does not have the form \"host:port\": {url}"));
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Runs the archive writer on a dedicated thread, so that it never delays clients or heartbeats.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::checks::WHOLE_CLUSTER;
 use crate::config::{Archiving, Config};
 use crate::health::{Condition, Health, Specifics};
+use crate::node::host::now_ms;
 use crate::settings::Inheritance;
 use crate::shared::Shared;
 
@@ -114,11 +115,6 @@ pub(super) async fn check_revisions(
 /// wakes idle threads in turn, so the writer's steady calls would keep alive every thread that a burst has added.
 fn runtime_with(threads_max: usize) -> std::io::Result<Runtime> {
     Builder::new_current_thread().thread_name("archive").max_blocking_threads(threads_max).enable_all().build()
-}
-
-/// Returns the current Unix time in milliseconds.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 struct Node {

@@ -2,6 +2,7 @@
 //! several kinds share.
 
 pub(super) mod disk_space;
+pub(super) mod kept_data;
 pub(super) mod lag;
 pub(super) mod loading;
 pub(super) mod member;
@@ -12,10 +13,11 @@ use std::time::Duration;
 
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Forwarder};
-use tailwater_model::{Alarm, AlarmKind, CellTable, Member, MemberId};
+use tailwater_model::{Alarm, AlarmKind, Member, MemberId};
 
 use crate::health::{Condition, Health, Specifics};
 use crate::shared::Shared;
+use crate::status::detached;
 
 /// How often a member or fanout checks itself while all is well.
 const USUAL_PERIOD: Duration = Duration::from_secs(1);
@@ -50,14 +52,6 @@ pub(super) fn observe_missing_keys(health: &Health, forwarder: Forwarder) {
         let summary = |problem| format!("{}: {problem}", Condition::MissingKeys.row().summary);
         health.report(Condition::MissingKeys, problem.map(|problem| Specifics::default().summary(summary(problem))));
     });
-}
-
-/// Describes the cell if it is detached.
-pub(crate) fn detached(table: &CellTable) -> Option<Specifics> {
-    let refusal = table.message().detached().refusal()?;
-    let summary = format!("the cell {} is detached", table.message().part);
-    let detail = refusal.replacen("tailwater: a cell is detached and", "it", 1);
-    Some(Specifics::default().summary(summary).detail(detail).answer(refusal))
 }
 
 fn report_alarms(health: &Health, alarms: &[Alarm], members: &[Member]) {

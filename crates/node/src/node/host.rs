@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use tailwater_text::without_controls;
@@ -17,13 +17,13 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::clients::connection::Draining;
-use crate::clients::connection::Surface;
+use crate::clients::connection::{Draining, Surface};
 use crate::clients::front::Front;
 use crate::clients::gate::Reach;
 use crate::clients::listener::{Connections, bind};
 use crate::config::connections::ConnectionLimits;
-use crate::config::{Config, Listen, PEER_FLAG, explain};
+use crate::config::urls::{Listen, PEER_FLAG};
+use crate::config::{Config, explain};
 use crate::health::{Health, Monitor, certificates, rejected_certificates, service_manager};
 use crate::startup::welcome;
 
@@ -306,4 +306,9 @@ async fn report_end(accepting: impl Future<Output = std::io::Result<()>>) {
     if let Err(error) = accepting.await {
         tracing::error!(%error, "a listener failed");
     }
+}
+
+/// Returns the current Unix time in milliseconds.
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }

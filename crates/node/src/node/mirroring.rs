@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 use tailwater_api::mirror::Phase;
 use tailwater_consensus::Consensus;
+use tailwater_consensus::first_start::Identity;
 use tailwater_eventlog::LocalSource;
 use tailwater_mirror::{GrpcDialer, Mirror, MirrorConfig};
 use tailwater_transport::{LinkConfig, fetch_text};
@@ -16,7 +17,6 @@ use tokio::runtime::{Builder, Runtime};
 
 pub(super) use self::take_over::take_over;
 use crate::config::Config;
-use crate::data_dir::Identity;
 use crate::node::freshness::MemberAge;
 use crate::peers::upstream::TELL_INTERVAL;
 
@@ -39,7 +39,7 @@ pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Conse
         request_timeout: config.request_timeout(),
         cluster_id: identity.cluster_id,
         quota_bytes: config.quota_bytes,
-        now_ms: super::archiving::now_ms,
+        now_ms: crate::node::host::now_ms,
     };
     Mirror::new(consensus.clone(), config)
 }

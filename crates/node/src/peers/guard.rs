@@ -11,7 +11,8 @@ use tailwater_transport::{ClientsNeed, Guard, GuardedNode, Holders, Lack, Regist
 use tokio::runtime::Handle;
 
 pub(crate) use self::state::{MemberState, NodeState, RelayState};
-use crate::config::{Config, TlsSides, Unsafe};
+use crate::config::allowed::Unsafe;
+use crate::config::{Config, TlsSides};
 use crate::health::{Condition, Health, Specifics};
 
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);

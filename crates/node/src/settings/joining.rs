@@ -10,7 +10,8 @@ use tailwater_api::tail::{Policy, Settings};
 use tailwater_transport::{Neighbors, SettingsClient};
 
 use super::{policy, rule};
-use crate::config::{Config, Unsafe};
+use crate::config::Config;
+use crate::config::allowed::Unsafe;
 
 /// This outlasts the time that a guarded peer port takes to confirm a member.
 const TIMEOUT: Duration = Duration::from_secs(3);

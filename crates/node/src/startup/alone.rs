@@ -3,8 +3,9 @@
 use tailwater_consensus::{Consensus, StartError};
 use tailwater_model::Member;
 
+use crate::config::Config;
+use crate::config::allowed::Unsafe;
 use crate::config::urls::lead_to_same;
-use crate::config::{Config, Unsafe};
 use crate::data_dir::{DataDir, forced};
 
 /// Checks a replica whose threads haven't started. `members` are those in its state. May block on DNS lookups.

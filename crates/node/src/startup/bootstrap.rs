@@ -6,11 +6,12 @@ mod registry;
 
 use tokio::runtime::Builder;
 
+use crate::config::log::LogConfig;
 use crate::config::roles::Roles;
 use crate::config::{data_dir_of, peer_urls_of};
 use crate::data_dir::DataDir;
 use crate::flags::{DiscoveryFlags, Flags};
-use crate::telemetry::{self, LogConfig};
+use crate::telemetry;
 
 /// Fills in `--initial-cluster` if discovery is configured and the data directory isn't initialized yet. Blocks until
 /// all founding members are known.

@@ -12,6 +12,7 @@ use futures_util::future::{join_all, select_ok};
 use parking_lot::Mutex;
 use tailwater_api::peer::{ClaimRequest, claim_response::Next};
 use tailwater_consensus::FORMAT_LEVEL;
+use tailwater_consensus::first_start::Beginning;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
 use tailwater_model::Member;
 use tailwater_transport::{
@@ -25,7 +26,7 @@ use tokio::task::JoinSet;
 use super::{from_archive, served};
 use crate::config::Config;
 use crate::config::urls::lead_to_same;
-use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
+use crate::data_dir::{DataDir, EmptyDir, Locked};
 use crate::health::{Condition, Health, Specifics};
 use crate::node::host::{Bound, end_at_once, serve_nodes, told_to_end};
 use crate::settings::joining;

@@ -9,8 +9,9 @@ use std::{env, fs};
 
 use anyhow::ensure;
 
+use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
-use crate::config::{Config, Unsafe, peer_urls_of};
+use crate::config::{Config, peer_urls_of};
 use crate::flags::Flags;
 
 /// The record of one unit.

@@ -6,9 +6,11 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use crate::config::allowed::Unsafe;
+use crate::config::data_dir_of;
 use crate::config::roles::Roles;
-use crate::config::{Unsafe, data_dir_of};
-use crate::data_dir::{choice, has_raft_log};
+use crate::data_dir::choice::{self, BothHoldData, Choice};
+use crate::data_dir::has_raft_log;
 use crate::etcd_name::dropped::Dropped;
 use crate::flags::Flags;
 
@@ -36,8 +38,7 @@ pub fn apply(flags: &mut Flags) -> Result<Vec<String>, String> {
     if flags.data_dir.as_ref().is_some_and(|flag| Path::new(flag) == own) {
         let wanted = env::var("TAILWATER_DATA_DIR").ok().and_then(|path| std::path::absolute(path).ok());
         let allows_old_data = flags.allow_unsafe.contains(&Unsafe::OldData);
-        let chosen = choice::choose(&own, wanted.as_ref().unwrap_or(&own), allows_old_data);
-        let chosen = chosen.map_err(|error| format!("{error:#}"))?;
+        let chosen = choose(&own, wanted.as_ref().unwrap_or(&own), allows_old_data)?;
         flags.data_dir = Some(chosen.path.display().to_string());
         warnings.extend(chosen.warning);
     }
@@ -49,6 +50,11 @@ pub fn apply(flags: &mut Flags) -> Result<Vec<String>, String> {
         warnings.push(advice);
     }
     Ok(warnings)
+}
+
+fn choose(own: &Path, wanted: &Path, allows_old_data: bool) -> Result<Choice, String> {
+    choice::choose(own, wanted, allows_old_data)
+        .map_err(|error| if error.is::<BothHoldData>() { Unsafe::OldData.refusal(error) } else { format!("{error:#}") })
 }
 
 /// Returns the names and values of the flags in `DAEMON_ARGS`, unless a drop-in has put them on the command line.
@@ -82,6 +88,17 @@ fn advice(dropped: &[(&str, &str)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_dir::IDENTITY_FILE;
+
+    #[test]
+    fn the_refusal_of_two_directories_with_data_names_the_way_out() {
+        let [own, wanted] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        for directory in [&own, &wanted] {
+            std::fs::write(directory.path().join(IDENTITY_FILE), "").expect("written");
+        }
+        let refusal = choose(own.path(), wanted.path(), false).err().expect("both hold data");
+        assert!(refusal.ends_with("--allow-unsafe=old-data"), "{refusal}");
+    }
 
     #[test]
     fn dropped_flags_are_named_without_their_values() {

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::config::{Config, Listen, Place};
+use crate::config::Config;
+use crate::config::urls::{Listen, Place};
 use crate::ui;
 
 /// The default endpoint for client commands.

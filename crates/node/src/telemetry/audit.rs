@@ -4,7 +4,6 @@
 //! does any node while its audit log can't be written.
 
 mod line;
-mod scope;
 mod share;
 mod writer;
 
@@ -14,18 +13,14 @@ use std::time::{Instant, SystemTime};
 use parking_lot::{Condvar, Mutex, RwLock};
 use serde_json::Value;
 use tailwater_api::tail::AuditPolicy;
-use tailwater_api::tail::audit_policy::Level;
 use tailwater_consensus::{EndedLease, LeaseEnd};
 use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Effect};
 use tailwater_model::KeyRange;
 
-use self::scope::Scope;
 use self::share::Share;
 use self::writer::Thread;
-use super::rotation::Settings;
 use super::timestamp;
-use crate::config::roles::Roles;
-use crate::flags::Flags;
+use crate::config::audit::{AuditConfig, Scope};
 use crate::health::Health;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;
@@ -33,14 +28,6 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 const KEPT_BYTES: u64 = 1000 << 20;
 /// File names that stand for standard output.
 const STDOUT: [&str; 3] = ["stdout", "/dev/stdout", "-"];
-
-/// Audit log settings.
-#[derive(Clone, Debug)]
-pub(crate) struct AuditConfig {
-    path: String,
-    rotation: Settings,
-    pub(crate) policy: AuditPolicy,
-}
 
 #[derive(Debug)]
 pub(crate) struct AuditLog {
@@ -68,56 +55,6 @@ struct Queue {
     lost: u64,
     is_failing: bool,
     is_stopping: bool,
-}
-
-impl AuditConfig {
-    /// Returns the keys whose calls of `level` are logged.
-    pub(crate) fn keys_at(&self, level: AuditLevel) -> Vec<KeyRange> {
-        Scope::of(&self.policy).keys_at(level)
-    }
-
-    /// Checks the flags. Returns `None` if there is no audit log.
-    pub(crate) fn from_flags(roles: Roles, flags: &Flags) -> Result<Option<Self>, String> {
-        let audit = &flags.audit;
-        let level = match audit.audit_level.as_deref() {
-            Some("all") => Level::All,
-            Some("writes") => Level::Writes,
-            _ => Level::Admin,
-        };
-        if audit.audit_log.is_empty() {
-            let is_meant =
-                audit.audit_level.is_some() || audit.audit_on_failure.is_some() || !audit.audit_prefix.is_empty();
-            return if is_meant {
-                Err("--audit-level, --audit-on-failure and --audit-prefix require --audit-log".into())
-            } else {
-                Ok(None)
-            };
-        }
-        if roles == Roles::Gateway {
-            return Err(
-                "--audit-log is not supported on a gateway, which doesn't authenticate users; enable it on the \
-                 members and fanouts, which also log requests from the gateway's clients"
-                    .into(),
-            );
-        }
-        if level == Level::Admin && !audit.audit_prefix.is_empty() {
-            return Err("--audit-prefix requires --audit-level=writes or --audit-level=all".into());
-        }
-        let others = flags.log_outputs.split(',').chain(["stderr", "/dev/stderr", "default"]);
-        if others.map(str::trim).any(|other| other == audit.audit_log) {
-            return Err(
-                "--audit-log: the server log already uses this output; specify a separate file, or \"stdout\"".into()
-            );
-        }
-        let rotation = Settings::parse_strictly(&audit.audit_rotation_config_json)
-            .map_err(|error| format!("--audit-rotation-config-json: {error}"))?;
-        let policy = AuditPolicy {
-            level: level.into(),
-            prefixes: audit.prefixes().into_iter().collect(),
-            refuses_on_failure: audit.audit_on_failure.as_deref() == Some("refuse"),
-        };
-        Ok(Some(Self { path: audit.audit_log.clone(), rotation, policy }))
-    }
 }
 
 impl AuditLog {

@@ -64,8 +64,9 @@ fn shown(value: &Value) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::super::{Fields, Format, written};
+    use super::super::{Fields, written};
     use super::*;
+    use crate::config::log::Format;
 
     fn line(level: Level, message: &str, others: &Value) -> Line {
         let others = others.as_object().expect("fields").clone();

@@ -17,74 +17,18 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Frame, SizeHint};
 use tailwater_gateway::Traced;
-use tailwater_tls::{ClientTls, Target, TlsConfig, with_scheme};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::Code;
-use tonic::transport::Endpoint;
 
 use self::context::TraceContext;
-use crate::flags::TraceFlags;
+use crate::config::traces::{MILLION, TraceConfig};
 use crate::health::Health;
 
-const MILLION: u32 = 1_000_000;
 /// Maximum number of spans queued for the collector.
 const QUEUE_SPANS_MAX: usize = 8192;
 /// Maximum length of a span name, in characters. The name comes from the request path, which the client controls.
 const NAME_CHARS_MAX: usize = 128;
-
-/// The validated tracing flags.
-#[derive(Clone, Debug)]
-pub(crate) struct TraceConfig {
-    collector: Endpoint,
-    target: Target,
-    tls: ClientTls,
-    has_keys: bool,
-    service_name: String,
-    instance_id: String,
-    samples_per_million: u32,
-}
-
-impl TraceConfig {
-    /// Returns `None` if tracing is off.
-    ///
-    /// # Errors
-    /// Fails if a tracing flag is invalid. The message names the flag.
-    pub(crate) fn from_flags(flags: &TraceFlags) -> Result<Option<Self>, String> {
-        if !flags.enable_distributed_tracing {
-            return Ok(None);
-        }
-        let address = &flags.distributed_tracing_address;
-        let rate = flags.distributed_tracing_sampling_rate;
-        let samples_per_million = u32::try_from(rate)
-            .ok()
-            .filter(|rate| *rate <= MILLION)
-            .ok_or_else(|| format!("--distributed-tracing-sampling-rate ({rate}) must be between 0 and {MILLION}"))?;
-        let url = with_scheme(address.strip_prefix("dns:///").unwrap_or(address), false);
-        // Our connector handles TLS, so tonic must not see the https scheme.
-        let collector = Endpoint::from_shared(url.replacen("https://", "http://", 1)).ok();
-        let (collector, target) = collector
-            .filter(|endpoint| endpoint.uri().port().is_some())
-            .zip(Target::of(&url))
-            .ok_or_else(|| format!("--distributed-tracing-address: {address:?} must have the form host:port"))?;
-        let trusted_ca_file = flags.distributed_tracing_ca_file.clone();
-        if trusted_ca_file.is_some() && !target.is_secure() {
-            return Err(
-                "--distributed-tracing-ca-file requires a --distributed-tracing-address that begins with https://"
-                    .into(),
-            );
-        }
-        Ok(Some(Self {
-            collector,
-            target,
-            tls: ClientTls::new(TlsConfig { trusted_ca_file, ..TlsConfig::default() }),
-            has_keys: flags.distributed_tracing_keys,
-            service_name: flags.distributed_tracing_service_name.clone(),
-            instance_id: flags.distributed_tracing_instance_id.clone(),
-            samples_per_million,
-        }))
-    }
-}
 
 /// Starts spans. Clones share one queue to the collector.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use tailwater_api::errors::{ETCD_PREFIX, WARNING_PREFIX};
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_ctl::without_controls;
 use tailwater_node::cluster_status::{Asking, Door, ask_all};
-use tailwater_node::config::check_urls;
+use tailwater_node::config::urls;
 use tailwater_tls::ClientTls;
 use tailwater_transport::LinkConfig;
 use tokio::signal::ctrl_c;
@@ -94,7 +94,7 @@ impl MoveFlags {
 }
 
 async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
-    let standby_urls = flags.standby.as_deref().map(|urls| check_urls("standby", urls)).transpose();
+    let standby_urls = flags.standby.as_deref().map(|standby| urls::parse("standby", standby)).transpose();
     let standby_urls = standby_urls.map_err(anyhow::Error::msg)?.unwrap_or_default();
     let connection = connection::open(&flags.cluster, Purpose::Change).await?;
     let cluster = Endpoints::new(&connection, "set --endpoints to the client URLs of the mirror");

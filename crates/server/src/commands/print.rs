@@ -4,6 +4,9 @@ use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
 use tailwater_archive::Difference;
+use tailwater_node::config::log::LogConfig;
+use tailwater_node::etcd_name::Refused;
+use tailwater_node::telemetry;
 
 /// Prints a human-readable line, separately from the output that scripts parse.
 pub(super) fn remark(line: &str) {
@@ -49,7 +52,14 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
 
 /// Prints why the flags are invalid or a command failed, and returns exit code 1.
 pub(crate) fn refuse(reason: &str) -> ExitCode {
-    tailwater_ctl::complain(&format!("{}error: {reason}", tailwater_node::telemetry::error_prefix()));
+    tailwater_ctl::complain(&format!("{}error: {reason}", telemetry::error_prefix()));
+    ExitCode::FAILURE
+}
+
+/// Logs why a configuration is rejected, as etcd does, and returns exit code 1.
+pub(crate) fn refuse_as_etcd(reason: &str) -> ExitCode {
+    telemetry::start_log(&LogConfig::json());
+    Refused::flags(reason).log();
     ExitCode::FAILURE
 }
 

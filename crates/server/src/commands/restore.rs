@@ -17,7 +17,8 @@ use tailwater_api::errors::COMPACTED;
 use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope};
-use tailwater_node::telemetry::{self, LogConfig};
+use tailwater_node::config::log::LogConfig;
+use tailwater_node::telemetry;
 use tailwater_snapshot::{Change, Shape, UNKNOWN_TTL};
 use tokio::time::timeout;
 

@@ -11,14 +11,14 @@ use tailwater_node::startup::served::Served;
 use tailwater_node::startup::{bootstrap, prefixes, unit};
 use tailwater_node::{data_dir, serve, telemetry};
 
-use super::print::refuse;
+use super::print::{refuse, refuse_as_etcd};
 
 /// Runs a node, and exits the process when the node stops. Returns only if the flags are invalid.
 pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
     telemetry::report_panics_as_errors();
     let config = match configure(&mut flags, notes, as_etcd) {
         Ok(config) => config,
-        Err(reason) if as_etcd => return etcd_name::refuse(&reason),
+        Err(reason) if as_etcd => return refuse_as_etcd(&reason),
         Err(reason) => return refuse(&reason),
     };
     telemetry::start_log(&config.log);

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Answering, report};
-use crate::clients::front::is_call;
+use crate::responses::is_call;
 
 /// How long a connection that is to be closed may take to begin a request.
 const REQUEST_WAIT: Duration = Duration::from_millis(50);

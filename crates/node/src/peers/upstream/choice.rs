@@ -20,7 +20,7 @@ use tailwater_model::Member;
 use tailwater_transport::{ClusterReport, NodeReport};
 
 use super::LocalUrls;
-use crate::config::authority;
+use crate::config::urls::authority;
 
 /// A node's description, or the reason it couldn't be fetched.
 pub(crate) type Answer = Result<ClusterReport, String>;

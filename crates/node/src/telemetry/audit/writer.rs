@@ -12,9 +12,10 @@ use metrics::{counter, gauge};
 use serde_json::json;
 use tailwater_gateway::AUDIT_LOG_TARGET;
 
-use super::{AuditConfig, AuditLog, QUEUE_BYTES_MAX, STDOUT};
+use super::{AuditLog, QUEUE_BYTES_MAX, STDOUT};
+use crate::config::audit::AuditConfig;
+use crate::config::log::rotation::{Rotated, open_log};
 use crate::health::{Condition, Health, Specifics};
-use crate::telemetry::rotation::{Rotated, open_log};
 
 /// Lines that the audit log lacks, because too many were waiting.
 pub(super) const LOST: &str = "tailwater_audit_lost_lines_total";

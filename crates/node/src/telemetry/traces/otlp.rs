@@ -17,7 +17,8 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{CallSpan, TraceConfig};
+use super::CallSpan;
+use crate::config::traces::TraceConfig;
 use crate::health::{Condition, Health};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";

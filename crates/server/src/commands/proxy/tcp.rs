@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
+use tailwater_node::config::log::LogConfig;
 use tailwater_node::startup::open_files;
-use tailwater_node::telemetry::{self, LogConfig};
+use tailwater_node::telemetry;
 use tailwater_text::duration;
 use tailwater_tls::{Target, with_scheme};
 use tokio::net::{TcpListener, TcpStream};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tailwater_node::data_dir::{ETCD_DATABASE, has_outdated_etcd_folder};
+use tailwater_node::data_dir::{ETCD_DATABASE, etcd_folder};
 use tailwater_snapshot::{Limits, SnapshotError, SnapshotReader};
 
 use super::etcd_log;
@@ -59,7 +59,7 @@ impl SnapshotFile {
         let path = std::path::absolute(&self.path)?;
         if let Some(data_dir) = path.ancestors().nth(3).filter(|_| path.ends_with(ETCD_DATABASE)) {
             ensure!(
-                !has_outdated_etcd_folder(data_dir),
+                !etcd_folder::is_outdated(data_dir),
                 "{} is etcd's old data, and Tailwater has newer data beside it. Save that with `tailwater snapshot \
                  export {} FILE`, and restore the file",
                 self.name(),

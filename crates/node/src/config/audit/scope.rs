@@ -7,16 +7,16 @@ use tailwater_model::KeyRange;
 
 /// What a node's own flags, or those of the members, ask to audit.
 #[derive(Clone, Debug)]
-pub(super) struct Scope {
-    pub(super) level: AuditLevel,
+pub(crate) struct Scope {
+    pub(crate) level: AuditLevel,
     /// Empty for all keys.
     prefixes: Vec<KeyRange>,
     /// Whether calls fail while their lines can't be written.
-    pub(super) refuses: bool,
+    pub(crate) refuses: bool,
 }
 
 impl Scope {
-    pub(super) fn of(policy: &AuditPolicy) -> Self {
+    pub(crate) fn of(policy: &AuditPolicy) -> Self {
         Self {
             level: match policy.level() {
                 Level::Admin => AuditLevel::Admin,
@@ -29,7 +29,7 @@ impl Scope {
     }
 
     /// Returns the keys whose calls of `level` are logged.
-    pub(super) fn keys_at(&self, level: AuditLevel) -> Vec<KeyRange> {
+    pub(crate) fn keys_at(&self, level: AuditLevel) -> Vec<KeyRange> {
         match &self.prefixes[..] {
             _ if self.level < level => Vec::new(),
             [] => vec![KeyRange::all()],
@@ -37,13 +37,13 @@ impl Scope {
         }
     }
 
-    pub(super) fn touches(&self, keys: &KeyRange) -> bool {
+    pub(crate) fn touches(&self, keys: &KeyRange) -> bool {
         self.prefixes.is_empty()
             || self.prefixes.iter().any(|it| it.contains(keys.start()) || keys.contains(it.start()))
     }
 
     /// A call that names no keys is wanted under any prefix, because it may still delete keys by revoking their lease.
-    pub(super) fn wants(&self, call: &CallRecord) -> bool {
+    pub(crate) fn wants(&self, call: &CallRecord) -> bool {
         let read = call.compared.iter().filter(|_| self.level == AuditLevel::All);
         call.level <= Some(self.level)
             && (call.keys.is_empty() || call.keys.iter().chain(read).any(|keys| self.touches(keys)))
