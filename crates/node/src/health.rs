@@ -11,11 +11,9 @@
 //! - The code that meets the trouble reports it. See [`Health::report`].
 
 pub(crate) mod alerts;
-pub(crate) mod certificates;
 mod condition;
 mod lasting;
 mod monitor;
-pub(crate) mod rejected_certificates;
 pub(crate) mod service_manager;
 
 use std::collections::BTreeMap;

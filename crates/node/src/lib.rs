@@ -23,19 +23,20 @@ pub mod data_dir;
 pub mod etcd_name;
 #[doc(hidden)]
 pub mod flags;
+mod gate;
 mod health;
+pub mod host;
 mod metrics;
-#[doc(hidden)]
-pub mod node;
+mod neighbors;
 #[doc(hidden)]
 pub mod peers;
 mod rejected;
 mod responses;
+mod roles;
 mod rounds;
 mod runbook;
 mod serve;
 mod settings;
-mod shared;
 #[doc(hidden)]
 pub mod startup;
 #[doc(hidden)]
@@ -43,6 +44,7 @@ pub mod status;
 #[doc(hidden)]
 pub mod telemetry;
 mod ui;
+mod upstream;
 
 #[doc(hidden)]
 pub use self::health::service_manager::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};

@@ -22,5 +22,4 @@ pub(crate) mod peer_side;
 pub(crate) mod relay_side;
 pub(crate) mod route_check;
 pub mod snapshots;
-pub(crate) mod upstream;
 pub(crate) mod write_route;

@@ -2,17 +2,17 @@
 
 use anyhow::ensure;
 
+use crate::clients::shared::Shared;
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
 use crate::data_dir::{self, DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
 use crate::health::{Condition, Specifics};
-use crate::node::fanout_node::FanoutNode;
-use crate::node::gateway_node::GatewayNode;
-use crate::node::host::Ending;
-use crate::node::member::MemberNode;
-use crate::shared::Shared;
-use crate::startup::{from_archive, open_files, removed, threads};
+use crate::host::{Ending, open_files, threads};
+use crate::roles::fanout_node::FanoutNode;
+use crate::roles::gateway_node::GatewayNode;
+use crate::roles::member::MemberNode;
+use crate::startup::{from_archive, removed};
 
 /// Builds the node, runs it until a signal arrives or it fails, and then drains it.
 ///

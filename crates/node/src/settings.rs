@@ -30,14 +30,14 @@ use tokio::sync::watch;
 use self::asking::Asker;
 use self::heard::{Heard, Side};
 use self::revocations::OwnList;
-use crate::clients::gate::Gate;
-use crate::clients::neighbors;
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
+use crate::gate::Gate;
 use crate::health::{Condition, Health, Specifics};
-use crate::peers::upstream::Found;
+use crate::neighbors;
 use crate::rounds::next_round;
+use crate::upstream::Found;
 
 /// The settings that a node uses.
 #[derive(Clone, Debug, PartialEq)]

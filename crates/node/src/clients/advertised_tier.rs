@@ -16,9 +16,9 @@ use sha2::{Digest as _, Sha256};
 use tailwater_tls::socket_path;
 use tailwater_transport::{LinkConfig, Neighbors, TextClient};
 
-use crate::clients::neighbors::{ask_if_ready, group_of};
 use crate::config::Config;
 use crate::health::Health;
+use crate::neighbors::{ask_if_ready, group_of};
 
 /// A client connects to each node in its list.
 const NODES_MAX: usize = 3;

@@ -41,10 +41,10 @@ use self::grace::Grace;
 use self::unread::Unread;
 use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
-use crate::clients::gate::Reach;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::{Watches, Watching};
 use crate::config::connections::ConnectionLimits;
+use crate::gate::Reach;
 use crate::metrics::tenants;
 
 /// HTTP/2 flow control windows: how many bytes a client may send before the server reads them, per stream and per

@@ -26,20 +26,20 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::clients::addresses::Addresses;
 use crate::clients::admission::Admission;
 use crate::clients::advertised_tier::AdvertisedTier;
-use crate::clients::gate::Gate;
 use crate::clients::proxy_pages::ProxyPages;
 use crate::clients::rebalance;
 use crate::clients::send_away::SendAway;
+use crate::clients::shared::Shared;
 use crate::clients::watching::Watching;
 use crate::cluster_status::{
     Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
 };
 use crate::config::Config;
+use crate::gate::Gate;
 use crate::health::Health;
 use crate::metrics::{exposition, histogram, process};
 use crate::responses::{TEXT, is_call, refusal, response};
 use crate::settings::Inheritance;
-use crate::shared::Shared;
 use crate::status::{self, Status, Tier};
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;

@@ -20,9 +20,9 @@ use tokio_util::task::TaskTracker;
 use crate::clients::arrivals::{Arrivals, Arrived};
 use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
-use crate::clients::gate::Reach;
 use crate::config::connections::ConnectionLimits;
 use crate::config::urls::{Listen, Place};
+use crate::gate::Reach;
 
 /// Maximum number of connections waiting to be accepted. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 65_535;

@@ -11,8 +11,8 @@ use tailwater_transport::{LinkConfig, TextClient};
 use tokio::sync::watch;
 
 use crate::clients::front::Front;
-use crate::clients::neighbors::{CUT_OFF, ask_if_ready};
 use crate::config::Config;
+use crate::neighbors::{CUT_OFF, ask_if_ready};
 use crate::rounds::next_round;
 
 /// The times below are in election timeouts, and count from when the node has turned unready. Neighbors are asked from

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Config;
 use crate::peers::discovery;
 use crate::peers::peer_side::PeerSide;
-use crate::peers::upstream::Upstream;
+use crate::upstream::Upstream;
 
 /// How often a leader fetches another cell's member list.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,9 +12,9 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use crate::node::freshness::is_led;
-use crate::peers::upstream::{LocalUrls, Upstream};
+use crate::host::freshness::is_led;
 use crate::rejected::is_quarantined;
+use crate::upstream::{LocalUrls, Upstream};
 
 /// Calls are no longer sent to a replica that has appeared stale for this many consecutive rounds. This leaves enough
 /// time for all nodes to learn of a new leader after an election.

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tailwater_transport::{ClusterReport, Sources, UpstreamPolicy, fetch_report};
 
 use crate::config::Config;
-use crate::peers::upstream::Found;
+use crate::upstream::Found;
 
 /// Timeout for fetching a node's description. A slower node is too far away or too busy to copy from.
 const TIMEOUT: Duration = Duration::from_millis(500);

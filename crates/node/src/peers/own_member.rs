@@ -19,8 +19,8 @@ use tailwater_transport::{
 };
 
 use crate::health::Health;
-use crate::node::describe::node_load;
-use crate::node::freshness::MemberAge;
+use crate::host::describe::node_load;
+use crate::host::freshness::MemberAge;
 use crate::peers::closed_links::ClosedLinks;
 use crate::peers::no_source::NoSource;
 use crate::peers::snapshots;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tailwater_transport::{Guard, LinkWorkers, PeerPort, PortServer, TailService, WriteService};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::node::host::{Bound, serve_nodes};
-use crate::startup::threads::link_workers;
+use crate::host::threads::link_workers;
+use crate::host::{Bound, serve_nodes};
 
 /// How long other nodes have to disconnect when this node stops.
 const GRACE: Duration = Duration::from_secs(1);

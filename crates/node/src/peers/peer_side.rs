@@ -16,22 +16,21 @@ use tailwater_transport::{
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::clients::shared::Shared;
 use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
 use crate::health::{Condition, Health, Specifics};
-use crate::node::freshness::MemberAge;
-use crate::node::host::Bound;
-use crate::peers::address;
+use crate::host::Bound;
+use crate::host::freshness::MemberAge;
 use crate::peers::closed_links::ClosedLinks;
 use crate::peers::guard::{self, MemberState};
-use crate::peers::healing;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::own_member::OwnMember;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
+use crate::peers::{address, healing};
 use crate::rejected::askers::Askers;
 use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
-use crate::shared::Shared;
 
 /// The delay between attempts to copy another member's state.
 const COPY_PAUSE: Duration = Duration::from_secs(1);

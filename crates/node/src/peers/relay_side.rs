@@ -20,8 +20,8 @@ use tailwater_transport::{
 use tokio::runtime::Handle;
 
 use crate::health::Health;
-use crate::node::describe::node_load;
-use crate::node::host::Bound;
+use crate::host::Bound;
+use crate::host::describe::node_load;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::{hashes, maintenance, snapshots};
 use crate::rejected::Known;

@@ -11,8 +11,8 @@ use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
 use tailwater_transport::{Directory, Followed, RemoteSource, Router};
 
-use crate::peers::upstream::LocalUrls;
 use crate::rounds::next_round;
+use crate::upstream::LocalUrls;
 
 /// Interval for checking whether the source has changed. It can be long because a new source nearly always reports the
 /// leader, which is noticed immediately.

@@ -8,7 +8,7 @@ use tailwater_api::tail::CellSettings;
 use tailwater_transport::{LinkConfig, Neighbors, SettingsClient};
 
 use super::heard::Heard;
-use crate::peers::upstream::LocalUrls;
+use crate::upstream::LocalUrls;
 
 /// Interval between two rounds of questions.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::config::urls::lead_to_same;
 use crate::data_dir::{DataDir, EmptyDir, Locked};
 use crate::health::{Condition, Health, Specifics};
-use crate::node::host::{Bound, end_at_once, serve_nodes, told_to_end};
+use crate::host::{Bound, end_at_once, serve_nodes, told_to_end};
 use crate::settings::joining;
 
 /// Timeout for a query to a single node.

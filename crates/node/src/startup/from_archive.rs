@@ -14,7 +14,7 @@ use tailwater_archive::{Archive, ArchiveError, format_time};
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::data_dir::{DataDir, move_contents};
-use crate::node::host::now_ms;
+use crate::host::now_ms;
 
 /// The subdirectory of the data directory in which a restored store is staged. Inside it, the store already has its
 /// final name, `STATE`.

@@ -11,7 +11,7 @@ use tailwater_transport::fetch_outline;
 
 use crate::config::Config;
 use crate::data_dir::{DataDir, Locked, old_data};
-use crate::node::host::Ending;
+use crate::host::Ending;
 
 /// Timeout for a query to a former peer.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -51,7 +51,7 @@ impl Served {
 ///
 /// # Errors
 /// Fails if it has served before.
-pub(super) fn check_founding(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn check_founding(config: &Config) -> anyhow::Result<()> {
     let Some(served) = &config.served else { return Ok(()) };
     ensure!(
         !served.is_recorded() || config.allowed.contains(&Unsafe::EmptyCluster),

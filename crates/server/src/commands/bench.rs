@@ -36,7 +36,7 @@ async fn load(_: BenchFlags) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run(flags: BenchFlags) -> ExitCode {
-    tailwater_node::startup::open_files::raise_limit();
+    tailwater_node::host::open_files::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let outcome = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(load(flags)));
     match outcome {

@@ -10,7 +10,7 @@ use tailwater_consensus::bootstrap_restored;
 use tailwater_consensus::first_start::Founding;
 use tailwater_consensus::revision_clock::{Backup, LONG_REVISION_MIN, PendingRaise, Raise};
 use tailwater_model::Revision;
-use tailwater_node::node::host::now_ms;
+use tailwater_node::host::now_ms;
 
 use super::print::remark;
 use crate::commands::snapshot::flags::Bump;

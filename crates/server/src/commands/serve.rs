@@ -6,7 +6,7 @@ use signal_hook::consts::SIGHUP;
 use tailwater_node::config::Config;
 use tailwater_node::etcd_name::{self, Note, dropped};
 use tailwater_node::flags::Flags;
-use tailwater_node::node::host::{self, Ending};
+use tailwater_node::host::{self, Ending};
 use tailwater_node::startup::served::Served;
 use tailwater_node::startup::{bootstrap, prefixes, unit};
 use tailwater_node::{data_dir, serve, telemetry};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use parking_lot::Mutex;
 use tailwater_node::config::log::LogConfig;
-use tailwater_node::startup::open_files;
+use tailwater_node::host::open_files;
 use tailwater_node::telemetry;
 use tailwater_text::duration;
 use tailwater_tls::{Target, with_scheme};
@@ -62,7 +62,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), String> {
         tracing::info!(endpoints = addresses.join(","), address = listen, "ready to proxy client requests");
         tokio::select! {
             () = accept(listener, Endpoints::new(addresses), flags.retry_delay) => Ok(()),
-            told = tailwater_node::node::host::told_to_end() => told.map(drop).map_err(|error| error.to_string()),
+            told = tailwater_node::host::told_to_end() => told.map(drop).map_err(|error| error.to_string()),
         }
     })
 }

@@ -8,7 +8,7 @@ use tailwater_consensus::{Salvaged, salvage};
 use tailwater_model::Revision;
 use tailwater_node::data_dir::lock_file::LOCK_FILE;
 use tailwater_node::data_dir::{check_readable, is_written_here};
-use tailwater_node::node::host::{Ending, end_at_once, end_by, told_to_end};
+use tailwater_node::host::{Ending, end_at_once, end_by, told_to_end};
 use tailwater_node::peers::snapshots;
 
 use crate::commands::snapshot::flags::ExportFlags;

@@ -15,8 +15,8 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::{Alarm, AlarmKind, Member, MemberId};
 
+use crate::clients::shared::Shared;
 use crate::health::{Condition, Health, Specifics};
-use crate::shared::Shared;
 use crate::status::detached;
 
 /// How often a member or fanout checks itself while all is well.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::clients::gate::Gate;
 use crate::clients::watching::Watching;
 use crate::config::Config;
+use crate::gate::Gate;
 use crate::health::{Condition, Health};
 use crate::settings::Inheritance;
 use crate::telemetry::audit::AuditLog;

@@ -18,22 +18,22 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
+use crate::clients::shared::Shared;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Locked, etcd_folder, etcd_marker, forced, log_label};
 use crate::health::Condition;
-use crate::node::host::{Host, bind_all};
-use crate::node::member_front::MemberFront;
-use crate::node::stalled_disk::StalledDisk;
-use crate::node::{archiving, checks, freshness, memory, mirroring, remedy};
+use crate::host::{Host, bind_all, freshness};
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::members::FromMember;
 use crate::peers::own_member::Handlers;
 use crate::peers::peer_side::PeerSide;
-use crate::peers::upstream::Upstream;
 use crate::peers::{logins, maintenance, pacing};
-use crate::shared::Shared;
+use crate::roles::member_front::MemberFront;
+use crate::roles::stalled_disk::StalledDisk;
+use crate::roles::{archiving, checks, memory, mirroring, remedy};
 use crate::startup::{alone, copied_disk, first_start, wrong_disk};
 use crate::telemetry;
+use crate::upstream::Upstream;
 
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
 /// save too little memory.

@@ -18,26 +18,26 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::clients::admission::Admitting;
 use crate::clients::front::{Front, Plain};
+use crate::clients::shared::Shared;
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::health::Condition;
-use crate::node::checks::loading::Loading;
-use crate::node::checks::tail::Tail;
-use crate::node::host::{Bound, Ending, Host, bind_all};
-use crate::node::{archiving, checks, freshness};
+use crate::host::{Bound, Ending, Host, bind_all, freshness};
 use crate::peers::guard::{self, RelayState};
 use crate::peers::logins::{self, TokenKind};
 use crate::peers::members::FromFanout;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::relay_side::{self, OwnRelay};
-use crate::peers::upstream::{Contact, Found, OwnCluster, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, discovery, donors, maintenance, pacing, route_check, snapshots};
 use crate::rejected::Known;
 use crate::rejected::given_up::GivenUp;
+use crate::roles::checks::loading::Loading;
+use crate::roles::checks::tail::Tail;
+use crate::roles::{archiving, checks};
 use crate::settings::InUse;
-use crate::shared::Shared;
 use crate::telemetry;
+use crate::upstream::{Contact, Found, OwnCluster, Upstream};
 
 /// How long a stopping relay still carries its readers' calls, while they switch to other sources.
 const HANDOVER: Duration = Duration::from_secs(1);

@@ -18,13 +18,13 @@ use tokio::sync::watch;
 
 use super::{USUAL_PERIOD, report_alarms};
 use crate::health::{Condition, Health, Specifics};
-use crate::node::freshness::{self, MemberAge};
+use crate::host::freshness::{self, MemberAge};
 use crate::rounds::SLOW_ROUND;
 
 const UNREADY_PERIOD: Duration = Duration::from_millis(100);
 
 /// Observes what is known as soon as the replica runs.
-pub(in crate::node) fn observe_replica(health: &Health, consensus: Consensus, peers: Peers, mirror: Mirror) {
+pub(in crate::roles) fn observe_replica(health: &Health, consensus: Consensus, peers: Peers, mirror: Mirror) {
     health.observe(move |health| {
         health.set(Condition::NoLeader, consensus.status().leader.0 == 0 && consensus.rival().is_none());
         let copying = |progress| Specifics::default().summary(format!("copying the state: {progress}"));
@@ -39,7 +39,7 @@ pub(in crate::node) fn observe_replica(health: &Health, consensus: Consensus, pe
     });
 }
 
-pub(in crate::node) fn observe_alarms(health: &Health, source: LocalSource, directory: Arc<Directory>) {
+pub(in crate::roles) fn observe_alarms(health: &Health, source: LocalSource, directory: Arc<Directory>) {
     health.observe(move |health| {
         let alarms = source.tail.alarms();
         let members = if alarms.is_empty() { Vec::new() } else { directory.members() };
@@ -48,7 +48,7 @@ pub(in crate::node) fn observe_alarms(health: &Health, source: LocalSource, dire
 }
 
 /// Keeps the service manager told whether the member is a learner. It knows that on return.
-pub(in crate::node) fn show_promotion(health: &Health, consensus: Consensus, own: MemberId) {
+pub(in crate::roles) fn show_promotion(health: &Health, consensus: Consensus, own: MemberId) {
     let check = move |health: &Health| {
         let promotion = consensus.pending_promotion(own);
         health.show_promotion(promotion);
@@ -63,7 +63,7 @@ pub(in crate::node) fn show_promotion(health: &Health, consensus: Consensus, own
 /// An existing data directory overrides that flag. So a member that was first started without its settings stays a
 /// healthy cluster of one, and takes writes that the other machines never see. A cluster whose directory has several
 /// `initial_members` has shrunk on purpose.
-pub(in crate::node) fn observe_alone(
+pub(in crate::roles) fn observe_alone(
     health: &Health,
     initial_members: &[Member],
     names: &[String],
@@ -85,7 +85,7 @@ pub(in crate::node) fn observe_alone(
 }
 
 /// Observes whether the member is quarantined or stuck. Each tick of the replica wakes the monitor while it is.
-pub(in crate::node) fn observe_serving(health: &Health, consensus: Consensus, age: MemberAge) {
+pub(in crate::roles) fn observe_serving(health: &Health, consensus: Consensus, age: MemberAge) {
     let (replica, ticked_age, woken) = (consensus.clone(), age.clone(), health.clone());
     consensus.observe_ticks(move || {
         let (_, is_stuck) = ticked_age.for_clients();
@@ -124,7 +124,7 @@ fn quarantined(consensus: &Consensus, rival: &DivergedPeer) -> Specifics {
 
 /// Refuses clients and fanouts as the conditions demand. `is_quarantined` is updated only after the new state has taken
 /// effect for clients.
-pub(in crate::node) fn enforce(
+pub(in crate::roles) fn enforce(
     health: &Health,
     tail: TailService,
     read: Option<(Fanout, ApiServer)>,

@@ -1,5 +1,14 @@
 //! The components common to all roles: listeners, their runtimes, and shutdown.
 
+mod certificates;
+pub(crate) mod describe;
+pub(crate) mod freshness;
+pub mod open_files;
+mod rejected_certificates;
+pub(crate) mod threads;
+pub(crate) mod trim;
+mod welcome;
+
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
@@ -19,13 +28,12 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::clients::connection::{Draining, Surface};
 use crate::clients::front::Front;
-use crate::clients::gate::Reach;
 use crate::clients::listener::{Connections, bind};
 use crate::config::connections::ConnectionLimits;
 use crate::config::urls::{Listen, PEER_FLAG};
 use crate::config::{Config, explain};
-use crate::health::{Health, Monitor, certificates, rejected_certificates, service_manager};
-use crate::startup::welcome;
+use crate::gate::Reach;
+use crate::health::{Health, Monitor, service_manager};
 
 /// Average delay between draining one connection and the next on shutdown.
 const DRAIN_STEP: Duration = Duration::from_millis(10);
@@ -77,7 +85,7 @@ impl Host {
             held_probes: Mutex::default(),
             announcer: Arc::new(Announcer { welcome: Mutex::new(welcome::text(config)) }),
             monitor: Monitor::start(health, control.handle()),
-            _trimming: AbortOnDropHandle::new(control.spawn(super::trim::when_idle())),
+            _trimming: AbortOnDropHandle::new(control.spawn(trim::when_idle())),
             control,
             clients: Builder::new_multi_thread().thread_name("clients").enable_all().build()?,
         })

@@ -26,14 +26,14 @@ use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, old_data};
 use crate::health::{Condition, Health};
-use crate::node::host::{Ending, Host};
-use crate::node::{alarm, archiving, checks, mirroring, remedy};
+use crate::host::{Ending, Host};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::peer_side::PeerSide;
-use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing};
+use crate::roles::{alarm, archiving, checks, mirroring, remedy};
 use crate::settings::Inheritance;
 use crate::startup::{copied_disk, wrong_disk};
+use crate::upstream::TELL_INTERVAL;
 
 /// Delay between attempts to publish this member's name and client URLs while there is no leader.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);

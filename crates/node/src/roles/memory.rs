@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tailwater_fanout::Fanout;
 use tokio::task::spawn_blocking;
 
+use crate::host::trim::trim;
 use crate::metrics::process::resident_bytes;
-use crate::node::trim::trim;
 use crate::rounds::next_round;
 
 /// `PERIOD` is the minimum interval between checks. `PERIOD_BYTES` is roughly the most that range requests can load

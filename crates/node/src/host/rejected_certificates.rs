@@ -6,9 +6,9 @@ use std::time::Instant;
 use tailwater_tls::{Presented, Target, TlsConfig};
 
 use super::certificates::{LOOK_INTERVAL, RENEWAL_MAX};
-use super::{Condition, Health, Specifics};
 use crate::config::Config;
 use crate::config::roles::Roles;
+use crate::health::{Condition, Health, Specifics};
 use crate::rounds::SLOW_ROUND;
 
 /// What a node does with the certificates of its client side, or of its peer side.

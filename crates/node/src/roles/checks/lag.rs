@@ -18,7 +18,7 @@ struct Lag {
     lasting: Lasting,
 }
 
-pub(in crate::node) fn check(
+pub(in crate::roles) fn check(
     health: &Health,
     election_timeout: Duration,
     freshness: impl Fn() -> FreshnessReport + Send + 'static,

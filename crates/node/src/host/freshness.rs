@@ -30,7 +30,7 @@ pub(crate) fn export_age(report: &FreshnessReport, started: Instant) {
     metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(report.age.unwrap_or_else(|| started.elapsed()));
 }
 
-pub(super) fn stuck(report: &FreshnessReport) -> Specifics {
+pub(crate) fn stuck(report: &FreshnessReport) -> Specifics {
     let summary = Condition::Stuck.row().summary;
     Specifics::default()
         .summary(format!("{summary}: it is at position {} of {}", report.position.0, report.committed.0))

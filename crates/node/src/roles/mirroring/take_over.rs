@@ -10,7 +10,7 @@ use tailwater_consensus::plane::{Plane, Request};
 use tailwater_mirror::Mirror;
 use tokio::time::timeout;
 
-use crate::node::freshness::MemberAge;
+use crate::host::freshness::MemberAge;
 use crate::rounds::next_round;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKS: u32 = 5;
 
 /// Never returns.
-pub(in crate::node) async fn take_over(
+pub(in crate::roles) async fn take_over(
     consensus: &Consensus,
     mirror: &Mirror,
     age: &MemberAge,

@@ -9,16 +9,16 @@ use tailwater_model::MemberId;
 use tailwater_transport::{ClusterReport, HeldCopy, NodeReport};
 
 use crate::clients::front::{Front, Plain};
+use crate::clients::shared::Shared;
 use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
-use crate::node::checks;
-use crate::node::describe::node_load;
-use crate::node::host::{Ending, Host};
-use crate::peers::discovery;
-use crate::peers::upstream::{Contact, OwnCluster, Upstream};
+use crate::host::describe::node_load;
+use crate::host::{Ending, Host};
+use crate::peers::{self, discovery};
+use crate::roles::checks;
 use crate::rounds::SLOW_ROUND;
-use crate::shared::Shared;
-use crate::{peers, telemetry};
+use crate::telemetry;
+use crate::upstream::{Contact, OwnCluster, Upstream};
 
 /// A gateway is in contact with its cluster if discovery has found a leader within this time. That outlasts an election.
 const LED_WITHIN: Duration = Duration::from_secs(10);

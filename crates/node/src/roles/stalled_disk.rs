@@ -11,9 +11,9 @@ use tailwater_transport::Directory;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::node::freshness::MemberAge;
+use crate::host::freshness::MemberAge;
 use crate::peers::discovery;
-use crate::peers::upstream::Upstream;
+use crate::upstream::Upstream;
 
 /// A disk has stalled once a sync has taken this long.
 pub(super) const SYNC_MAX: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use crate::health::{Condition, Health, Specifics};
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports kept data for as long as there is any.
-pub(in crate::node) fn check(health: &Health, data_dir: PathBuf) {
+pub(in crate::roles) fn check(health: &Health, data_dir: PathBuf) {
     let mut last = None::<(Instant, JoinHandle<_>)>;
     health.check(move |health| {
         if last.as_ref().is_none_or(|(began, look)| began.elapsed() >= LOOK_INTERVAL && look.is_finished()) {

@@ -15,11 +15,11 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use super::checks::WHOLE_CLUSTER;
+use crate::clients::shared::Shared;
 use crate::config::{Archiving, Config};
 use crate::health::{Condition, Health, Specifics};
-use crate::node::host::now_ms;
+use crate::host::now_ms;
 use crate::settings::Inheritance;
-use crate::shared::Shared;
 
 /// Maximum number of threads for the object store's blocking calls: file IO and DNS lookups.
 const STORE_THREADS_MAX: usize = 4;

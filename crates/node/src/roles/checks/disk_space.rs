@@ -22,7 +22,7 @@ struct Space {
     total_bytes: u64,
 }
 
-pub(in crate::node) fn check(health: &Health, config: &Config) {
+pub(in crate::roles) fn check(health: &Health, config: &Config) {
     let directories: Vec<_> = [config.data_dir.clone()].into_iter().chain(config.wal_dir.clone()).collect();
     let quota_bytes = config.quota_bytes;
     let mut last = None::<(Instant, JoinHandle<_>)>;

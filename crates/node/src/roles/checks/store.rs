@@ -7,12 +7,12 @@ use tailwater_text::size::binary;
 
 use super::USUAL_PERIOD;
 use crate::health::{Condition, Health, Specifics};
-use crate::node::stalled_disk::{SYNC_MAX, WELL_FOR};
+use crate::roles::stalled_disk::{SYNC_MAX, WELL_FOR};
 
 /// A store is near its quota from the first percentage on, and until it is below the second.
 const NEARLY_FULL_PERCENT: (u64, u64) = (80, 75);
 
-pub(in crate::node) fn check(health: &Health, consensus: &Consensus) {
+pub(in crate::roles) fn check(health: &Health, consensus: &Consensus) {
     let (replica, woken) = (consensus.clone(), health.clone());
     consensus.observe_ticks(move || {
         if replica.current_sync() >= SYNC_MAX {

@@ -11,15 +11,15 @@ use tailwater_transport::{LinkConfig, RemoteSource, fetch_report};
 use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::metrics::process::resident_bytes;
-use crate::node::memory::SoftLimit;
-use crate::peers::upstream::{Found, TELL_INTERVAL};
+use crate::roles::memory::SoftLimit;
+use crate::upstream::{Found, TELL_INTERVAL};
 
 /// Memory overhead per key, in addition to its row.
 const KEY_BYTES: u64 = 200;
 /// A shortage of memory ends below this percentage of the limit.
 const RELIEF_PERCENT: u64 = 95;
 
-pub(in crate::node) struct Loading {
+pub(in crate::roles) struct Loading {
     limit: SoftLimit,
     counter: KeyCounter,
     /// The number of keys in the transfer that is under way, once the upstream has said it.
@@ -38,7 +38,7 @@ struct KeyCounter {
 }
 
 impl Loading {
-    pub(in crate::node) fn new(config: &Config, found: &Found) -> Self {
+    pub(in crate::roles) fn new(config: &Config, found: &Found) -> Self {
         let counter = KeyCounter {
             url: found.urls.first().cloned(),
             cluster_id: found.cluster_id,

@@ -11,10 +11,10 @@ use tailwater_transport::RemoteSource;
 
 use super::loading::Loading;
 use super::{USUAL_PERIOD, report_alarms};
-use crate::clients::gate::Gate;
+use crate::gate::Gate;
 use crate::health::Condition::{self, NoTail, Stuck, Transfer};
 use crate::health::{Health, Specifics};
-use crate::node::freshness;
+use crate::host::freshness;
 use crate::rejected::given_up::GivenUp;
 
 /// How often to check the tail while this node is unready, or could become unready before the next regular check.
@@ -23,15 +23,15 @@ const UNSURE_PERIOD: Duration = Duration::from_millis(50);
 const SILENT_TIMEOUTS_MAX: u32 = 3;
 
 /// The parts of a fanout that the check reads and acts on.
-pub(in crate::node) struct Tail {
-    pub(in crate::node) remote: Arc<RemoteSource>,
-    pub(in crate::node) fanout: Fanout,
-    pub(in crate::node) api_server: ApiServer,
-    pub(in crate::node) is_ready: Arc<AtomicBool>,
-    pub(in crate::node) gate: Arc<Gate>,
-    pub(in crate::node) loading: Loading,
-    pub(in crate::node) given_up: GivenUp,
-    pub(in crate::node) election_timeout: Duration,
+pub(in crate::roles) struct Tail {
+    pub(in crate::roles) remote: Arc<RemoteSource>,
+    pub(in crate::roles) fanout: Fanout,
+    pub(in crate::roles) api_server: ApiServer,
+    pub(in crate::roles) is_ready: Arc<AtomicBool>,
+    pub(in crate::roles) gate: Arc<Gate>,
+    pub(in crate::roles) loading: Loading,
+    pub(in crate::roles) given_up: GivenUp,
+    pub(in crate::roles) election_timeout: Duration,
 }
 
 /// What the check remembers from one round to the next.
@@ -46,7 +46,7 @@ struct Seen {
 
 impl Tail {
     /// `on_ready` is called whenever the fanout begins to serve.
-    pub(in crate::node) fn check(mut self, health: &Health, on_ready: impl Fn(&ReadSnapshot) + Send + 'static) {
+    pub(in crate::roles) fn check(mut self, health: &Health, on_ready: impl Fn(&ReadSnapshot) + Send + 'static) {
         let (fanout, is_ready) = (self.fanout.clone(), self.is_ready.clone());
         health.observe(move |health| {
             let snapshot = fanout.snapshot();

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use tailwater_tls::{Inspected, TlsConfig, Validity};
 use time::OffsetDateTime;
 
-use super::{Condition, Health, Specifics};
 use crate::cluster_status::table::instant;
 use crate::config::Config;
+use crate::health::{Condition, Health, Specifics};
 use crate::rounds::SLOW_ROUND;
 
 const EXPIRY: &str = "tailwater_certificate_expiry_timestamp_seconds";

@@ -17,8 +17,8 @@ use tokio::runtime::{Builder, Runtime};
 
 pub(super) use self::take_over::take_over;
 use crate::config::Config;
-use crate::node::freshness::MemberAge;
-use crate::peers::upstream::TELL_INTERVAL;
+use crate::host::freshness::MemberAge;
+use crate::upstream::TELL_INTERVAL;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long connecting clients are kept waiting for the first copy. After that, they are told why the mirror isn't
@@ -39,7 +39,7 @@ pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Conse
         request_timeout: config.request_timeout(),
         cluster_id: identity.cluster_id,
         quota_bytes: config.quota_bytes,
-        now_ms: crate::node::host::now_ms,
+        now_ms: crate::host::now_ms,
     };
     Mirror::new(consensus.clone(), config)
 }

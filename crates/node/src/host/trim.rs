@@ -42,7 +42,7 @@ pub(crate) async fn when_idle() {
     }
 }
 
-pub(super) fn trim() {
+pub(crate) fn trim() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "without it, an idle member stays near its peak memory")]
     // SAFETY: malloc_trim takes no pointers, is thread-safe, and only releases memory that is already free.
