@@ -74,7 +74,6 @@ pub struct Arguments {
 
 impl Arguments {
     /// Whether `--endpoints` was given.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_endpoints(&self) -> bool {
         !self.common.endpoints.is_empty()

@@ -36,7 +36,6 @@ pub const CORES: [Core; 8] = [
 ];
 
 /// Benchmarks for entire requests.
-#[doc(hidden)]
 pub const REQUESTS: &[Core] = &[("txn-20k", large_txn)];
 
 fn key(number: u64) -> Bytes {

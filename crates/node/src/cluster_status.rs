@@ -24,7 +24,6 @@ pub mod table;
 
 pub(crate) use asker::{Asker, Reach};
 pub(crate) use findings::Finding;
-#[doc(hidden)]
 pub use findings::NOSPACE;
 
 /// Timeout for querying a member on a client's behalf.

@@ -38,13 +38,10 @@ mod owner;
 mod restore;
 
 pub use self::access::{keep_new_files_private, original_umask};
-#[doc(hidden)]
 pub use self::owner::owner_in_cluster;
-#[doc(hidden)]
 pub use self::restore::Restore;
 
 const FORMAT: u32 = 1;
-#[doc(hidden)]
 pub const IDENTITY_FILE: &str = "IDENTITY";
 /// Temporary name for the identity file while it is being written.
 const IDENTITY_STAGED: &str = "IDENTITY.tmp";
@@ -229,7 +226,6 @@ impl DataDir {
     ///
     /// # Errors
     /// Fails if a file can't be removed.
-    #[doc(hidden)]
     pub fn discard_restore(path: &Path) -> std::io::Result<()> {
         let state = path.join("state");
         if state.exists() {

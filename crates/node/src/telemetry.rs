@@ -24,7 +24,6 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-#[doc(hidden)]
 pub use self::journal::{error_prefix, report_panics_as_errors};
 pub use self::terminal::SERVER_STOPPED;
 use crate::config::log::{Format, LogConfig, Output};

@@ -6,7 +6,6 @@
 
 mod command_line;
 mod commands;
-#[doc(hidden)]
 pub mod fuzzing;
 mod version;
 

@@ -12,7 +12,6 @@ use crate::runbook::see;
 use crate::status::Problem;
 
 /// The warning for NOSPACE. Releases up to 0.4.0 don't report that as a condition.
-#[doc(hidden)]
 pub const NOSPACE: &str = "NOSPACE is raised, so writes are refused. `tailwater alarm list` shows whose alarm it is; \
                            a member that is down can't end its own. See \"NOSPACE\" in the runbook";
 
@@ -58,7 +57,6 @@ impl ListedNode {
     }
 
     /// Records that the node's `/readyz` fails, and with which reason.
-    #[doc(hidden)]
     pub fn note_failed_probe(&mut self, reason: String) {
         self.node.ready = false;
         self.failed_probe = Some(reason);
@@ -77,7 +75,6 @@ impl ListedNode {
 
 impl ClusterStatus {
     /// Whether a node reports NOSPACE as a condition.
-    #[doc(hidden)]
     #[must_use]
     pub fn reports_nospace(&self) -> bool {
         self.reports(Condition::NoSpace)

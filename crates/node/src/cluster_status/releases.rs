@@ -16,7 +16,6 @@ impl ListedNode {
 
 impl ClusterStatus {
     /// Describes each node whose release doesn't support moves, as in "the fanout f1 at URL runs 0.2.0".
-    #[doc(hidden)]
     pub fn nodes_before_moves(&self) -> Vec<String> {
         let is_older = |it: &&ListedNode| BEFORE_MOVES.iter().any(|prefix| it.node.version.starts_with(prefix));
         let describe = |it: &ListedNode| {

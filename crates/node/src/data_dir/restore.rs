@@ -16,7 +16,6 @@ use super::{DataDir, DataDirError, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, ac
 const SCRATCH: &str = ".restoring";
 
 /// A data directory that no other restore and no member will use until this value is dropped.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Restore {
     path: PathBuf,

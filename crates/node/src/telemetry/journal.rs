@@ -24,14 +24,12 @@ pub(super) fn prefix(level: Level) -> &'static str {
 }
 
 /// Returns what must precede an error that is printed without the log.
-#[doc(hidden)]
 #[must_use]
 pub fn error_prefix() -> &'static str {
     if is_journal(std::io::stderr()) { prefix(Level::ERROR) } else { "" }
 }
 
 /// Makes a panic one line with the priority of an error, if the standard error leads to the journal.
-#[doc(hidden)]
 pub fn report_panics_as_errors() {
     let prefix = error_prefix();
     if prefix.is_empty() {
