@@ -13,7 +13,6 @@
 mod clients;
 pub mod cluster_status;
 pub mod config;
-pub mod data_dir;
 pub mod etcd_name;
 pub mod flags;
 mod gate;

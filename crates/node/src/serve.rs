@@ -1,12 +1,12 @@
 //! Starts a node of the configured kind, and runs it until it stops.
 
 use anyhow::ensure;
+use tailwater_data_dir::{DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
 
 use crate::clients::shared::Shared;
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::config::roles::Roles;
-use crate::data_dir::{self, DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
 use crate::health::{Condition, Specifics};
 use crate::host::{Ending, open_files, threads};
 use crate::roles::fanout_node::FanoutNode;
@@ -20,7 +20,7 @@ use crate::startup::{from_archive, removed};
 /// Fails if the node can't start, or stops because of an error.
 pub fn serve(config: Config) -> anyhow::Result<Ending> {
     // The log files are already open, so the new umask doesn't lock out log collectors.
-    data_dir::keep_new_files_private();
+    tailwater_data_dir::keep_new_files_private();
     open_files::prepare()?;
     threads::prepare(&config)?;
     from_archive::check_new_archive(&config)?;

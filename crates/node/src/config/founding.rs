@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use tailwater_consensus::first_start::{Founding, Identity};
+use tailwater_data_dir::ids;
 use tailwater_model::{Member, MemberId};
 use tailwater_text::list;
 use tailwater_tls::socket_path;
 
 use super::urls::{authority, lead_to_same, with_small_scheme};
-use crate::config::ids;
 use crate::flags::Flags;
 
 /// Validates the flags. `peer_urls` are this member's advertised URLs, sorted.

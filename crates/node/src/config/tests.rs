@@ -1,8 +1,8 @@
 use clap::Parser;
+use tailwater_data_dir::Locked;
 
 use super::*;
 use crate::config::urls::Place;
-use crate::data_dir::Locked;
 
 #[derive(Parser)]
 struct Line {

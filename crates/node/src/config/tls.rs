@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use tailwater_data_dir::CERTIFICATES;
 use tailwater_text::list;
 use tailwater_tls::{CipherSuites, ClientTls, Target, TlsConfig, TlsError, TlsVersions, self_signed};
 
 use super::urls::Listen;
-use crate::data_dir::CERTIFICATES;
 use crate::flags::TlsFlags;
 
 /// The TLS configuration for client and peer connections.

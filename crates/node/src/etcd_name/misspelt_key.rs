@@ -1,9 +1,10 @@
 //! Detects configuration keys that differ from a known key only in `_`, `-` or letter case.
 
+use tailwater_data_dir::DataDir;
+
 use super::{Note, table};
 use crate::config::data_dir_of;
 use crate::config::roles::Roles;
-use crate::data_dir::DataDir;
 use crate::flags::{self, Flags};
 
 /// Returns the warning for an unknown key.

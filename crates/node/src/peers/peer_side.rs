@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tailwater_consensus::{CatchUp, Consensus, PeerTransport};
+use tailwater_data_dir::DataDir;
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::Snapshots;
@@ -18,7 +19,6 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::clients::shared::Shared;
 use crate::config::{Config, Healing};
-use crate::data_dir::DataDir;
 use crate::health::{Condition, Health, Specifics};
 use crate::host::Bound;
 use crate::host::freshness::MemberAge;

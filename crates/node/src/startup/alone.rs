@@ -1,12 +1,12 @@
 //! Refuses a start that could leave a member alone while its operator means it to be one of several.
 
 use tailwater_consensus::{Consensus, StartError};
+use tailwater_data_dir::{DataDir, forced};
 use tailwater_model::Member;
 
 use crate::config::Config;
 use crate::config::allowed::Unsafe;
 use crate::config::urls::lead_to_same;
-use crate::data_dir::{DataDir, forced};
 
 /// Checks a replica whose threads haven't started. `members` are those in its state. May block on DNS lookups.
 ///

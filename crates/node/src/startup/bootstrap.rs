@@ -4,12 +4,12 @@
 mod dns;
 mod registry;
 
+use tailwater_data_dir::DataDir;
 use tokio::runtime::Builder;
 
 use crate::config::log::LogConfig;
 use crate::config::roles::Roles;
 use crate::config::{data_dir_of, peer_urls_of};
-use crate::data_dir::DataDir;
 use crate::flags::{DiscoveryFlags, Flags};
 use crate::telemetry;
 

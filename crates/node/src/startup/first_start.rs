@@ -14,6 +14,7 @@ use tailwater_api::peer::{ClaimRequest, claim_response::Next};
 use tailwater_consensus::FORMAT_LEVEL;
 use tailwater_consensus::first_start::Beginning;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
+use tailwater_data_dir::{DataDir, EmptyDir, Locked};
 use tailwater_model::Member;
 use tailwater_transport::{
     Asker, Backoff, Directory, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State,
@@ -26,7 +27,6 @@ use tokio::task::JoinSet;
 use super::{from_archive, served};
 use crate::config::Config;
 use crate::config::urls::lead_to_same;
-use crate::data_dir::{DataDir, EmptyDir, Locked};
 use crate::health::{Condition, Health, Specifics};
 use crate::host::{Bound, end_at_once, serve_nodes, told_to_end};
 use crate::settings::joining;

@@ -6,11 +6,12 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use tailwater_data_dir::choice::{self, BothHoldData, Choice};
+use tailwater_data_dir::has_raft_log;
+
 use crate::config::allowed::Unsafe;
 use crate::config::data_dir_of;
 use crate::config::roles::Roles;
-use crate::data_dir::choice::{self, BothHoldData, Choice};
-use crate::data_dir::has_raft_log;
 use crate::etcd_name::dropped::Dropped;
 use crate::flags::Flags;
 
@@ -87,8 +88,9 @@ fn advice(dropped: &[(&str, &str)]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tailwater_data_dir::IDENTITY_FILE;
+
     use super::*;
-    use crate::data_dir::IDENTITY_FILE;
 
     #[test]
     fn the_refusal_of_two_directories_with_data_names_the_way_out() {

@@ -9,7 +9,7 @@ use tailwater_node::flags::Flags;
 use tailwater_node::host::{self, Ending};
 use tailwater_node::startup::served::Served;
 use tailwater_node::startup::{bootstrap, prefixes, unit};
-use tailwater_node::{data_dir, serve, telemetry};
+use tailwater_node::{serve, telemetry};
 
 use super::print::{refuse, refuse_as_etcd};
 
@@ -33,7 +33,7 @@ pub(crate) fn run(mut flags: Flags, notes: &[Note], as_etcd: bool) -> ExitCode {
         // systemd counts death by this signal as a success, so exit with the status that a shell would report.
         Ok(Ending::Signal(SIGHUP)) => host::end_at_once(128 + SIGHUP),
         Ok(Ending::Again) => {
-            data_dir::original_umask().map(rustix::process::umask);
+            tailwater_data_dir::original_umask().map(rustix::process::umask);
             let error = host::begin_again();
             tracing::error!(%error, "the process failed to restart itself; exiting");
             host::end_at_once(1)

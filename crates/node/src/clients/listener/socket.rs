@@ -23,7 +23,7 @@ pub(super) fn bind(path: &Path) -> std::io::Result<UnixListener> {
         fs::remove_file(path)?;
     }
     let listener = UnixListener::bind(path)?;
-    if let Some(umask) = crate::data_dir::original_umask() {
+    if let Some(umask) = tailwater_data_dir::original_umask() {
         fs::set_permissions(path, fs::Permissions::from_mode(0o777 & !umask.as_raw_mode()))?;
     }
     listener.set_nonblocking(true)?;

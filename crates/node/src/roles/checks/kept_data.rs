@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use tailwater_data_dir::kept;
 use tokio::task::JoinHandle;
 
-use crate::data_dir::kept;
 use crate::health::{Condition, Health, Specifics};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
+use tailwater_data_dir::kept;
 use tailwater_eventlog::EventLog;
 
-use crate::data_dir::kept;
 use crate::peers::snapshots;
 use crate::runbook::see;
 

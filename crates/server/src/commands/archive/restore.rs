@@ -6,9 +6,9 @@ use anyhow::{Context as _, bail, ensure};
 use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
 use tailwater_consensus::revision_clock::{Backup, Raise};
+use tailwater_data_dir::Restore;
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{CellTable, KeyRange, Revision};
-use tailwater_node::data_dir::{self, Restore};
 use tailwater_node::peers::snapshots;
 
 use super::cells::describe;
@@ -82,11 +82,11 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
     }
     let config = flags.member.config()?;
     let path = &config.data_dir;
-    let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(path))?;
+    let founding = config.founding.as_ref().ok_or_else(|| tailwater_data_dir::has_member(path))?;
     let restore = Restore::begin(path)?;
     let scratch = restore.scratch()?;
     let (_, restored) = build(&scratch).await?;
-    data_dir::move_contents(&scratch, path)?;
+    tailwater_data_dir::move_contents(&scratch, path)?;
     prepare_for_others(flags.bump_revision, path, founding)?;
     restore.finish(founding)?;
     say(&format!("{restored} to {}", path.display()))

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
-use tailwater_node::data_dir::{IDENTITY_FILE, is_written_here, owner_in_cluster};
+use tailwater_data_dir::{IDENTITY_FILE, is_written_here, owner_in_cluster};
 
 use super::file::Bundle;
 use super::node::Role;

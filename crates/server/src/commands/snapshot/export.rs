@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::{Salvaged, salvage};
+use tailwater_data_dir::lock_file::LOCK_FILE;
+use tailwater_data_dir::{check_readable, is_written_here};
 use tailwater_model::Revision;
-use tailwater_node::data_dir::lock_file::LOCK_FILE;
-use tailwater_node::data_dir::{check_readable, is_written_here};
 use tailwater_node::host::{Ending, end_at_once, end_by, told_to_end};
 use tailwater_node::peers::snapshots;
 

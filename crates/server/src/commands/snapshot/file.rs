@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tailwater_node::data_dir::{ETCD_DATABASE, etcd_folder};
+use tailwater_data_dir::{ETCD_DATABASE, etcd_folder};
 use tailwater_snapshot::{Limits, SnapshotError, SnapshotReader};
 
 use super::etcd_log;

@@ -9,9 +9,9 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::first_start::Founding;
 use tailwater_consensus::revision_clock::Backup;
+use tailwater_data_dir::DataDir;
 use tailwater_gateway::{Restoration, RestoreError, Restored, Restoring};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot};
-use tailwater_node::data_dir::{self, DataDir};
 use tailwater_snapshot::{Shape, SnapshotReader};
 
 use self::online::Download;
@@ -41,7 +41,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     );
     flags.spans.warn();
     let config = flags.member.config()?;
-    let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
+    let founding = config.founding.as_ref().ok_or_else(|| tailwater_data_dir::has_member(&config.data_dir))?;
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
         (Some(path), _) => {
             let file = SnapshotFile::open(path, flags.skip_hash_check)?;

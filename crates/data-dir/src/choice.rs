@@ -118,7 +118,7 @@ fn remove(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::{DataDir, DataDirError};
+    use crate::{DataDir, DataDirError};
 
     fn directories() -> (tempfile::TempDir, [PathBuf; 3]) {
         let home = tempfile::tempdir().expect("a directory");

@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
-
 use tailwater_consensus::first_start::{Beginning, Founding, Identity, Told};
 use tailwater_model::{Member, MemberId};
 
-use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
+use self::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
 pub(crate) mod choice;
 pub mod etcd_folder;
 pub(crate) mod etcd_marker;
 pub(crate) mod forced;
+pub(crate) mod ids;
 pub(crate) mod kept;
 pub mod lock_file;
 pub(crate) mod log_label;

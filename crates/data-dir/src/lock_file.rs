@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tailwater_consensus::first_start::{Founder, Told};
 use tailwater_model::MemberId;
 
-use crate::data_dir::check;
+use crate::check;
 
 pub const LOCK_FILE: &str = "LOCK";
 /// The prefix of every line.
@@ -132,7 +132,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::data_dir::DataDirError;
+    use crate::DataDirError;
 
     fn told(disk: u64) -> Told {
         Told { disk, founders: vec![Founder { name: "a".into(), id: MemberId(0xa1), disk }] }

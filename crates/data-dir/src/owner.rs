@@ -7,7 +7,7 @@ use tailwater_model::Member;
 use tailwater_text::list;
 
 use super::{IDENTITY_FILE, read};
-use crate::config::ids;
+use crate::ids;
 
 /// Returns the member that owns the directory, as it was at its first start, if the data provably belongs to the
 /// cluster with this `--initial-cluster` and token.
@@ -30,7 +30,7 @@ mod tests {
     use tailwater_model::MemberId;
 
     use super::*;
-    use crate::data_dir::write;
+    use crate::write;
 
     #[test]
     fn data_is_recognised_by_a_founder_or_by_the_id_of_the_cluster() {
