@@ -9,13 +9,13 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::policy::Needs;
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
+use tailwater_config::roles::Roles;
+use tailwater_config::urls::{Listen, Place};
 use tailwater_gateway::{Code, answer_probe};
 use tailwater_tls::{Closer, OpenConnections};
 
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
-use crate::config::roles::Roles;
-use crate::config::urls::{Listen, Place};
 use crate::health::{Condition, Health, REFUSES_CLIENTS, Specifics};
 use crate::responses::{TEXT, is_call, refusal, response};
 
@@ -145,10 +145,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use tailwater_config::flags::serve_flags;
     use tokio::io::{AsyncWriteExt as _, sink};
 
     use super::*;
-    use crate::flags::serve_flags;
 
     fn gate(flags: &str) -> Gate {
         let line = format!("--roles=gateway --upstream=http://a:1 --advertise-client-urls=http://a:2 {flags}");

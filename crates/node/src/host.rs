@@ -17,6 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use tailwater_config::connections::ConnectionLimits;
+use tailwater_config::urls::{Listen, PEER_FLAG};
+use tailwater_config::{Config, explain};
 use tailwater_text::without_controls;
 use tailwater_tls::{Door, ServerTls, TlsConfig};
 use tailwater_transport::{Listener, PortServer};
@@ -29,9 +32,6 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::clients::connection::{Draining, Surface};
 use crate::clients::front::Front;
 use crate::clients::listener::{Connections, bind};
-use crate::config::connections::ConnectionLimits;
-use crate::config::urls::{Listen, PEER_FLAG};
-use crate::config::{Config, explain};
 use crate::gate::Reach;
 use crate::health::{Health, Monitor, service_manager};
 

@@ -12,9 +12,6 @@
 
 mod clients;
 pub mod cluster_status;
-pub mod config;
-pub mod etcd_name;
-pub mod flags;
 mod gate;
 mod health;
 pub mod host;

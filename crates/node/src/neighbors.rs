@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use tailwater_config::Config;
 use tailwater_transport::{Neighbors, TextClient};
 
-use crate::config::Config;
 use crate::health::Condition;
 use crate::status::{Node, Status};
 

@@ -1,12 +1,12 @@
 //! Starts a node of the configured kind, and runs it until it stops.
 
 use anyhow::ensure;
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
+use tailwater_config::roles::Roles;
 use tailwater_data_dir::{DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
 
 use crate::clients::shared::Shared;
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
-use crate::config::roles::Roles;
 use crate::health::{Condition, Specifics};
 use crate::host::{Ending, open_files, threads};
 use crate::roles::fanout_node::FanoutNode;

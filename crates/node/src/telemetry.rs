@@ -15,6 +15,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Map, Value};
+use tailwater_config::log::{Format, LogConfig, Output};
 use tailwater_text::without_controls;
 use tokio::runtime::Handle;
 use tracing::field::{Field, Visit};
@@ -26,7 +27,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 pub use self::journal::{error_prefix, report_panics_as_errors};
 pub use self::terminal::SERVER_STOPPED;
-use crate::config::log::{Format, LogConfig, Output};
 
 /// Starts logging. Our crates log at the configured level, and libraries log only warnings and errors. Later calls have
 /// no effect.

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tailwater_config::Config;
 use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, NO_CREDENTIAL, fetch_report};
 use tokio::task::JoinSet;
 
-use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 
 mod choice;

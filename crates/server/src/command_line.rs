@@ -10,10 +10,11 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use tailwater_node::config::log::LogConfig;
-use tailwater_node::etcd_name::{self, Asked, Note};
-use tailwater_node::flags::{Flags, StoreFlags};
-use tailwater_node::{config, telemetry};
+use tailwater_config::config;
+use tailwater_config::etcd_name::{self, Asked, Note};
+use tailwater_config::flags::{Flags, StoreFlags};
+use tailwater_config::log::LogConfig;
+use tailwater_node::telemetry;
 
 use self::environment::Environment;
 use crate::commands::archive::flags::ArchiveFlags;
@@ -359,8 +360,8 @@ mod tests {
                 let alone = clap::Arg::new("value").value_parser(flag.get_value_parser().clone());
                 return clap::Command::new("alone").arg(alone).try_get_matches_from(["alone", value]).is_ok();
             }
-            let flags = tailwater_node::flags::serve_flags(&[format!("--{name}={value}")]);
-            is_of_serve && may_be && flags.is_ok_and(|flags| tailwater_node::config::Config::from_flags(&flags).is_ok())
+            let flags = tailwater_config::flags::serve_flags(&[format!("--{name}={value}")]);
+            is_of_serve && may_be && flags.is_ok_and(|flags| tailwater_config::Config::from_flags(&flags).is_ok())
         };
         let (_, days) = [("24h", "1d"), ("0h", "0d")].into_iter().find(|(hours, _)| takes(hours) && !takes("24x"))?;
         Some(takes(days))
@@ -415,7 +416,7 @@ mod tests {
             let (flags, notes) = serve_with(&[(name, value)]);
             assert!(matches!(&notes[..], [Note::Ignored { variable, .. }, ..] if variable == name), "{notes:?}");
             etcd_name::dropped::check(&flags, &notes).expect("no guard is lost");
-            tailwater_node::config::Config::from_flags(&flags).expect("valid");
+            tailwater_config::Config::from_flags(&flags).expect("valid");
         }
     }
 }

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use tailwater_node::config::urls;
-use tailwater_node::etcd_name::{self, Asked, config_file};
-use tailwater_node::flags;
+use tailwater_config::etcd_name::{self, Asked, config_file};
+use tailwater_config::{flags, urls};
 use tailwater_text::duration;
 
 /// Parses `text` as a duration and as a URL. Returns whether either succeeded.

@@ -12,8 +12,9 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use tailwater_node::config::log::LogConfig;
-use tailwater_node::{etcd_name, telemetry};
+use tailwater_config::etcd_name;
+use tailwater_config::log::LogConfig;
+use tailwater_node::telemetry;
 
 use crate::command_line::Command;
 use crate::commands::{

@@ -25,6 +25,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use socket2::SockRef;
+use tailwater_config::connections::ConnectionLimits;
 use tailwater_gateway::{
     HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, is_lasting, when_woken,
 };
@@ -43,7 +44,6 @@ use crate::clients::arrivals::Arrived;
 use crate::clients::front::Front;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::{Watches, Watching};
-use crate::config::connections::ConnectionLimits;
 use crate::gate::Reach;
 use crate::metrics::tenants;
 

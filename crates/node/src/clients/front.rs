@@ -10,6 +10,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
+use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_gateway::{
@@ -34,7 +35,6 @@ use crate::clients::watching::Watching;
 use crate::cluster_status::{
     Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
 };
-use crate::config::Config;
 use crate::gate::Gate;
 use crate::health::Health;
 use crate::metrics::{exposition, histogram, process};

@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures_util::FutureExt as _;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use tailwater_config::connections::ConnectionLimits;
+use tailwater_config::urls::{Listen, Place};
 use tailwater_tls::{Arrival, Door};
 use tailwater_transport::{Acceptor, Caller, Listener, Listening};
 use tokio::sync::watch;
@@ -20,8 +22,6 @@ use tokio_util::task::TaskTracker;
 use crate::clients::arrivals::{Arrivals, Arrived};
 use crate::clients::connection::{Draining, Surface, serve};
 use crate::clients::front::Front;
-use crate::config::connections::ConnectionLimits;
-use crate::config::urls::{Listen, Place};
 use crate::gate::Reach;
 
 /// Maximum number of connections waiting to be accepted. The kernel lowers it to `net.core.somaxconn`.

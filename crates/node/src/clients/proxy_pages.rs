@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{Request, StatusCode};
+use tailwater_config::Config;
 use tailwater_http2::Call;
 use tailwater_transport::{LinkConfig, TextClient};
 
-use crate::config::Config;
 use crate::responses::{TEXT, response};
 
 /// Prometheus gives up after this long by default.

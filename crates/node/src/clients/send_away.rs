@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use tailwater_config::Config;
 use tailwater_transport::{LinkConfig, TextClient};
 use tokio::sync::watch;
 
 use crate::clients::front::Front;
-use crate::config::Config;
 use crate::neighbors::{CUT_OFF, ask_if_ready};
 use crate::rounds::next_round;
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use tailwater_config::Config;
+
 use crate::clients::watching::Watching;
-use crate::config::Config;
 use crate::gate::Gate;
 use crate::health::{Condition, Health};
 use crate::settings::Inheritance;

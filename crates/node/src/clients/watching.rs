@@ -18,13 +18,12 @@ use http::{HeaderValue, Request};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use tailwater_api::grpc;
+use tailwater_config::connections::ProgressOnClose;
 use tailwater_gateway::{
     Fault, LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, OpenWatches, PROGRESS_ON_CLOSE, is_forwarded,
 };
 use tailwater_http2::Call;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-
-use crate::config::connections::ProgressOnClose;
 
 /// How many connections are checked to find one that may be closed.
 const CANDIDATES_MAX: usize = 16;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use tailwater_config::Config;
 use tailwater_tls::{Inspected, TlsConfig, Validity};
 use time::OffsetDateTime;
 
 use crate::cluster_status::table::instant;
-use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::rounds::SLOW_ROUND;
 

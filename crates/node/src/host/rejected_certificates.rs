@@ -3,11 +3,11 @@
 
 use std::time::Instant;
 
+use tailwater_config::Config;
+use tailwater_config::roles::Roles;
 use tailwater_tls::{Presented, Target, TlsConfig};
 
 use super::certificates::{LOOK_INTERVAL, RENEWAL_MAX};
-use crate::config::Config;
-use crate::config::roles::Roles;
 use crate::health::{Condition, Health, Specifics};
 use crate::rounds::SLOW_ROUND;
 

@@ -5,9 +5,8 @@ use std::thread::{Builder, available_parallelism, scope};
 
 use anyhow::ensure;
 use parking_lot::RwLock;
-
-use crate::config::Config;
-use crate::config::roles::Roles;
+use tailwater_config::Config;
+use tailwater_config::roles::Roles;
 
 /// Stack size of the trial threads, which do nothing but wait.
 const STACK_BYTES: usize = 64 << 10;

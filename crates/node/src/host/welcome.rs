@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::config::Config;
-use crate::config::urls::{Listen, Place};
+use tailwater_config::Config;
+use tailwater_config::urls::{Listen, Place};
+
 use crate::ui;
 
 /// The default endpoint for client commands.

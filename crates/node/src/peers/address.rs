@@ -1,8 +1,7 @@
 //! Messages for operators when a member's address differs from the one in the member list.
 
+use tailwater_config::urls::lead_to_same;
 use tailwater_model::{Member, MemberId};
-
-use crate::config::urls::lead_to_same;
 
 /// Returns a warning if this member's flags and the member list have different peer URLs. Running members can still
 /// reach this member, because it has sent them its address. Fanouts and new members can't.

@@ -10,6 +10,7 @@ use futures_util::future::{join, join_all, join3};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tailwater_api::cells::Cell;
+use tailwater_config::Config;
 use tailwater_consensus::Consensus;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
@@ -18,7 +19,6 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::config::Config;
 use crate::peers::discovery;
 use crate::peers::peer_side::PeerSide;
 use crate::upstream::Upstream;

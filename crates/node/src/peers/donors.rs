@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tailwater_config::Config;
 use tailwater_transport::{ClusterReport, Sources, UpstreamPolicy, fetch_report};
 
-use crate::config::Config;
 use crate::upstream::Found;
 
 /// Timeout for fetching a node's description. A slower node is too far away or too busy to copy from.

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_config::allowed::Unsafe;
+use tailwater_config::{Config, TlsSides};
 use tailwater_tls::shared_authority;
 use tailwater_transport::{ClientsNeed, Guard, GuardedNode, Holders, Lack, Registered, Strangers};
 use tokio::runtime::Handle;
 
 pub(crate) use self::state::{MemberState, NodeState, RelayState};
-use crate::config::allowed::Unsafe;
-use crate::config::{Config, TlsSides};
 use crate::health::{Condition, Health, Specifics};
 
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use tailwater_api::peer::{ClaimRequest, ClaimResponse, claim_response::Next};
 use tailwater_api::write::{MemberRemove, command::Command};
+use tailwater_config::Healing;
 use tailwater_consensus::{Claim, ClaimError, Consensus};
 use tailwater_model::{Member, MemberId};
 use tailwater_transport::{Directory, HealingService, LinkConfig, Standing, ask_standing};
 
-use crate::config::Healing;
 use crate::health::{Condition, Health};
 
 /// Timeout for contacting the requesting member at its address.

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tailwater_config::{Config, Healing};
 use tailwater_consensus::{CatchUp, Consensus, PeerTransport};
 use tailwater_data_dir::DataDir;
 use tailwater_eventlog::LocalSource;
@@ -18,7 +19,6 @@ use tailwater_transport::{
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::clients::shared::Shared;
-use crate::config::{Config, Healing};
 use crate::health::{Condition, Health, Specifics};
 use crate::host::Bound;
 use crate::host::freshness::MemberAge;

@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
-use tailwater_archive::{Feed, MemberPolicies, Writer, record_mount};
+use tailwater_archive::{Feed, MemberPolicies, Writer};
+use tailwater_config::{Archiving, Config};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -16,7 +17,6 @@ use tokio::sync::oneshot;
 
 use super::checks::WHOLE_CLUSTER;
 use crate::clients::shared::Shared;
-use crate::config::{Archiving, Config};
 use crate::health::{Condition, Health, Specifics};
 use crate::host::now_ms;
 use crate::settings::Inheritance;

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
@@ -19,8 +21,6 @@ use tokio::runtime::{Builder, Runtime};
 use crate::clients::admission::Admitting;
 use crate::clients::front::{Front, Plain};
 use crate::clients::shared::Shared;
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
 use crate::health::Condition;
 use crate::host::{Bound, Ending, Host, bind_all, freshness};
 use crate::peers::guard::{self, RelayState};

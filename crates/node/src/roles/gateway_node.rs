@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tailwater_config::Config;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_transport::{ClusterReport, HeldCopy, NodeReport};
 
 use crate::clients::front::{Front, Plain};
 use crate::clients::shared::Shared;
-use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::host::describe::node_load;
 use crate::host::{Ending, Host};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tailwater_api::tail;
 use tailwater_api::write::{SetClusterVersion, command::Command};
+use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::plane::{Plane, Proposal};
 use tailwater_consensus::{Consensus, Difference, ProposeError};
@@ -24,7 +25,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::admission::Admitting;
 use crate::clients::front::Front;
-use crate::config::Config;
 use crate::health::{Condition, Health};
 use crate::host::{Ending, Host};
 use crate::peers::corruption::CorruptionCheck;

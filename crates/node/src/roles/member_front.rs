@@ -2,12 +2,12 @@
 
 use metrics::gauge;
 use tailwater_api::tail::StoreLoad;
+use tailwater_config::Config;
 use tailwater_consensus::Consensus;
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Fact, Source as _};
 
 use crate::clients::front::Plain;
-use crate::config::Config;
 
 /// Derives gauges from the write plane only.
 pub(crate) struct MemberFront {

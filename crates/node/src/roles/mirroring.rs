@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use tailwater_api::mirror::Phase;
+use tailwater_config::Config;
 use tailwater_consensus::Consensus;
 use tailwater_consensus::first_start::Identity;
 use tailwater_eventlog::LocalSource;
@@ -16,7 +17,6 @@ use tailwater_transport::{LinkConfig, fetch_text};
 use tokio::runtime::{Builder, Runtime};
 
 pub(super) use self::take_over::take_over;
-use crate::config::Config;
 use crate::host::freshness::MemberAge;
 use crate::upstream::TELL_INTERVAL;
 

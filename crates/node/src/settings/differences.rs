@@ -1,10 +1,10 @@
 //! Finds the differences between a node's settings and the members' that make calls fail.
 
 use tailwater_api::tail::Settings;
+use tailwater_config::flags::Given;
+use tailwater_config::roles::Roles;
 
 use super::flag::{self, Flag};
-use crate::config::roles::Roles;
-use crate::flags::Given;
 
 /// A flag, and whether a member's value for it makes calls fail.
 type Check<'a> = (Flag, &'a dyn Fn(&Settings) -> bool);

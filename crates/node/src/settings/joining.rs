@@ -7,11 +7,11 @@ use anyhow::bail;
 use futures_util::future::select_ok;
 use tailwater_api::tail::policy::Needs;
 use tailwater_api::tail::{Policy, Settings};
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
 use tailwater_transport::{Neighbors, SettingsClient};
 
 use super::{policy, rule};
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
 
 /// This outlasts the time that a guarded peer port takes to confirm a member.
 const TIMEOUT: Duration = Duration::from_secs(3);

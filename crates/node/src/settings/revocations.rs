@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use tailwater_config::explain;
 use tailwater_tls::{RevocationFile, Serials, TlsConfig};
-
-use crate::config::explain;
 
 /// A revocation list and its ID, which is 0 only if the list is empty.
 pub(super) type List = (u64, Arc<Serials>);

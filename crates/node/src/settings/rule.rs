@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use tailwater_api::tail::Settings;
 use tailwater_api::tail::settings::Tokens;
+use tailwater_config::flags::Given;
 use tailwater_model::defaults;
 
 use super::flag::{self, Flag};
 use super::{InUse, policy};
-use crate::flags::Given;
 
 /// A limit for requests.
 #[derive(Clone, Copy)]

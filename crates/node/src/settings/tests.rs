@@ -1,7 +1,7 @@
 use tailwater_api::tail::settings::Tokens;
+use tailwater_config::flags::{names, serve_flags};
 
 use super::*;
-use crate::flags::{names, serve_flags};
 
 /// The flags that each node takes only from its own command line, by reason.
 const OWN: &[&str] = &[
@@ -53,7 +53,7 @@ const INHERITED: [(&str, &str, &str); flag::ALL.len()] = [
     ("watch-progress-pace", "2ms", "0"),
     ("resume-quiet-watches", "true", "false"),
     ("grpc-keepalive-min-time", "5s", "1s"),
-    ("reported-version", crate::flags::REPORTED_VERSION, "3.6.9"),
+    ("reported-version", tailwater_config::flags::REPORTED_VERSION, "3.6.9"),
     ("auth-token", "simple", ""),
     ("auth-token-ttl", "5m", "10s"),
     ("bcrypt-cost", "10", "4"),

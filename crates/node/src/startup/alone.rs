@@ -1,12 +1,11 @@
 //! Refuses a start that could leave a member alone while its operator means it to be one of several.
 
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
+use tailwater_config::urls::lead_to_same;
 use tailwater_consensus::{Consensus, StartError};
 use tailwater_data_dir::{DataDir, forced};
 use tailwater_model::Member;
-
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
-use crate::config::urls::lead_to_same;
 
 /// Checks a replica whose threads haven't started. `members` are those in its state. May block on DNS lookups.
 ///

@@ -4,13 +4,13 @@
 mod dns;
 mod registry;
 
+use tailwater_config::flags::{DiscoveryFlags, Flags};
+use tailwater_config::log::LogConfig;
+use tailwater_config::roles::Roles;
+use tailwater_config::{data_dir_of, peer_urls_of};
 use tailwater_data_dir::DataDir;
 use tokio::runtime::Builder;
 
-use crate::config::log::LogConfig;
-use crate::config::roles::Roles;
-use crate::config::{data_dir_of, peer_urls_of};
-use crate::flags::{DiscoveryFlags, Flags};
 use crate::telemetry;
 
 /// Fills in `--initial-cluster` if discovery is configured and the data directory isn't initialized yet. Blocks until

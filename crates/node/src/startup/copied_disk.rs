@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use futures_util::future::join_all;
+use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_model::Member;
 use tailwater_transport::{MemberList, Peers, fetch_members};
-
-use crate::config::Config;
 
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 

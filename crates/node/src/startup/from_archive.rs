@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_archive::{Archive, ArchiveError, format_time};
+use tailwater_config::Config;
+use tailwater_config::allowed::Unsafe;
 use tailwater_data_dir::{DataDir, move_contents};
 
-use crate::config::Config;
-use crate::config::allowed::Unsafe;
 use crate::host::now_ms;
 
 /// The subdirectory of the data directory in which a restored store is staged. Inside it, the store already has its

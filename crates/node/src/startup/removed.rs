@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
+use tailwater_config::Config;
 use tailwater_data_dir::{DataDir, Locked, old_data};
 use tailwater_model::Member;
 use tailwater_transport::fetch_outline;
 
-use crate::config::Config;
 use crate::host::Ending;
 
 /// Timeout for a query to a former peer.

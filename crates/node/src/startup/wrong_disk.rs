@@ -2,11 +2,10 @@
 //! member's ID, and any writes it acknowledged would be missing once the real member returned.
 
 use anyhow::bail;
+use tailwater_config::Config;
+use tailwater_config::urls::lead_to_same;
 use tailwater_consensus::first_start::Identity;
 use tailwater_model::Member;
-
-use crate::config::Config;
-use crate::config::urls::lead_to_same;
 
 /// Compares the flags with the member list. A member may change its name or its address, and members may swap
 /// addresses, so the flags count as another member's only if both the name and the address match. May block on DNS

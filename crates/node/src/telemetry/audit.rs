@@ -13,6 +13,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::{Condvar, Mutex, RwLock};
 use serde_json::Value;
 use tailwater_api::tail::AuditPolicy;
+use tailwater_config::audit::{AuditConfig, Scope};
 use tailwater_consensus::{EndedLease, LeaseEnd};
 use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Effect};
 use tailwater_model::KeyRange;
@@ -20,7 +21,6 @@ use tailwater_model::KeyRange;
 use self::share::Share;
 use self::writer::Thread;
 use super::timestamp;
-use crate::config::audit::{AuditConfig, Scope};
 use crate::health::Health;
 
 const QUEUE_BYTES_MAX: usize = 16 << 20;

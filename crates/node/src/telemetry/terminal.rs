@@ -63,10 +63,10 @@ fn shown(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tailwater_config::log::Format;
 
     use super::super::{Fields, written};
     use super::*;
-    use crate::config::log::Format;
 
     fn line(level: Level, message: &str, others: &Value) -> Line {
         let others = others.as_object().expect("fields").clone();

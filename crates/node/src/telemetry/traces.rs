@@ -16,13 +16,13 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Frame, SizeHint};
+use tailwater_config::traces::{MILLION, TraceConfig};
 use tailwater_gateway::Traced;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::Code;
 
 use self::context::TraceContext;
-use crate::config::traces::{MILLION, TraceConfig};
 use crate::health::Health;
 
 /// Maximum number of spans queued for the collector.

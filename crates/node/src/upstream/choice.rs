@@ -16,11 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use tailwater_config::urls::authority;
 use tailwater_model::Member;
 use tailwater_transport::{ClusterReport, NodeReport};
 
 use super::LocalUrls;
-use crate::config::urls::authority;
 
 /// A node's description, or the reason it couldn't be fetched.
 pub(crate) type Answer = Result<ClusterReport, String>;

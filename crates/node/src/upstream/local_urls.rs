@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use tailwater_config::urls::authority;
 use tailwater_model::Member;
 use tailwater_transport::{ClusterReport, DescribeClient, DescribeFailed};
 
 use super::TIMEOUT;
-use crate::config::urls::authority;
 
 const LOCAL_HOSTS: [&str; 5] = ["localhost", "127.0.0.1", "[::1]", "0.0.0.0", "[::]"];
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tailwater_node::etcd_name::Note;
-use tailwater_node::etcd_name::dropped::Dropped;
+use tailwater_config::etcd_name::Note;
+use tailwater_config::etcd_name::dropped::Dropped;
 
 /// The `ETCD_*` and `TAILWATER_*` variables of this process.
 #[derive(Default)]

@@ -160,10 +160,10 @@ fn description(argument: &Arg) -> String {
 #[cfg(test)]
 mod tests {
     use clap::error::ErrorKind;
+    use tailwater_config::Config;
+    use tailwater_config::flags::names;
 
     use super::*;
-    use tailwater_node::config::Config;
-    use tailwater_node::flags::names;
 
     /// Returns the words after `tailwater` that name `command` and each command below it.
     fn paths(command: &Command) -> Vec<Vec<String>> {

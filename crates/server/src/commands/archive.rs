@@ -15,11 +15,11 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use tailwater_archive::{ArchiveError, Target};
+use tailwater_config::flags::StoreFlags;
+use tailwater_config::log::LogConfig;
+use tailwater_config::open_archive;
 use tailwater_data_dir::keep_new_files_private;
 use tailwater_model::{KeyRange, Revision};
-use tailwater_node::config::log::LogConfig;
-use tailwater_node::config::open_archive;
-use tailwater_node::flags::StoreFlags;
 use tailwater_node::telemetry;
 
 use self::cells::Chosen;

@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
 use tailwater_archive::Difference;
-use tailwater_node::config::log::LogConfig;
-use tailwater_node::etcd_name::Refused;
+use tailwater_config::etcd_name::Refused;
+use tailwater_config::log::LogConfig;
 use tailwater_node::telemetry;
 
 /// Prints a human-readable line, separately from the output that scripts parse.

@@ -106,7 +106,7 @@ impl Common {
 }
 
 fn switch(text: &str) -> Result<bool, &'static str> {
-    tailwater_node::etcd_name::boolean(text).ok_or("give true or false")
+    tailwater_config::etcd_name::boolean(text).ok_or("give true or false")
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use signal_hook::consts::SIGHUP;
-use tailwater_node::config::Config;
-use tailwater_node::etcd_name::{self, Note, dropped};
-use tailwater_node::flags::Flags;
+use tailwater_config::etcd_name::{self, Note, dropped};
+use tailwater_config::flags::Flags;
+use tailwater_config::unit::served::Served;
+use tailwater_config::{Config, prefixes, unit};
 use tailwater_node::host::{self, Ending};
-use tailwater_node::startup::served::Served;
-use tailwater_node::startup::{bootstrap, prefixes, unit};
+use tailwater_node::startup::bootstrap;
 use tailwater_node::{serve, telemetry};
 
 use super::print::{refuse, refuse_as_etcd};

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tailwater_config::Config;
 use tailwater_text::size::binary;
 use tokio::task::JoinHandle;
 
-use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(4);

@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use tailwater_config::Config;
 use tailwater_model::KeyRange;
 use tailwater_text::progress::Progress;
 use tailwater_text::size::binary;
 use tailwater_transport::{LinkConfig, RemoteSource, fetch_report};
 
-use crate::config::Config;
 use crate::health::{Condition, Health, Specifics};
 use crate::metrics::process::resident_bytes;
 use crate::roles::memory::SoftLimit;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use metrics_exporter_prometheus::PrometheusHandle;
+use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
@@ -20,7 +21,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
 use crate::clients::shared::Shared;
-use crate::config::Config;
 use crate::health::Condition;
 use crate::host::{Host, bind_all, freshness};
 use crate::peers::member_plane::MemberPlane;

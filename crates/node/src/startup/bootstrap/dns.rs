@@ -1,8 +1,7 @@
 //! Finds the founding members in DNS SRV records.
 
+use tailwater_config::flags::DiscoveryFlags;
 use tailwater_dns::{Resolver, Server, with_suffix};
-
-use crate::flags::DiscoveryFlags;
 
 /// SRV service names and their URL schemes.
 const SERVICES: [(&str, &str); 2] = [("etcd-server-ssl", "https"), ("etcd-server", "http")];

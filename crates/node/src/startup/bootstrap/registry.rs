@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_client::{Client, Error, KeyRange, TlsFiles};
+use tailwater_config::flags::DiscoveryFlags;
 use tailwater_data_dir::ids;
 use tailwater_text::{duration, list};
 use tailwater_transport::Backoff;
-
-use crate::flags::DiscoveryFlags;
 
 const REGISTRY: &str = "/_etcd/registry";
 /// Initial and maximum delay between retries.

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use metrics::{counter, gauge};
 use serde_json::json;
+use tailwater_config::audit::AuditConfig;
+use tailwater_config::log::rotation::{Rotated, open_log};
 use tailwater_gateway::AUDIT_LOG_TARGET;
 
 use super::{AuditLog, QUEUE_BYTES_MAX, STDOUT};
-use crate::config::audit::AuditConfig;
-use crate::config::log::rotation::{Rotated, open_log};
 use crate::health::{Condition, Health, Specifics};
 
 /// Lines that the audit log lacks, because too many were waiting.

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use prost::Message;
+use tailwater_config::traces::TraceConfig;
 use tailwater_gateway::CallRecord;
 use tailwater_model::readable;
 use tailwater_tls::Protocol;
@@ -18,7 +19,6 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use super::CallSpan;
-use crate::config::traces::TraceConfig;
 use crate::health::{Condition, Health};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";

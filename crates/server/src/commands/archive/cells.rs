@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, ensure};
 use tailwater_archive::{Archive, ArchiveError, CellArchives, Point, Replayed, Sink, Stretch, Target};
+use tailwater_config::flags::StoreFlags;
+use tailwater_config::open_archive;
 use tailwater_model::{CellTable, KeyRange, Revision, Slot, StorageError};
-use tailwater_node::config::open_archive;
-use tailwater_node::flags::StoreFlags;
 
 use super::{remark, say};
 use crate::commands::bump::require_amount;

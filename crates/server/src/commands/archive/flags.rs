@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use tailwater_node::flags::StoreFlags;
+use tailwater_config::flags::StoreFlags;
 use tailwater_text::duration;
 use tailwater_text::size;
 

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tailwater_node::config::text_file;
+use tailwater_config::text_file;
 
 use super::authority::{Facts, Pair};
 use super::env_file::is_comment;

@@ -4,9 +4,9 @@
 mod value;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tailwater_node::etcd_name::Note;
-use tailwater_node::etcd_name::dropped::Dropped;
-use tailwater_node::flags;
+use tailwater_config::etcd_name::Note;
+use tailwater_config::etcd_name::dropped::Dropped;
+use tailwater_config::flags;
 use tailwater_text::spelling;
 
 use super::data::DATA;

@@ -16,8 +16,8 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_config::text_file;
 use tailwater_model::{CellTable, KeyRange};
-use tailwater_node::config::text_file;
 use tailwater_text::list;
 
 use crate::commands::cells::flags::name as cell_name;

@@ -156,8 +156,9 @@ impl FromArgMatches for Flags {
 
 #[cfg(test)]
 mod tests {
+    use tailwater_config::flags::{self, serve_flags};
+
     use super::*;
-    use tailwater_node::flags::{self, serve_flags};
 
     fn translated(arguments: &[&str]) -> Result<flags::Flags, String> {
         let matches =

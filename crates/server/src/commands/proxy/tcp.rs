@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
-use tailwater_node::config::log::LogConfig;
+use tailwater_config::log::LogConfig;
 use tailwater_node::host::open_files;
 use tailwater_node::telemetry;
 use tailwater_text::duration;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
-use tailwater_node::flags::StoreFlags;
+use tailwater_config::flags::StoreFlags;
 
 use crate::commands::connection::flags::ClusterFlags;
 

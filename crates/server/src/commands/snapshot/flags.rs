@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tailwater_node::config::Config;
-use tailwater_node::flags::{StoreFlags, serve_flags};
+use tailwater_config::Config;
+use tailwater_config::flags::{StoreFlags, serve_flags};
 use tailwater_text::duration;
 
 use crate::commands::cells::flags::SpanFlags;

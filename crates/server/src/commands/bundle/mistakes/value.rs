@@ -1,6 +1,6 @@
 //! Finds values that systemd reads otherwise than a person does, often because a shell or YAML would.
 
-use tailwater_node::config::misleading;
+use tailwater_config::misleading;
 
 use crate::commands::bundle::env_file::{self, Quoting, Variable};
 

@@ -1,23 +1,14 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
-pub(crate) mod allowed;
 mod archiving;
-pub(crate) mod audit;
 pub(crate) mod auth_flags;
-pub(crate) mod connections;
 mod follow;
 mod founding;
 mod guards;
 mod healing;
 mod inherited;
-pub mod log;
-pub mod misleading;
 mod policy;
-pub(crate) mod roles;
-pub mod text_file;
 mod tls;
-pub(crate) mod traces;
-pub mod urls;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -33,21 +24,21 @@ use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 
-use self::allowed::Unsafe;
 pub(crate) use self::archiving::Archiving;
 pub use self::archiving::open_archive;
-use self::audit::AuditConfig;
-use self::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use self::follow::Follow;
 pub(crate) use self::healing::Healing;
-use self::log::LogConfig;
-use self::roles::Roles;
 pub(crate) use self::tls::{TlsSides, explain};
-use self::traces::TraceConfig;
-use self::urls::{Listen, PEER_FLAG, Urls};
+use crate::allowed::Unsafe;
+use crate::audit::AuditConfig;
+use crate::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use crate::etcd_name::table::has_flag;
 use crate::flags::{Flags, Given};
-use crate::startup::served::Served;
+use crate::log::LogConfig;
+use crate::roles::Roles;
+use crate::traces::TraceConfig;
+use crate::unit::served::Served;
+use crate::urls::{Listen, PEER_FLAG, Urls};
 
 /// Maximum size of the recent tail frames that a relay keeps for the nodes that follow it. Members keep a similar
 /// buffer.

@@ -4,9 +4,9 @@ use tailwater_api::tail::policy::Needs;
 use tailwater_api::tail::{CertificateRules, Policy};
 use tailwater_tls::{TlsConfig, shared_authority};
 
-use super::Config;
-use crate::config::allowed::Unsafe;
-use crate::config::urls::Listen;
+use crate::Config;
+use crate::allowed::Unsafe;
+use crate::urls::Listen;
 
 impl Config {
     /// Returns the policy, without what changes while the node runs: the revocation lists, and whether auth is on.

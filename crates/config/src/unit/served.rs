@@ -9,10 +9,10 @@ use std::{env, fs};
 
 use anyhow::ensure;
 
-use crate::config::allowed::Unsafe;
-use crate::config::roles::Roles;
-use crate::config::{Config, peer_urls_of};
+use crate::allowed::Unsafe;
 use crate::flags::Flags;
+use crate::roles::Roles;
+use crate::{Config, peer_urls_of};
 
 /// The record of one unit.
 #[derive(Clone, Debug)]

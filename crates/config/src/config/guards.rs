@@ -2,9 +2,9 @@
 
 use tailwater_tls::TlsConfig;
 
-use super::Config;
-use crate::config::allowed::Unsafe;
-use crate::config::urls::Listen;
+use crate::Config;
+use crate::allowed::Unsafe;
+use crate::urls::Listen;
 
 /// The client side or the peer side, with the names of its flags.
 struct Side<'a> {

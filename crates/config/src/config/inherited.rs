@@ -6,10 +6,10 @@ use tailwater_api::tail::Settings;
 use tailwater_api::tail::settings::Tokens;
 use tailwater_gateway::{AuthConfig, TokenConfig};
 
-use super::Config;
 use super::archiving::Archiving;
-use super::connections::Keepalive;
-use super::roles::Roles;
+use crate::Config;
+use crate::connections::Keepalive;
+use crate::roles::Roles;
 
 impl Config {
     /// Returns this node's values of the settings that can be inherited.

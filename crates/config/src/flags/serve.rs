@@ -12,7 +12,7 @@ use super::given::Given;
 use super::tls::TlsFlags;
 use super::traces::TraceFlags;
 use super::units::{milliseconds, seconds};
-use crate::config::allowed::Unsafe;
+use crate::allowed::Unsafe;
 
 /// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";

@@ -2,7 +2,7 @@ use clap::Parser;
 use tailwater_data_dir::Locked;
 
 use super::*;
-use crate::config::urls::Place;
+use crate::urls::Place;
 
 #[derive(Parser)]
 struct Line {

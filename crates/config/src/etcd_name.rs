@@ -18,8 +18,8 @@ use self::dropped::Dropped;
 pub use self::misspelt_key::check_founding;
 use self::table::{Kind, Meaning, Row};
 pub use self::value::boolean;
-use crate::config::urls::CLIENT_URL_DEFAULT;
 use crate::flags;
+use crate::urls::CLIENT_URL_DEFAULT;
 
 /// Prefix of the environment variables that set flags.
 const PREFIX: &str = "ETCD_";

@@ -3,9 +3,9 @@
 use tailwater_data_dir::DataDir;
 
 use super::{Note, table};
-use crate::config::data_dir_of;
-use crate::config::roles::Roles;
+use crate::data_dir_of;
 use crate::flags::{self, Flags};
+use crate::roles::Roles;
 
 /// Returns the warning for an unknown key.
 pub(super) fn note(key: String) -> Note {

@@ -6,9 +6,9 @@ use tailwater_model::Member;
 use tailwater_text::list;
 
 use super::founding::named_members;
-use super::roles::Roles;
-use super::text_file;
 use crate::flags::Flags;
+use crate::roles::Roles;
+use crate::text_file;
 
 /// Whether and how the membership changes without operator intervention.
 #[derive(Clone, Debug)]

@@ -3,17 +3,19 @@
 //!
 //! This is not left to the unit's file, because a file and a program of different releases may run together.
 
+pub mod served;
+
 use std::env;
 use std::path::{Path, PathBuf};
 
 use tailwater_data_dir::choice::{self, BothHoldData, Choice};
 use tailwater_data_dir::has_raft_log;
 
-use crate::config::allowed::Unsafe;
-use crate::config::data_dir_of;
-use crate::config::roles::Roles;
+use crate::allowed::Unsafe;
+use crate::data_dir_of;
 use crate::etcd_name::dropped::Dropped;
 use crate::flags::Flags;
+use crate::roles::Roles;
 
 const SEE: &str = "See \"A setting is ignored\" in docs/operating/runbook.md";
 

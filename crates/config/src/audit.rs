@@ -8,9 +8,9 @@ use tailwater_gateway::AuditLevel;
 use tailwater_model::KeyRange;
 
 pub(crate) use self::scope::Scope;
-use crate::config::log::rotation::Settings;
-use crate::config::roles::Roles;
 use crate::flags::Flags;
+use crate::log::rotation::Settings;
+use crate::roles::Roles;
 
 /// Audit log settings.
 #[derive(Clone, Debug)]

@@ -11,8 +11,7 @@ use saphyr_parser::{Event, Parser};
 use super::table::{self, Kind};
 use super::yaml::{self, Value};
 use super::{Note, is_ours};
-use crate::config::misleading;
-use crate::flags;
+use crate::{flags, misleading};
 
 /// A collection that the parser has entered.
 enum Open {

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use tailwater_text::list;
 use tailwater_tls::{TlsConfig, socket_path};
 
-use crate::config::roles::Roles;
 use crate::flags::Flags;
+use crate::roles::Roles;
 
 /// Default URL for clients.
 pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";

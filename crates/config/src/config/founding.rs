@@ -9,8 +9,8 @@ use tailwater_model::{Member, MemberId};
 use tailwater_text::list;
 use tailwater_tls::socket_path;
 
-use super::urls::{authority, lead_to_same, with_small_scheme};
 use crate::flags::Flags;
+use crate::urls::{authority, lead_to_same, with_small_scheme};
 
 /// Validates the flags. `peer_urls` are this member's advertised URLs, sorted.
 ///

@@ -6,9 +6,9 @@ use tailwater_consensus::ROOT;
 use tailwater_mirror::{Login, Password};
 use tailwater_tls::{ClientTls, Target, TlsConfig};
 
-use super::roles::Roles;
-use super::urls;
 use crate::flags::FollowFlags;
+use crate::roles::Roles;
+use crate::urls;
 
 /// The etcd to mirror.
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use tailwater_data_dir::CERTIFICATES;
 use tailwater_text::list;
 use tailwater_tls::{CipherSuites, ClientTls, Target, TlsConfig, TlsError, TlsVersions, self_signed};
 
-use super::urls::Listen;
 use crate::flags::TlsFlags;
+use crate::urls::Listen;
 
 /// The TLS configuration for client and peer connections.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use tailwater_text::{duration, list};
 
 use super::table::{GATES, Kind};
-use crate::config::urls::{authority, with_small_scheme};
+use crate::urls::{authority, with_small_scheme};
 
 /// Checks that `text` is a valid value for a flag of this kind.
 ///

@@ -10,10 +10,10 @@ use tailwater_archive::{Archive, Keys, StoreConfig, Writer, WriterConfig, open_s
 use tailwater_model::CellTable;
 use tailwater_text::list;
 
-use super::roles::Roles;
-use super::text_file;
-use crate::config::allowed::Unsafe;
+use crate::allowed::Unsafe;
 use crate::flags::{Flags, StoreFlags};
+use crate::roles::Roles;
+use crate::text_file;
 
 /// In a small cell, a new base is written once this many bytes of segments have accumulated. A restore can read that
 /// much in a few seconds.
