@@ -414,7 +414,7 @@ fn the_compatibility_table_lists_exactly_our_methods() {
 
 #[test]
 fn the_compatibility_table_lists_exactly_etcds_flags() {
-    let text = code(&root().join("crates/node/src/etcd_name/table.rs"));
+    let text = code(&root().join("crates/config/src/etcd_name/table.rs"));
     let flag = |row: &str| Some(format!("--{}", row.trim_start().strip_prefix('"')?.split('"').next()?));
     let known: BTreeSet<String> = text.split("row(").skip(1).filter_map(flag).collect();
     assert!(known.len() > 100, "only {} flags were found in the code", known.len());

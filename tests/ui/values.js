@@ -6,7 +6,7 @@ const { readFileSync } = require('node:fs');
 const path = require('node:path');
 const vm = require('node:vm');
 
-const folder = path.join(__dirname, '../../crates/node/src/ui');
+const folder = path.join(__dirname, '../../crates/report/src/ui');
 const program = ['common.js', 'keys/bytes.js', 'keys/value.js'].map((name) => readFileSync(path.join(folder, name), 'utf8')).join('');
 const page = vm.runInNewContext(`${program};({ readable, parsed, endOf, formats, indented })`, { TextDecoder, TextEncoder, Intl });
 

@@ -14,9 +14,9 @@ use tailwater_config::allowed::Unsafe;
 use tailwater_config::roles::Roles;
 use tailwater_config::urls::{Listen, Place};
 use tailwater_gateway::{Code, answer_probe};
+use tailwater_report::health::{Condition, Health, REFUSES_CLIENTS, Specifics};
 use tailwater_tls::{Closer, OpenConnections};
 
-use crate::health::{Condition, Health, REFUSES_CLIENTS, Specifics};
 use crate::responses::{TEXT, is_call, refusal, response};
 
 /// Who can connect to a listener.

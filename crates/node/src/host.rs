@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tailwater_config::connections::ConnectionLimits;
 use tailwater_config::urls::{Listen, PEER_FLAG};
 use tailwater_config::{Config, explain};
+use tailwater_report::health::{Health, Monitor, service_manager};
 use tailwater_text::without_controls;
 use tailwater_tls::{Door, ServerTls, TlsConfig};
 use tailwater_transport::{Listener, PortServer};
@@ -33,7 +34,6 @@ use crate::clients::connection::{Draining, Surface};
 use crate::clients::front::Front;
 use crate::clients::listener::{Connections, bind};
 use crate::gate::Reach;
-use crate::health::{Health, Monitor, service_manager};
 
 /// Average delay between draining one connection and the next on shutdown.
 const DRAIN_STEP: Duration = Duration::from_millis(10);

@@ -11,25 +11,15 @@
 #![allow(missing_docs, reason = "the public items are only for the program")]
 
 mod clients;
-pub mod cluster_status;
 mod gate;
-mod health;
 pub mod host;
-mod metrics;
 mod neighbors;
 pub mod peers;
-mod rejected;
 mod responses;
 mod roles;
-mod rounds;
-mod runbook;
 mod serve;
 mod settings;
 pub mod startup;
-pub mod status;
-pub mod telemetry;
-mod ui;
 mod upstream;
 
-pub use self::health::service_manager::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};
 pub use serve::serve;

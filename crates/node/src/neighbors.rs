@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use tailwater_config::Config;
+use tailwater_report::health::Condition;
+use tailwater_report::status::{Node, Status};
 use tailwater_transport::{Neighbors, TextClient};
-
-use crate::health::Condition;
-use crate::status::{Node, Status};
 
 /// The conditions under which a node serves none of its clients, although another one might.
 pub(crate) const CUT_OFF: [Condition; 10] = [

@@ -5,9 +5,9 @@ use tailwater_config::Config;
 use tailwater_config::allowed::Unsafe;
 use tailwater_config::roles::Roles;
 use tailwater_data_dir::{DataDir, Locked, etcd_folder, etcd_marker, log_label, log_owner, log_place};
+use tailwater_report::health::{Condition, Specifics};
 
 use crate::clients::shared::Shared;
-use crate::health::{Condition, Specifics};
 use crate::host::{Ending, open_files, threads};
 use crate::roles::fanout_node::FanoutNode;
 use crate::roles::gateway_node::GatewayNode;

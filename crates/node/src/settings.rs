@@ -26,6 +26,8 @@ use tailwater_config::allowed::Unsafe;
 use tailwater_config::roles::Roles;
 use tailwater_gateway::TokenClock;
 use tailwater_model::MemberId;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::next_round;
 use tailwater_tls::Rules;
 use tailwater_transport::{Directory, Neighbors};
 use tokio::sync::watch;
@@ -34,9 +36,7 @@ use self::asking::Asker;
 use self::heard::{Heard, Side};
 use self::revocations::OwnList;
 use crate::gate::Gate;
-use crate::health::{Condition, Health, Specifics};
 use crate::neighbors;
-use crate::rounds::next_round;
 use crate::upstream::Found;
 
 /// The settings that a node uses.

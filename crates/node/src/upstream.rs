@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tailwater_config::Config;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, NO_CREDENTIAL, fetch_report};
 use tokio::task::JoinSet;
-
-use crate::health::{Condition, Health, Specifics};
 
 mod choice;
 mod local_urls;

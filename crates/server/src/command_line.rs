@@ -14,7 +14,7 @@ use tailwater_config::config;
 use tailwater_config::etcd_name::{self, Asked, Note};
 use tailwater_config::flags::{Flags, StoreFlags};
 use tailwater_config::log::LogConfig;
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 
 use self::environment::Environment;
 use crate::commands::archive::flags::ArchiveFlags;

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use tailwater_config::etcd_name;
 use tailwater_config::log::LogConfig;
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 
 use crate::command_line::Command;
 use crate::commands::{

@@ -14,10 +14,10 @@ use futures_util::future::{BoxFuture, Shared, join_all};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tailwater_config::Config;
+use tailwater_report::health::Health;
 use tailwater_tls::socket_path;
 use tailwater_transport::{LinkConfig, Neighbors, TextClient};
 
-use crate::health::Health;
 use crate::neighbors::{ask_if_ready, group_of};
 
 /// A client connects to each node in its list.

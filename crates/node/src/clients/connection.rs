@@ -30,6 +30,7 @@ use tailwater_gateway::{
     HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, is_lasting, when_woken,
 };
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
+use tailwater_report::metrics::tenants;
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
@@ -45,7 +46,6 @@ use crate::clients::front::Front;
 use crate::clients::send_away::SendAway;
 use crate::clients::watching::{Watches, Watching};
 use crate::gate::Reach;
-use crate::metrics::tenants;
 
 /// HTTP/2 flow control windows: how many bytes a client may send before the server reads them, per stream and per
 /// connection.

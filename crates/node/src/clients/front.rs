@@ -19,6 +19,15 @@ use tailwater_gateway::{
 };
 use tailwater_http2::Call;
 use tailwater_model::activity::REPORT_INTERVAL;
+use tailwater_report::cluster_status::{
+    Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
+};
+use tailwater_report::health::Health;
+use tailwater_report::metrics::{exposition, histogram, process};
+use tailwater_report::status::{self, Status, Tier};
+use tailwater_report::telemetry::audit::AuditLog;
+use tailwater_report::telemetry::traces::Tracer;
+use tailwater_report::ui::{self, StatusSource, Ui};
 use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -32,18 +41,9 @@ use crate::clients::rebalance;
 use crate::clients::send_away::SendAway;
 use crate::clients::shared::Shared;
 use crate::clients::watching::Watching;
-use crate::cluster_status::{
-    Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
-};
 use crate::gate::Gate;
-use crate::health::Health;
-use crate::metrics::{exposition, histogram, process};
 use crate::responses::{TEXT, is_call, refusal, response};
 use crate::settings::Inheritance;
-use crate::status::{self, Status, Tier};
-use crate::telemetry::audit::AuditLog;
-use crate::telemetry::traces::Tracer;
-use crate::ui::{self, StatusSource, Ui};
 
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
 
@@ -136,7 +136,7 @@ impl Front {
         let ui =
             Ui::new(config.name.clone(), status_source(config, &description, &shared.health), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
-        crate::health::alerts::check(&shared.health, metrics.clone());
+        tailwater_report::health::alerts::check(&shared.health, metrics.clone());
         let front = Self {
             addresses: Addresses::default(),
             audit: shared.audit.clone(),

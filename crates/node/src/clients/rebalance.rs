@@ -9,10 +9,11 @@ mod survey;
 
 use std::time::Duration;
 
-use crate::clients::watching::Watching;
-use crate::cluster_status::Asking;
-use crate::status::Status;
 use survey::Survey;
+use tailwater_report::cluster_status::Asking;
+use tailwater_report::status::Status;
+
+use crate::clients::watching::Watching;
 
 const CLOSED: &str = "tailwater_rebalanced_connections_total";
 const ROUND: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tailwater_config::Config;
+use tailwater_report::rounds::next_round;
 use tailwater_transport::{LinkConfig, TextClient};
 use tokio::sync::watch;
 
 use crate::clients::front::Front;
 use crate::neighbors::{CUT_OFF, ask_if_ready};
-use crate::rounds::next_round;
 
 /// The times below are in election timeouts, and count from when the node has turned unready. Neighbors are asked from
 /// this time on.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tailwater_config::Config;
+use tailwater_report::health::{Condition, Health};
+use tailwater_report::telemetry::audit::AuditLog;
 
 use crate::clients::watching::Watching;
 use crate::gate::Gate;
-use crate::health::{Condition, Health};
 use crate::settings::Inheritance;
-use crate::telemetry::audit::AuditLog;
 
 /// Clones share their state.
 #[derive(Clone)]

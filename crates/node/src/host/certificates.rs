@@ -3,12 +3,11 @@
 use std::time::{Duration, Instant};
 
 use tailwater_config::Config;
+use tailwater_report::cluster_status::table::instant;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::SLOW_ROUND;
 use tailwater_tls::{Inspected, TlsConfig, Validity};
 use time::OffsetDateTime;
-
-use crate::cluster_status::table::instant;
-use crate::health::{Condition, Health, Specifics};
-use crate::rounds::SLOW_ROUND;
 
 const EXPIRY: &str = "tailwater_certificate_expiry_timestamp_seconds";
 /// A certificate is near its end in the last tenth of its life, but not before this many seconds are left.

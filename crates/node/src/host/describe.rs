@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use tailwater_fanout::Fanout;
 use tailwater_model::NodeLoad;
-
-use crate::metrics::process;
+use tailwater_report::metrics::process;
 
 /// Maximum number of slow streams listed.
 const SLOWEST_MAX: usize = 10;

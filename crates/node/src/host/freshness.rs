@@ -8,10 +8,9 @@ use parking_lot::Mutex;
 use tailwater_consensus::{Consensus, MemberFreshness};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Freshness, FreshnessReport, Position};
+use tailwater_report::health::{Condition, Specifics};
 use tailwater_transport::{ClusterReport, DescribeClient, LinkConfig, Peers, tail_metrics};
 use tokio::sync::Notify;
-
-use crate::health::{Condition, Specifics};
 
 /// How often a member without a leader queries the other members, and the timeout for each query.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);

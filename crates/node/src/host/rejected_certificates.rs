@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use tailwater_config::Config;
 use tailwater_config::roles::Roles;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::SLOW_ROUND;
 use tailwater_tls::{Presented, Target, TlsConfig};
 
 use super::certificates::{LOOK_INTERVAL, RENEWAL_MAX};
-use crate::health::{Condition, Health, Specifics};
-use crate::rounds::SLOW_ROUND;
 
 /// What a node does with the certificates of its client side, or of its peer side.
 struct Side<'a> {

@@ -2,8 +2,8 @@
 //!
 //! Trimming locks each of the allocator's arenas in turn, so it runs only twice after each burst of work.
 
-use crate::metrics::process::used_cpu_seconds;
-use crate::rounds::{SLOW_ROUND, next_round};
+use tailwater_report::metrics::process::used_cpu_seconds;
+use tailwater_report::rounds::{SLOW_ROUND, next_round};
 
 /// A process that uses less than this fraction of a core is idle.
 const IDLE_CORES: f64 = 0.02;

@@ -4,8 +4,7 @@ use std::fmt::Write as _;
 
 use tailwater_config::Config;
 use tailwater_config::urls::{Listen, Place};
-
-use crate::ui;
+use tailwater_report::ui;
 
 /// The default endpoint for client commands.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";

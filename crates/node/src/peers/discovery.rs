@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use tailwater_consensus::plane::settling::KnownLog;
 use tailwater_gateway::{ExpectedCell, Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
+use tailwater_report::rejected::is_quarantined;
 use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::host::freshness::is_led;
-use crate::rejected::is_quarantined;
 use crate::upstream::{LocalUrls, Upstream};
 
 /// Calls are no longer sent to a replica that has appeared stale for this many consecutive rounds. This leaves enough
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn a_quarantined_member_gets_no_calls() {
         let mut seen = Seen::default();
-        let (id, kind) = (MemberId(1), crate::rejected::OTHER_DATA.to_owned());
+        let (id, kind) = (MemberId(1), tailwater_report::rejected::OTHER_DATA.to_owned());
         let rejection = RejectedNode { id, kind, other_goes_on: true, ..Default::default() };
         for own in [1, 2] {
             let node = node(own, &["consensus", "fanout", "gateway"], &[], true);

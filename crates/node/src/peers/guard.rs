@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tailwater_config::allowed::Unsafe;
 use tailwater_config::{Config, TlsSides};
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_tls::shared_authority;
 use tailwater_transport::{ClientsNeed, Guard, GuardedNode, Holders, Lack, Registered, Strangers};
 use tokio::runtime::Handle;
 
 pub(crate) use self::state::{MemberState, NodeState, RelayState};
-use crate::health::{Condition, Health, Specifics};
 
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 

@@ -9,9 +9,8 @@ use tailwater_api::write::{MemberRemove, command::Command};
 use tailwater_config::Healing;
 use tailwater_consensus::{Claim, ClaimError, Consensus};
 use tailwater_model::{Member, MemberId};
+use tailwater_report::health::{Condition, Health};
 use tailwater_transport::{Directory, HealingService, LinkConfig, Standing, ask_standing};
-
-use crate::health::{Condition, Health};
 
 /// Timeout for contacting the requesting member at its address.
 const TIMEOUT: Duration = Duration::from_secs(2);

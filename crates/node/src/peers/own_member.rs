@@ -13,18 +13,18 @@ use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
+use tailwater_report::health::Health;
+use tailwater_report::rejected::Known;
 use tailwater_transport::{
     Answering, ClusterReport, CoreWord, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OwnNode, Peers,
     SnapshotMessages,
 };
 
-use crate::health::Health;
 use crate::host::describe::node_load;
 use crate::host::freshness::MemberAge;
 use crate::peers::closed_links::ClosedLinks;
 use crate::peers::no_source::NoSource;
 use crate::peers::snapshots;
-use crate::rejected::Known;
 use crate::settings::Inheritance;
 
 /// A member, as other nodes see it. Its peer port opens before the cell has a history, so three parts come later.

@@ -12,6 +12,9 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Member, MemberId};
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rejected::askers::Askers;
+use tailwater_report::rejected::{self, Known};
 use tailwater_transport::{
     CopyConfig, Directory, Guard, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
     RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
@@ -19,7 +22,6 @@ use tailwater_transport::{
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::clients::shared::Shared;
-use crate::health::{Condition, Health, Specifics};
 use crate::host::Bound;
 use crate::host::freshness::MemberAge;
 use crate::peers::closed_links::ClosedLinks;
@@ -28,8 +30,6 @@ use crate::peers::member_plane::MemberPlane;
 use crate::peers::own_member::OwnMember;
 use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::{address, healing};
-use crate::rejected::askers::Askers;
-use crate::rejected::{self, Known};
 use crate::settings::Inheritance;
 
 /// The delay between attempts to copy another member's state.

@@ -12,6 +12,8 @@ use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
 use tailwater_fanout::Fanout;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
+use tailwater_report::health::Health;
+use tailwater_report::rejected::Known;
 use tailwater_transport::{
     Answering, ClusterReport, CoreWord, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport,
     OwnNode, PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, TailService, TailServiceConfig, WriteService,
@@ -19,12 +21,10 @@ use tailwater_transport::{
 };
 use tokio::runtime::Handle;
 
-use crate::health::Health;
 use crate::host::Bound;
 use crate::host::describe::node_load;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::{hashes, maintenance, snapshots};
-use crate::rejected::Known;
 use crate::settings::Inheritance;
 
 /// The limit is high because a relay sends from memory, and any fanout it rejects falls back to a member.

@@ -8,11 +8,11 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_consensus::plane::route_health::{RouteHealth, TailView};
 use tailwater_gateway::ApiServer;
 use tailwater_model::MemberId;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::next_round;
 use tailwater_transport::Followed;
 
-use crate::health::{Condition, Health, Specifics};
 use crate::peers::write_route::RouteKeeper;
-use crate::rounds::next_round;
 
 /// How often the routers are asked how their calls fare.
 const PERIOD: Duration = Duration::from_secs(1);

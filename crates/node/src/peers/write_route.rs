@@ -9,9 +9,9 @@ use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
+use tailwater_report::rounds::next_round;
 use tailwater_transport::{Directory, Followed, RemoteSource, Router};
 
-use crate::rounds::next_round;
 use crate::upstream::LocalUrls;
 
 /// Interval for checking whether the source has changed. It can be long because a new source nearly always reports the

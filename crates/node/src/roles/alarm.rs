@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_consensus::{Consensus, ProposeError};
-
-use crate::rounds::next_round;
+use tailwater_report::rounds::next_round;
 
 const PERIOD: Duration = Duration::from_secs(1);
 

@@ -12,12 +12,12 @@ use tailwater_archive::{Feed, MemberPolicies, Writer};
 use tailwater_config::{Archiving, Config};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use super::checks::WHOLE_CLUSTER;
 use crate::clients::shared::Shared;
-use crate::health::{Condition, Health, Specifics};
 use crate::host::now_ms;
 use crate::settings::Inheritance;
 

@@ -1,4 +1,4 @@
-//! The observers and checks that give each kind of node its conditions; see [`crate::health`]. This file has those that
+//! The observers and checks that give each kind of node its conditions; see [`tailwater_report::health`]. This file has those that
 //! several kinds share.
 
 pub(super) mod disk_space;
@@ -14,10 +14,10 @@ use std::time::Duration;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::{Alarm, AlarmKind, Member, MemberId};
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::status::detached;
 
 use crate::clients::shared::Shared;
-use crate::health::{Condition, Health, Specifics};
-use crate::status::detached;
 
 /// How often a member or fanout checks itself while all is well.
 const USUAL_PERIOD: Duration = Duration::from_secs(1);

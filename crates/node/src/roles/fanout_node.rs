@@ -13,6 +13,10 @@ use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{ApiServer, AuthDelegate, Cells, DelegatedJwts, Forwarder};
 use tailwater_model::MemberId;
+use tailwater_report::health::Condition;
+use tailwater_report::rejected::Known;
+use tailwater_report::rejected::given_up::GivenUp;
+use tailwater_report::telemetry;
 use tailwater_transport::{
     ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
 };
@@ -21,7 +25,6 @@ use tokio::runtime::{Builder, Runtime};
 use crate::clients::admission::Admitting;
 use crate::clients::front::{Front, Plain};
 use crate::clients::shared::Shared;
-use crate::health::Condition;
 use crate::host::{Bound, Ending, Host, bind_all, freshness};
 use crate::peers::guard::{self, RelayState};
 use crate::peers::logins::{self, TokenKind};
@@ -30,13 +33,10 @@ use crate::peers::peer_server::{PeerServer, start_link_workers};
 use crate::peers::relay_side::{self, OwnRelay};
 use crate::peers::write_route::{RouteKeeper, TierPlane, known_log};
 use crate::peers::{cells, discovery, donors, maintenance, pacing, route_check, snapshots};
-use crate::rejected::Known;
-use crate::rejected::given_up::GivenUp;
 use crate::roles::checks::loading::Loading;
 use crate::roles::checks::tail::Tail;
 use crate::roles::{archiving, checks};
 use crate::settings::InUse;
-use crate::telemetry;
 use crate::upstream::{Contact, Found, OwnCluster, Upstream};
 
 /// How long a stopping relay still carries its readers' calls, while they switch to other sources.

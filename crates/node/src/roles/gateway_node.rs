@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use tailwater_config::Config;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::SLOW_ROUND;
+use tailwater_report::telemetry;
 use tailwater_transport::{ClusterReport, HeldCopy, NodeReport};
 
 use crate::clients::front::{Front, Plain};
 use crate::clients::shared::Shared;
-use crate::health::{Condition, Health, Specifics};
 use crate::host::describe::node_load;
 use crate::host::{Ending, Host};
 use crate::peers::{self, discovery};
 use crate::roles::checks;
-use crate::rounds::SLOW_ROUND;
-use crate::telemetry;
 use crate::upstream::{Contact, OwnCluster, Upstream};
 
 /// A gateway is in contact with its cluster if discovery has found a leader within this time. That outlasts an election.

@@ -19,13 +19,13 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::{ApiServer, Cells, auto_compact};
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
+use tailwater_report::health::{Condition, Health};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::admission::Admitting;
 use crate::clients::front::Front;
-use crate::health::{Condition, Health};
 use crate::host::{Ending, Host};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::peer_side::PeerSide;

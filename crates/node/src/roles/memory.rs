@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tailwater_fanout::Fanout;
+use tailwater_report::metrics::process::resident_bytes;
+use tailwater_report::rounds::next_round;
 use tokio::task::spawn_blocking;
 
 use crate::host::trim::trim;
-use crate::metrics::process::resident_bytes;
-use crate::rounds::next_round;
 
 /// `PERIOD` is the minimum interval between checks. `PERIOD_BYTES` is roughly the most that range requests can load
 /// into memory per core in that time.

@@ -9,9 +9,8 @@ use tailwater_config::log::LogConfig;
 use tailwater_config::roles::Roles;
 use tailwater_config::{data_dir_of, peer_urls_of};
 use tailwater_data_dir::DataDir;
+use tailwater_report::telemetry;
 use tokio::runtime::Builder;
-
-use crate::telemetry;
 
 /// Fills in `--initial-cluster` if discovery is configured and the data directory isn't initialized yet. Blocks until
 /// all founding members are known.

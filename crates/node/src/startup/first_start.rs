@@ -19,6 +19,7 @@ use tailwater_consensus::first_start::Beginning;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
 use tailwater_data_dir::{DataDir, EmptyDir, Locked};
 use tailwater_model::Member;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_transport::{
     Asker, Backoff, Directory, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State,
     ask_standing_as, fetch_outline, send_claim,
@@ -28,7 +29,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::from_archive;
-use crate::health::{Condition, Health, Specifics};
 use crate::host::{Bound, end_at_once, serve_nodes, told_to_end};
 use crate::settings::joining;
 

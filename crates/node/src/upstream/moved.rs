@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use tailwater_fanout::Fanout;
 use tailwater_model::{HistoryId, Member};
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_transport::HeldCopy;
 
 use super::choice::{Found, TwoClusters, Verdict, place};
 use super::stranger::is_stranger;
 use super::{Upstream, refusal};
-use crate::health::{Condition, Health, Specifics};
 
 /// A cluster may still be running until this long after it last had a leader.
 const LED_AGO_MAX: Duration = Duration::from_secs(60);

@@ -20,7 +20,7 @@ use tailwater_config::log::LogConfig;
 use tailwater_config::open_archive;
 use tailwater_data_dir::keep_new_files_private;
 use tailwater_model::{KeyRange, Revision};
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 
 use self::cells::Chosen;
 use super::print::{escaped, remark, say, say_difference};

@@ -18,8 +18,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
-use tailwater_node::cluster_status::table::render_cells;
-use tailwater_node::status::CellStatus;
+use tailwater_report::cluster_status::table::render_cells;
+use tailwater_report::status::CellStatus;
 use tokio::time::{Instant, sleep};
 
 use self::repair::Repair;

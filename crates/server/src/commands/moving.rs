@@ -10,7 +10,7 @@ use tailwater_api::errors::{ETCD_PREFIX, WARNING_PREFIX};
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_config::urls;
 use tailwater_ctl::without_controls;
-use tailwater_node::cluster_status::{Asking, Door, ask_all};
+use tailwater_report::cluster_status::{Asking, Door, ask_all};
 use tailwater_tls::ClientTls;
 use tailwater_transport::LinkConfig;
 use tokio::signal::ctrl_c;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use tailwater_archive::Difference;
 use tailwater_config::etcd_name::Refused;
 use tailwater_config::log::LogConfig;
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 
 /// Prints a human-readable line, separately from the output that scripts parse.
 pub(super) fn remark(line: &str) {

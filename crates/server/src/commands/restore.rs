@@ -18,7 +18,7 @@ use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::Filt
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_config::log::LogConfig;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope};
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 use tailwater_snapshot::{Change, Shape, UNKNOWN_TTL};
 use tokio::time::timeout;
 

@@ -8,8 +8,9 @@ use tailwater_config::flags::Flags;
 use tailwater_config::unit::served::Served;
 use tailwater_config::{Config, prefixes, unit};
 use tailwater_node::host::{self, Ending};
+use tailwater_node::serve;
 use tailwater_node::startup::bootstrap;
-use tailwater_node::{serve, telemetry};
+use tailwater_report::telemetry;
 
 use super::print::{refuse, refuse_as_etcd};
 

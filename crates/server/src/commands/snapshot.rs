@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use tailwater_config::log::LogConfig;
 use tailwater_data_dir::keep_new_files_private;
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 
 use crate::commands::snapshot::flags::SnapshotCommand;
 

@@ -55,7 +55,7 @@ impl Common {
     }
 
     fn print(&self, json: &Value, text: String) -> anyhow::Result<()> {
-        let text = if self.write_out == "json" { tailwater_node::status::json(json) + "\n" } else { text };
+        let text = if self.write_out == "json" { tailwater_report::status::json(json) + "\n" } else { text };
         match std::io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),

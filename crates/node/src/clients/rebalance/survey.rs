@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tailwater_report::cluster_status::{Asker, Asking, Reach, Unanswered};
+use tailwater_report::status::{Node, Status};
 use tokio::time::Instant;
 
 use super::sample::{Answer, Sample};
-use crate::cluster_status::{Asker, Asking, Reach, Unanswered};
-use crate::status::{Node, Status};
 
 /// The list is fetched again after this time for each node in it, so the whole fleet fetches it about once a second.
 const LIST_PAUSE_PER_NODE: Duration = Duration::from_secs(1);

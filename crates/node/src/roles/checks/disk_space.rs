@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tailwater_config::Config;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_text::size::binary;
 use tokio::task::JoinHandle;
-
-use crate::health::{Condition, Health, Specifics};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(4);
 /// A disk is nearly full below the first percentage of free space, and until it is above the second.

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tailwater_data_dir::kept;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tokio::task::JoinHandle;
-
-use crate::health::{Condition, Health, Specifics};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 

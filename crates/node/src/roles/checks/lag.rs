@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use tailwater_model::FreshnessReport;
+use tailwater_report::health::{Condition, Health, Lasting, Specifics};
 
 use super::USUAL_PERIOD;
-use crate::health::{Condition, Health, Lasting, Specifics};
 
 /// Data is late above this age, as in the alerts, or above two election timeouts if that is more.
 const AGE_MAX: Duration = Duration::from_secs(2);

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use tailwater_config::Config;
 use tailwater_model::KeyRange;
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::metrics::process::resident_bytes;
 use tailwater_text::progress::Progress;
 use tailwater_text::size::binary;
 use tailwater_transport::{LinkConfig, RemoteSource, fetch_report};
 
-use crate::health::{Condition, Health, Specifics};
-use crate::metrics::process::resident_bytes;
 use crate::roles::memory::SoftLimit;
 use crate::upstream::{Found, TELL_INTERVAL};
 

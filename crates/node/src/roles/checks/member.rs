@@ -13,13 +13,13 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::ApiServer;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Member, MemberId};
+use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_report::rounds::SLOW_ROUND;
 use tailwater_transport::{Directory, Peers, TailService};
 use tokio::sync::watch;
 
 use super::{USUAL_PERIOD, report_alarms};
-use crate::health::{Condition, Health, Specifics};
 use crate::host::freshness::{self, MemberAge};
-use crate::rounds::SLOW_ROUND;
 
 const UNREADY_PERIOD: Duration = Duration::from_millis(100);
 

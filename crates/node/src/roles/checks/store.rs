@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use tailwater_consensus::Consensus;
+use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_text::size::binary;
 
 use super::USUAL_PERIOD;
-use crate::health::{Condition, Health, Specifics};
 use crate::roles::stalled_disk::{SYNC_MAX, WELL_FOR};
 
 /// A store is near its quota from the first percentage on, and until it is below the second.

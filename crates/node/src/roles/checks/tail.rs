@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use tailwater_fanout::{Fanout, ReadSnapshot};
 use tailwater_gateway::ApiServer;
 use tailwater_model::{HistoryId, MemberId};
+use tailwater_report::health::Condition::{self, NoTail, Stuck, Transfer};
+use tailwater_report::health::{Health, Specifics};
+use tailwater_report::rejected::given_up::GivenUp;
 use tailwater_transport::RemoteSource;
 
 use super::loading::Loading;
 use super::{USUAL_PERIOD, report_alarms};
 use crate::gate::Gate;
-use crate::health::Condition::{self, NoTail, Stuck, Transfer};
-use crate::health::{Health, Specifics};
 use crate::host::freshness;
-use crate::rejected::given_up::GivenUp;
 
 /// How often to check the tail while this node is unready, or could become unready before the next regular check.
 const UNSURE_PERIOD: Duration = Duration::from_millis(50);

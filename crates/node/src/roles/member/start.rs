@@ -13,6 +13,8 @@ use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{ApiServer, AuthDelegate, Cells};
 use tailwater_model::Position;
+use tailwater_report::health::Condition;
+use tailwater_report::telemetry;
 use tailwater_transport::ClusterReport;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -21,7 +23,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{MemberNode, tell_waiting};
 use crate::clients::front::Front;
 use crate::clients::shared::Shared;
-use crate::health::Condition;
 use crate::host::{Host, bind_all, freshness};
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::members::FromMember;
@@ -32,7 +33,6 @@ use crate::roles::member_front::MemberFront;
 use crate::roles::stalled_disk::StalledDisk;
 use crate::roles::{archiving, checks, memory, mirroring, remedy};
 use crate::startup::{alone, copied_disk, first_start, wrong_disk};
-use crate::telemetry;
 use crate::upstream::Upstream;
 
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would

@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use tailwater_data_dir::kept;
 use tailwater_eventlog::EventLog;
+use tailwater_report::runbook::see;
 
 use crate::peers::snapshots;
-use crate::runbook::see;
 
 /// Temporary file name for the snapshot while it is being written. The name is fixed, so files from interrupted
 /// attempts don't pile up.

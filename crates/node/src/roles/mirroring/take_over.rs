@@ -8,10 +8,10 @@ use std::time::Duration;
 use tailwater_consensus::Consensus;
 use tailwater_consensus::plane::{Plane, Request};
 use tailwater_mirror::Mirror;
+use tailwater_report::rounds::next_round;
 use tokio::time::timeout;
 
 use crate::host::freshness::MemberAge;
-use crate::rounds::next_round;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const ETCD_TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use tailwater_node::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};
+use tailwater_report::health::service_manager::{STATUS_OF_LEARNER, STATUS_OF_SUCCESSOR};
 
 use super::node::Role;
 use super::settings::STATE;

@@ -8,8 +8,8 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RangeMove, RepairRequest, RepairResponse, Span, Table};
 use tailwater_ctl::{complain, without_controls};
 use tailwater_model::{CellTable, KeyRange, readable};
-use tailwater_node::cluster_status::table::render_cells;
-use tailwater_node::status::MoveStatus;
+use tailwater_report::cluster_status::table::render_cells;
+use tailwater_report::status::MoveStatus;
 use tokio::time::{Instant, sleep};
 
 use super::flags::MoveFlags;

@@ -5,7 +5,7 @@
 
 use anyhow::ensure;
 use tailwater_ctl::without_controls;
-use tailwater_node::cluster_status::ClusterStatus;
+use tailwater_report::cluster_status::ClusterStatus;
 
 use crate::commands::connection::Connection;
 use crate::commands::status::all_cells;

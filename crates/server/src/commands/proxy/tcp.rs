@@ -7,7 +7,7 @@ use clap::Args;
 use parking_lot::Mutex;
 use tailwater_config::log::LogConfig;
 use tailwater_node::host::open_files;
-use tailwater_node::telemetry;
+use tailwater_report::telemetry;
 use tailwater_text::duration;
 use tailwater_tls::{Target, with_scheme};
 use tokio::net::{TcpListener, TcpStream};
