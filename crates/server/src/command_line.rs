@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use tailwater_config::config;
+use tailwater_config::check_renamed;
 use tailwater_config::etcd_name::{self, Asked, Note};
 use tailwater_config::flags::{Flags, StoreFlags};
 use tailwater_config::log::LogConfig;

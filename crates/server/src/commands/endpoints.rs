@@ -9,8 +9,9 @@ use tailwater_api::errors::{AUTH_FAILED, DETACHED, NO_LEADER, PERMISSION_DENIED,
 use tailwater_api::origin::is_unanswered;
 use tailwater_client::{Client, Error};
 use tokio::time::{Instant, sleep};
+use tailwater_ctl::Connection;
 
-use super::connection::{Connection, reason};
+use super::connection::reason;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

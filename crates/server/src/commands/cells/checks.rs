@@ -13,9 +13,9 @@ use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_ctl::{complain, without_controls};
 use tailwater_model::{CellTable, KeyRange, Scope};
+use tailwater_ctl::Connection;
 
 use super::repair::{own_cell, status_pages};
-use crate::commands::connection::Connection;
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::tenants::QUOTAS;
 

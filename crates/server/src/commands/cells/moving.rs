@@ -8,14 +8,15 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RangeMove, RepairRequest, RepairResponse, Span, Table};
 use tailwater_ctl::{complain, without_controls};
 use tailwater_model::{CellTable, KeyRange, readable};
+use tokio::time::{Instant, sleep};
 use tailwater_report::cluster_status::table::render_cells;
 use tailwater_report::status::MoveStatus;
-use tokio::time::{Instant, sleep};
+use tailwater_ctl::Connection;
 
 use super::flags::MoveFlags;
 use super::repair::REPAIR;
 use super::{NO_TABLE, POLL_INTERVAL, ask, checks, older_nodes, statuses};
-use crate::commands::connection::{self, Connection, Purpose};
+use crate::commands::connection::{self, Purpose};
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::print::say;
 use crate::commands::status::fanouts_without;

@@ -6,8 +6,8 @@
 use anyhow::ensure;
 use tailwater_ctl::without_controls;
 use tailwater_report::cluster_status::ClusterStatus;
+use tailwater_ctl::Connection;
 
-use crate::commands::connection::Connection;
 use crate::commands::status::all_cells;
 
 /// Fails if an endpoint, or a member or fanout of any cell, runs a release that doesn't support moves.

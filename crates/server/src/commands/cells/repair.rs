@@ -7,15 +7,16 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, repair_request::Action};
 use tailwater_ctl::without_controls;
-use tailwater_report::cluster_status::table::render_cells;
-use tailwater_report::status::{CellStatus, Status};
 use tailwater_tls::ClientTls;
 use tailwater_transport::{LinkConfig, fetch_text};
+use tailwater_report::cluster_status::table::render_cells;
+use tailwater_report::status::{CellStatus, Status};
+use tailwater_ctl::Connection;
 
 use super::await_cells;
 use crate::commands::cells::flags::RepairFlags;
 use crate::commands::connection::flags::{ClusterFlags, ConnectFlags};
-use crate::commands::connection::{self, Connection, Purpose};
+use crate::commands::connection::{self, Purpose};
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::status::outdated_fanouts;
 

@@ -7,9 +7,9 @@ use tailwater_api::cells::Order;
 use tailwater_api::errors::DETACHED;
 use tailwater_report::cluster_status::table::render_cells;
 use tailwater_report::status::{CellStatus, Status, json};
+use tailwater_ctl::Connection;
 
 use super::{NO_TABLE, ask, connect, layout, repair, statuses};
-use crate::commands::connection::Connection;
 use crate::commands::endpoints::AskError;
 use crate::commands::status::silent_members;
 

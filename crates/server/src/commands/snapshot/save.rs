@@ -18,11 +18,12 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
+use tailwater_ctl::Connection;
 
 use self::replaced::{read, revision_of};
-use crate::commands::connection::{self, Connection, Purpose};
-use crate::commands::print::say;
 use crate::commands::question;
+use crate::commands::connection::{self, Purpose};
+use crate::commands::print::say;
 use crate::commands::snapshot::Partial;
 use crate::commands::snapshot::flags::SaveFlags;
 
