@@ -8,8 +8,8 @@ use prost::Message;
 use tailwater_api::errors::{AUTH_FAILED, DETACHED, NO_LEADER, PERMISSION_DENIED, USER_EMPTY};
 use tailwater_api::origin::is_unanswered;
 use tailwater_client::{Client, Error};
-use tokio::time::{Instant, sleep};
 use tailwater_ctl::Connection;
+use tokio::time::{Instant, sleep};
 
 use super::connection::reason;
 

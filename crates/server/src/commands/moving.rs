@@ -8,18 +8,18 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use tailwater_api::errors::{ETCD_PREFIX, WARNING_PREFIX};
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
+use tailwater_config::urls;
+use tailwater_ctl::Connection;
 use tailwater_ctl::without_controls;
+use tailwater_report::cluster_status::{Asking, Door, ask_all};
 use tailwater_tls::ClientTls;
 use tailwater_transport::LinkConfig;
 use tokio::signal::ctrl_c;
 use tokio::time::{sleep, timeout};
-use tailwater_config::urls;
-use tailwater_report::cluster_status::{Asking, Door, ask_all};
-use tailwater_ctl::Connection;
 
-use super::question;
 use super::connection::{self, Purpose};
 use super::endpoints::{AskError, Endpoints};
+use super::question;
 use crate::commands::connection::flags::ClusterFlags;
 use crate::commands::print::refuse;
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use futures_util::future::join_all;
+use tailwater_config::flags::host_names;
+use tailwater_ctl::Connection;
 use tailwater_model::KeyRange;
+use tailwater_report::cluster_status::{Asking, ClusterStatus, Door, ListedNode, NOSPACE, ask_all, cells, table};
+use tailwater_report::status::{self, CellStatus};
 use tailwater_tls::ClientTls;
 use tailwater_transport::{FetchError, LinkConfig, fetch_text};
 use tokio::time::Instant;
-use tailwater_config::flags::host_names;
-use tailwater_report::cluster_status::{Asking, ClusterStatus, Door, ListedNode, NOSPACE, ask_all, cells, table};
-use tailwater_report::status::{self, CellStatus};
-use tailwater_ctl::Connection;
 
 use crate::commands::connection::flags::ClusterFlags;
 use crate::commands::connection::{self, Purpose};

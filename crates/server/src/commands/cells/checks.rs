@@ -11,9 +11,9 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, Table};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
+use tailwater_ctl::Connection;
 use tailwater_ctl::{complain, without_controls};
 use tailwater_model::{CellTable, KeyRange, Scope};
-use tailwater_ctl::Connection;
 
 use super::repair::{own_cell, status_pages};
 use crate::commands::endpoints::{AskError, Endpoints};

@@ -4,9 +4,9 @@
 //! they only know such a node's address.
 
 use anyhow::ensure;
+use tailwater_ctl::Connection;
 use tailwater_ctl::without_controls;
 use tailwater_report::cluster_status::ClusterStatus;
-use tailwater_ctl::Connection;
 
 use crate::commands::status::all_cells;
 

@@ -5,9 +5,9 @@ use std::io::Write as _;
 use anyhow::Context as _;
 use tailwater_api::cells::Order;
 use tailwater_api::errors::DETACHED;
+use tailwater_ctl::Connection;
 use tailwater_report::cluster_status::table::render_cells;
 use tailwater_report::status::{CellStatus, Status, json};
-use tailwater_ctl::Connection;
 
 use super::{NO_TABLE, ask, connect, layout, repair, statuses};
 use crate::commands::endpoints::AskError;

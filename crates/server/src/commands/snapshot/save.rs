@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::SNAPSHOT;
 use tailwater_client::{Client, SnapshotError};
+use tailwater_ctl::Connection;
 use tailwater_ctl::{complain, without_controls};
 use tailwater_text::progress::Progress;
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,12 +19,11 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
-use tailwater_ctl::Connection;
 
 use self::replaced::{read, revision_of};
-use crate::commands::question;
 use crate::commands::connection::{self, Purpose};
 use crate::commands::print::say;
+use crate::commands::question;
 use crate::commands::snapshot::Partial;
 use crate::commands::snapshot::flags::SaveFlags;
 
