@@ -34,6 +34,25 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("client", &["api", "tls"]),
     // etcdctl's commands, made of the client's calls.
     ("ctl", &["api", "tls", "dns", "text", "client"]),
+    // A node's files, its settings, and what it tells its operator. None of them starts a node.
+    ("data-dir", &["text", "model", "consensus"]),
+    (
+        "config",
+        &[
+            "api",
+            "text",
+            "tls",
+            "model",
+            "consensus",
+            "fanout",
+            "transport",
+            "gateway",
+            "mirror",
+            "archive",
+            "data-dir",
+        ],
+    ),
+    ("report", &["api", "text", "tls", "model", "consensus", "fanout", "transport", "gateway", "config"]),
     // The running server, and the program around it.
     (
         "node",
@@ -52,12 +71,18 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mirror",
             "archive",
             "client",
+            "data-dir",
+            "config",
+            "report",
         ],
     ),
     (
         "server",
         &[
             "node",
+            "data-dir",
+            "config",
+            "report",
             "api",
             "text",
             "tls",

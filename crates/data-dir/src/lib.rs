@@ -1,5 +1,9 @@
 //! The data directory: records which member owns it, and ensures that only one process uses it.
 //!
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
+//!
+//! Start at [`DataDir::lock`], with which a member opens its directory, and at [`Restore`], which fills a new one.
+//!
 //! The directory may contain unrelated files: it can be a home directory or the root of a volume, or hold backups. Such
 //! files are never overwritten or changed.
 //!

@@ -1,14 +1,24 @@
-//! A running node (a member, a fanout or a gateway), assembled from the lower-level crates.
+//! Starts, wires and stops a node: a member, a fanout or a gateway.
 //!
-//! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
 //!
-//! Start at `serve.rs`. `flags` and `etcd_name` read our command line and etcd's, and `config` validates the result
-//! once. `startup` founds or joins a cluster, and `node` has a file for each kind of node. `clients` and `peers` serve
-//! the two kinds of port. `settings` passes the members' settings on to fanouts and gateways. `health` has the node's
-//! conditions. The other modules report on the node: in logs, metrics, `/status` and `/ui`.
+//! Start at [`serve()`]. It takes the settings that `tailwater-config` has checked, and builds the node from the lower
+//! crates. What the node tells its operator is in `tailwater-report`, and its files are in `tailwater-data-dir`.
+//!
+//! Each module uses only those in the rows below it:
+//!
+//! | module | its job |
+//! |---|---|
+//! | `roles` | builds, runs and drains each kind of node, and checks its conditions |
+//! | [`startup`] | founds or joins a cluster |
+//! | [`peers`] | serves the peer port, and calls other nodes |
+//! | [`host`] | what every role needs of its process: runtimes, listeners, signals and limits |
+//! | `clients` | serves the client ports |
+//! | `settings` | passes the members' settings on to fanouts and gateways |
+//! | `gate`, `neighbors`, `upstream` | which clients may connect, which nodes could take them over, and which cluster this node follows |
+//! | `responses` | the responses that a node gives by itself |
 //!
 //! To follow a put from its connection to the raft log, use the tables in `crates/gateway/src/lib.rs`.
-#![allow(missing_docs, reason = "the public items are only for the program")]
 
 mod clients;
 mod gate;

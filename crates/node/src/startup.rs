@@ -1,4 +1,4 @@
-//! What a node does before it starts serving: it checks system limits, then founds or joins a cluster.
+//! What a node does before it starts serving: it checks its disk, then founds or joins a cluster.
 
 pub(crate) mod alone;
 pub mod bootstrap;

@@ -1,5 +1,5 @@
-//! The observers and checks that give each kind of node its conditions; see [`tailwater_report::health`]. This file has those that
-//! several kinds share.
+//! The observers and checks that give each kind of node its conditions; see [`tailwater_report::health`]. This file
+//! has those that several kinds share.
 
 pub(super) mod disk_space;
 pub(super) mod kept_data;
