@@ -1,5 +1,7 @@
 //! Checks the structure of the project: its layers, file sizes, and whether the docs match the code.
 
+mod crates;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
