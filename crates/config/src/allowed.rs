@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 /// Something that a node refuses unless `--allow-unsafe` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum Unsafe {
+pub enum Unsafe {
     /// Serve other machines without the client certificates that the members, or the mirrored etcd, ask for
     OpenClients,
     /// Let fanouts and gateways on other machines use the peer URLs without a certificate that is only for nodes
@@ -25,7 +25,7 @@ pub(crate) enum Unsafe {
 
 impl Unsafe {
     /// Returns the text of a refusal. `safe_way` says what is wrong and how to mend it, and has no final period.
-    pub(crate) fn refusal(self, safe_way: impl fmt::Display) -> String {
+    pub fn refusal(self, safe_way: impl fmt::Display) -> String {
         let risk = match self {
             Self::OpenClients => "If everyone who can connect may be a client",
             Self::OpenPeers => "If everyone who can connect may read and change all keys",

@@ -7,20 +7,20 @@ use tailwater_api::tail::audit_policy::Level;
 use tailwater_gateway::AuditLevel;
 use tailwater_model::KeyRange;
 
-pub(crate) use self::scope::Scope;
+pub use self::scope::Scope;
 use crate::flags::Flags;
 use crate::log::rotation::Settings;
 use crate::roles::Roles;
 
 /// Audit log settings.
 #[derive(Clone, Debug)]
-pub(crate) struct AuditConfig {
+pub struct AuditConfig {
     /// The file, or a name for the standard output.
-    pub(crate) path: String,
+    pub path: String,
     /// When the file is rotated, and how many old ones stay.
-    pub(crate) rotation: Settings,
+    pub rotation: Settings,
     /// Which calls are audited.
-    pub(crate) policy: AuditPolicy,
+    pub policy: AuditPolicy,
 }
 
 impl AuditConfig {

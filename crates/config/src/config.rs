@@ -1,7 +1,7 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
 mod archiving;
-pub(crate) mod auth_flags;
+mod auth_flags;
 mod follow;
 mod founding;
 mod guards;
@@ -24,21 +24,21 @@ use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 
-pub(crate) use self::archiving::Archiving;
+pub use self::archiving::Archiving;
 pub use self::archiving::open_archive;
 use self::follow::Follow;
-pub(crate) use self::healing::Healing;
-pub(crate) use self::tls::{TlsSides, explain};
+pub use self::healing::Healing;
+pub use self::tls::{TlsSides, explain};
 use crate::allowed::Unsafe;
 use crate::audit::AuditConfig;
 use crate::connections::{ConnectionLimits, Keepalive, ProgressOnClose};
 use crate::etcd_name::table::has_flag;
 use crate::flags::{Flags, Given};
 use crate::log::LogConfig;
-use crate::roles::Roles;
+use crate::roles::{self, Roles};
 use crate::traces::TraceConfig;
 use crate::unit::served::Served;
-use crate::urls::{Listen, PEER_FLAG, Urls};
+use crate::urls::{self, Listen, PEER_FLAG, Urls};
 
 /// Maximum size of the recent tail frames that a relay keeps for the nodes that follow it. Members keep a similar
 /// buffer.
@@ -57,41 +57,58 @@ const CACHE_BYTES_MIN: usize = 5 << 20;
 /// The validated configuration of `tailwater serve`.
 #[derive(Clone, Debug)]
 pub struct Config {
-    pub(crate) name: String,
-    pub(crate) roles: Roles,
-    pub(crate) given: Given,
+    /// The node's `--name`.
+    pub name: String,
+    /// The roles that this process runs.
+    pub roles: Roles,
+    /// The flags that were given, as opposed to those that have their default.
+    pub given: Given,
     /// What `--allow-unsafe` names.
-    pub(crate) allowed: BTreeSet<Unsafe>,
+    pub allowed: BTreeSet<Unsafe>,
     /// Chosen at random each time the process starts.
-    pub(crate) forwarding_secret: ForwardingSecret,
+    pub forwarding_secret: ForwardingSecret,
     /// Chosen in the same way. Only a member uses it.
-    pub(crate) pass_key: PassKey,
+    pub pass_key: PassKey,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
-    pub(crate) upstream: Vec<String>,
-    pub(crate) upstream_policy: UpstreamPolicy,
+    pub upstream: Vec<String>,
+    /// How a fanout chooses among its upstreams.
+    pub upstream_policy: UpstreamPolicy,
     /// The key ranges that a fanout holds. Empty means all keys.
-    pub(crate) ranges: Vec<KeyRange>,
+    pub ranges: Vec<KeyRange>,
+    /// Where the node keeps its files.
     pub data_dir: PathBuf,
-    pub(crate) wal_dir: Option<PathBuf>,
-    pub(crate) client_listens: Vec<Listen>,
+    /// Where the raft log lies, if not in the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// Listeners for clients.
+    pub client_listens: Vec<Listen>,
     /// Listeners for everything except gRPC. If there are any, the client URLs serve only gRPC.
-    pub(crate) http_listens: Vec<Listen>,
-    pub(crate) metrics_listens: Vec<Listen>,
-    pub(crate) has_public_quota_metrics: bool,
-    pub(crate) client_urls: Vec<String>,
+    pub http_listens: Vec<Listen>,
+    /// Listeners for only metrics and probes.
+    pub metrics_listens: Vec<Listen>,
+    /// Whether everyone may see the prefixes and users of quotas in `/metrics`.
+    pub has_public_quota_metrics: bool,
+    /// The URLs that this node advertises to clients.
+    pub client_urls: Vec<String>,
     /// The one of them that neighbors use: the first in the flag, unless that is a Unix socket. The others are sorted.
-    pub(crate) first_client_url: Option<String>,
-    pub(crate) peer_urls: Vec<String>,
-    pub(crate) peer_listens: Vec<Listen>,
-    pub(crate) tls: TlsSides,
-    pub(crate) follow: Follow,
-    pub(crate) healing: Healing,
-    pub(crate) archiving: Option<Archiving>,
+    pub first_client_url: Option<String>,
+    /// The URLs that this node advertises to other nodes.
+    pub peer_urls: Vec<String>,
+    /// Listeners for other nodes.
+    pub peer_listens: Vec<Listen>,
+    /// The TLS settings of both kinds of port.
+    pub tls: TlsSides,
+    /// The etcd that this cell mirrors, if any.
+    pub follow: Follow,
+    /// Whether and how lost members are replaced.
+    pub healing: Healing,
+    /// `None` if the node has no archive.
+    pub archiving: Option<Archiving>,
     /// Whether the member list shows nodes like this one.
-    pub(crate) advertises_tier: bool,
+    pub advertises_tier: bool,
     /// The tier within which connections are rebalanced. Empty if this node doesn't rebalance.
-    pub(crate) rebalance_tier: String,
-    pub(crate) progress_on_close: Option<ProgressOnClose>,
+    pub rebalance_tier: String,
+    /// `None` if no watcher gets a progress notification before its connection closes.
+    pub progress_on_close: Option<ProgressOnClose>,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub founding: Option<Founding>,
     /// A warning for each of the unit's settings that has no effect.
@@ -100,43 +117,54 @@ pub struct Config {
     pub is_named_etcd: bool,
     /// `None` unless a systemd unit runs this node.
     pub served: Option<Served>,
+    /// The settings of the ordinary log.
     pub log: LogConfig,
-    pub(crate) audit: Option<AuditConfig>,
+    /// `None` if there is no audit log.
+    pub audit: Option<AuditConfig>,
     /// `None` if tracing is off.
-    pub(crate) traces: Option<TraceConfig>,
-    pub(crate) reported_version: String,
-    pub(crate) initial_corrupt_check: bool,
+    pub traces: Option<TraceConfig>,
+    /// The version of etcd that this node reports to clients.
+    pub reported_version: String,
+    /// Whether a member compares its data with the others' before it serves.
+    pub initial_corrupt_check: bool,
     /// Zero disables the periodic check.
-    pub(crate) corrupt_check_interval: Duration,
+    pub corrupt_check_interval: Duration,
     /// How often to look for a compaction that hasn't been checked. Zero disables the check.
-    pub(crate) compact_check_interval: Duration,
-    pub(crate) force_new_cluster: bool,
+    pub compact_check_interval: Duration,
+    /// Whether this start drops all other members.
+    pub force_new_cluster: bool,
     /// Whether `--force-new-cluster` is still set after it has acted. It then doesn't count.
-    pub(crate) has_left_force_flag: bool,
+    pub has_left_force_flag: bool,
     skip_unreadable_entries: bool,
     learners_max: u32,
     strict_reconfig_check: bool,
     heartbeat_interval: Duration,
     election_ticks: usize,
     /// The election timeout that calls allow for. It can be inherited, unlike the one that detects silent nodes.
-    pub(crate) election_wait: Duration,
+    pub election_wait: Duration,
     request_bytes_max: usize,
     /// The value of `--max-request-bytes` before it is capped.
     requested_bytes_max: usize,
     txn_ops_max: usize,
-    pub(crate) quota_bytes: u64,
-    pub(crate) disarms_nospace: bool,
-    pub(crate) elects_early: bool,
-    pub(crate) auto_compaction: AutoCompaction,
+    /// The size of the store at which NOSPACE is raised. Zero means no limit.
+    pub quota_bytes: u64,
+    /// Whether a member ends its own NOSPACE alarm once it has room again.
+    pub disarms_nospace: bool,
+    /// Whether an election begins as soon as the leader's connections have ended.
+    pub elects_early: bool,
+    /// When old revisions are compacted without a client's request.
+    pub auto_compaction: AutoCompaction,
     progress_interval: Duration,
     progress_pace: Duration,
     resumes_quiet_watches: bool,
     /// Whether watchers may come from an earlier store at the same address, or from before a rollback.
-    pub(crate) expects_earlier_watchers: bool,
+    pub expects_earlier_watchers: bool,
     raft_log_bytes: u64,
     cache_bytes: usize,
-    pub(crate) soft_memory_bytes: Option<u64>,
-    pub(crate) transfer_rate_bytes: u64,
+    /// Memory use above which a member drops values, and a fanout warns. `None` for the default.
+    pub soft_memory_bytes: Option<u64>,
+    /// Bytes per second for sending the state to new nodes. Zero adapts the rate to the writes.
+    pub transfer_rate_bytes: u64,
     window_bytes: usize,
     stream_chunk_bytes: usize,
     watch_memory_bytes: usize,
@@ -145,19 +173,22 @@ pub struct Config {
     max_concurrent_streams: u32,
     keepalive: Keepalive,
     /// How long clients have to disconnect when the server stops.
-    pub(crate) drain_grace: Duration,
-    pub(crate) stuck_timeout: Duration,
+    pub drain_grace: Duration,
+    /// How long a node may go without progress before it counts as stuck.
+    pub stuck_timeout: Duration,
     list_memory_bytes: usize,
     slow_request: Duration,
     slow_apply: Duration,
-    pub(crate) access: AccessControl,
+    /// The origins and host names from which HTTP requests are accepted.
+    pub access: AccessControl,
     json_gateway: bool,
     extensive_metrics: bool,
-    pub(crate) auth: AuthConfig,
+    /// The settings for tokens and passwords.
+    pub auth: AuthConfig,
 }
 
 /// Returns the path of the data directory.
-pub(crate) fn data_dir_of(flags: &Flags) -> PathBuf {
+pub fn data_dir_of(flags: &Flags) -> PathBuf {
     PathBuf::from(flags.data_dir.clone().unwrap_or_else(|| format!("{}.tailwater", flags.name)))
 }
 
@@ -165,7 +196,7 @@ pub(crate) fn data_dir_of(flags: &Flags) -> PathBuf {
 ///
 /// # Errors
 /// Fails if a URL flag is invalid. The message names the flag.
-pub(crate) fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, String> {
+pub fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, String> {
     Ok(Urls::from_flags(roles, flags)?.peer_urls)
 }
 
@@ -333,17 +364,18 @@ impl Config {
         Ok(Self { archiving: Archiving::from_flags(roles, flags)?, ..config })
     }
 
-    pub(crate) fn election_timeout(&self) -> Duration {
+    /// Returns this node's own `--election-timeout`, in whole heartbeats.
+    pub fn election_timeout(&self) -> Duration {
         self.heartbeat_interval * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
 
     /// Returns the timeout for a proposal.
-    pub(crate) fn request_timeout(&self) -> Duration {
+    pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_wait
     }
 
     /// Returns the write plane configuration.
-    pub(crate) fn consensus(&self, data_dir: &DataDir) -> ConsensusConfig {
+    pub fn consensus(&self, data_dir: &DataDir) -> ConsensusConfig {
         let identity = data_dir.identity;
         // As in etcd: 1.5 times the election timeout, rounded up to whole seconds.
         let lease_ttl_min = (3 * self.election_timeout().as_millis() / 2).div_ceil(1000);
@@ -374,7 +406,7 @@ impl Config {
     }
 
     /// Returns the read plane configuration.
-    pub(crate) fn fanout(&self, identity: Identity) -> FanoutConfig {
+    pub fn fanout(&self, identity: Identity) -> FanoutConfig {
         // A fanout's archive writer follows the tail like a downstream fanout. A member's writer reads the event log.
         let writes_archive = self.archiving.is_some() && !self.roles.is_member();
         FanoutConfig {
@@ -393,7 +425,7 @@ impl Config {
     }
 
     /// Applies the settings that a running fanout can change.
-    pub(crate) fn set_up(&self, fanout: &Fanout) {
+    pub fn set_up(&self, fanout: &Fanout) {
         fanout.set_fragment_bytes_max(self.message_bytes_max());
         fanout.set_progress_interval(self.progress_interval);
         fanout.set_progress_pace(self.progress_pace);
@@ -401,7 +433,7 @@ impl Config {
     }
 
     /// Returns the API server's configuration.
-    pub(crate) fn api_server(&self, identity: Identity) -> ApiServerConfig {
+    pub fn api_server(&self, identity: Identity) -> ApiServerConfig {
         ApiServerConfig {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
@@ -421,7 +453,7 @@ impl Config {
     }
 
     /// Returns what the plan of a move compares between two cells.
-    pub(crate) fn cell_settings(&self) -> cells::Settings {
+    pub fn cell_settings(&self) -> cells::Settings {
         let audited = |level| self.audit.iter().flat_map(|audit| audit.keys_at(level)).map(|it| (&it).into()).collect();
         cells::Settings {
             request_bytes_max: self.request_bytes_max as u64,
@@ -433,31 +465,31 @@ impl Config {
     }
 
     /// Returns the access rules of the JSON API, or `None` if the API is disabled.
-    pub(crate) fn json_access(&self) -> Option<AccessControl> {
+    pub fn json_access(&self) -> Option<AccessControl> {
         self.json_gateway.then(|| self.access.clone())
     }
 
     /// Returns this member's client URLs for the member list, from which clients take their endpoints. A port that refuses
     /// all calls is left out. A member without such a port may name the fanouts' address.
-    pub(crate) fn published_client_urls(&self) -> Vec<String> {
+    pub fn published_client_urls(&self) -> Vec<String> {
         let refuses_calls = !self.roles.serves_clients() && !self.client_listens.is_empty();
         if refuses_calls { Vec::new() } else { self.client_urls.clone() }
     }
 
     /// Whether this node is a fanout that other nodes can follow.
-    pub(crate) fn is_relay(&self) -> bool {
+    pub fn is_relay(&self) -> bool {
         !self.roles.is_member() && !self.peer_listens.is_empty()
     }
 
     /// Whether this node needs the auth secrets. A relay needs them to check logins for downstream fanouts. A fanout
     /// that holds only some keys needs them to issue tokens when it forwards calls from clients that authenticate by
     /// certificate.
-    pub(crate) fn needs_secrets(&self) -> bool {
+    pub fn needs_secrets(&self) -> bool {
         self.is_relay() || !self.ranges.is_empty() && self.tls.client.client_cert_auth
     }
 
     /// Returns the description that this node announces to other nodes.
-    pub(crate) fn announced(&self, id: MemberId, cluster_id: u64) -> NodeReport {
+    pub fn announced(&self, id: MemberId, cluster_id: u64) -> NodeReport {
         NodeReport {
             id,
             name: self.name.clone(),
@@ -474,12 +506,12 @@ impl Config {
     }
 
     /// Returns the maximum size of a message from a client.
-    pub(crate) fn message_bytes_max(&self) -> usize {
+    pub fn message_bytes_max(&self) -> usize {
         self.request_bytes_max + 512 * 1024
     }
 
     /// Logs warnings about settings that are allowed but not recommended.
-    pub(crate) fn warn(&self) {
+    pub fn warn(&self) {
         if self.has_left_force_flag {
             let advice = forced::advice(&self.data_dir);
             tracing::warn!(advice, "ignoring --force-new-cluster, which has acted already");
@@ -515,7 +547,7 @@ impl Config {
     }
 
     /// Returns the settings for connections to other nodes.
-    pub(crate) fn link(&self) -> LinkConfig {
+    pub fn link(&self) -> LinkConfig {
         let link = LinkConfig::default();
         // As in etcd, a long election timeout implies a slow network, where connecting also takes longer.
         let connect_timeout = link.connect_timeout.max(self.election_timeout());
@@ -524,7 +556,7 @@ impl Config {
     }
 
     /// Returns the settings for client connections.
-    pub(crate) fn connections(&self) -> ConnectionLimits {
+    pub fn connections(&self) -> ConnectionLimits {
         ConnectionLimits {
             age_max: self.connection_age_max,
             age_grace: self.connection_age_grace,

@@ -4,34 +4,36 @@ use std::time::Duration;
 
 /// Settings for client connections.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ConnectionLimits {
+pub struct ConnectionLimits {
     /// Age at which a connection is shut down gracefully, with a jitter of ±10%. Zero means never.
-    pub(crate) age_max: Duration,
+    pub age_max: Duration,
     /// How long calls may continue after the connection has reached `age_max`.
-    pub(crate) age_grace: Duration,
+    pub age_grace: Duration,
     /// Maximum number of concurrent calls per connection. `u32::MAX` means no limit.
-    pub(crate) streams_max: u32,
-    pub(crate) keepalive: Keepalive,
+    pub streams_max: u32,
+    /// The rules for pings in both directions.
+    pub keepalive: Keepalive,
     /// Whether the common name in a client's certificate identifies the user.
-    pub(crate) has_named_users: bool,
+    pub has_named_users: bool,
 }
 
 /// How often the server pings clients, and how often clients may ping the server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Keepalive {
+pub struct Keepalive {
     /// Minimum interval between a client's pings. Zero means no limit.
-    pub(crate) pings_apart: Duration,
+    pub pings_apart: Duration,
     /// Whether `pings_apart` holds over TLS too. By default it doesn't, because etcd's TLS port counts no pings.
-    pub(crate) limits_tls: bool,
+    pub limits_tls: bool,
     /// The server pings a client that has been idle for this long. Zero means never.
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// How long the client has to answer a ping.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 /// Which watchers get a progress notification before their connection closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProgressOnClose {
+pub enum ProgressOnClose {
+    /// Every watcher.
     All,
     /// Those with `progress_notify`. Age and rebalancing spare a connection whose other watchers couldn't resume.
     Asked,

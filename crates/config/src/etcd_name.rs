@@ -54,19 +54,69 @@ pub struct Refused {
 /// A message to log once logging has started.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Note {
-    Recognized { variable: String, value: String },
-    Unrecognized { variable: String },
-    Ignored { variable: String, why: String },
-    Unknown { key: String },
-    Misspelt { key: String, meant: String },
-    Meaningless { flag: String, why: &'static str },
-    Renamed { flag: String, to: &'static str },
-    File { path: String },
-    Doubtful { line: usize, why: String },
+    /// A variable has set a flag.
+    Recognized {
+        /// The variable's name.
+        variable: String,
+        /// The variable's value.
+        value: String,
+    },
+    /// A variable matches no flag.
+    Unrecognized {
+        /// The variable's name.
+        variable: String,
+    },
+    /// A variable is known, but has no effect.
+    Ignored {
+        /// The variable's name.
+        variable: String,
+        /// The explanation for the operator.
+        why: String,
+    },
+    /// A key of the configuration file matches no flag.
+    Unknown {
+        /// The key as it is written.
+        key: String,
+    },
+    /// A key of the configuration file nearly matches a flag.
+    Misspelt {
+        /// The key as it is written.
+        key: String,
+        /// The name of that flag.
+        meant: String,
+    },
+    /// A flag of etcd has no effect in Tailwater.
+    Meaningless {
+        /// The flag's name.
+        flag: String,
+        /// The explanation for the operator.
+        why: &'static str,
+    },
+    /// A flag was given under its old name.
+    Renamed {
+        /// The flag's name.
+        flag: String,
+        /// Its current name.
+        to: &'static str,
+    },
+    /// The settings come from a configuration file alone.
+    File {
+        /// The path of that file.
+        path: String,
+    },
+    /// A line of the configuration file may not mean what it looks like.
+    Doubtful {
+        /// The line's number.
+        line: usize,
+        /// The explanation for the operator.
+        why: String,
+    },
+    /// A setting that asks for a guard has no effect.
     Dropped(Dropped),
 }
 
 impl Note {
+    /// Writes the note to the log.
     pub fn log(&self) {
         match self {
             Self::Recognized { variable, value } => tracing::info!(

@@ -14,12 +14,12 @@ mod units;
 use clap::{Args, FromArgMatches};
 
 pub use self::archive::StoreFlags;
-pub(crate) use self::discovery::DiscoveryFlags;
-pub(crate) use self::follow::FollowFlags;
-pub(crate) use self::given::Given;
+pub use self::discovery::DiscoveryFlags;
+pub use self::follow::FollowFlags;
+pub use self::given::Given;
 pub use self::serve::Flags;
-pub(crate) use self::serve::REPORTED_VERSION;
-pub(crate) use self::tls::TlsFlags;
+pub use self::serve::REPORTED_VERSION;
+pub use self::tls::TlsFlags;
 pub use self::tls::host_names;
 pub(crate) use self::traces::TraceFlags;
 

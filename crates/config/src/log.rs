@@ -1,6 +1,6 @@
 //! Validates the logging flags, and opens the log files, so that a file that can't be written refuses the start.
 
-pub(crate) mod rotation;
+pub mod rotation;
 
 use std::fs::File;
 use std::io::IsTerminal as _;
@@ -16,16 +16,16 @@ use crate::flags::Flags;
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     /// The least important level that is logged.
-    pub(crate) level: Level,
+    pub level: Level,
     /// The requested format. By default, terminals get [`Format::Terminal`] and all other outputs get JSON.
-    pub(crate) format: Option<Format>,
+    pub format: Option<Format>,
     /// Where each line is written.
-    pub(crate) outputs: Vec<Output>,
+    pub outputs: Vec<Output>,
 }
 
 /// How a log line is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     /// One JSON object, with etcd's keys.
     Json,
     /// Tab-separated time, level, caller and message, followed by the other fields as JSON.
@@ -36,7 +36,7 @@ pub(crate) enum Format {
 
 /// A destination of log lines.
 #[derive(Clone, Debug)]
-pub(crate) enum Output {
+pub enum Output {
     /// The standard error.
     Stderr,
     /// The standard output.
@@ -68,7 +68,7 @@ impl LogConfig {
     ///
     /// # Errors
     /// Fails if a logging flag is invalid or a log file can't be opened. The message names the flag.
-    pub(crate) fn from_flags(flags: &Flags) -> Result<Self, String> {
+    pub fn from_flags(flags: &Flags) -> Result<Self, String> {
         let format = match flags.log_format.as_deref() {
             None => None,
             Some("json") => Some(Format::Json),
@@ -83,7 +83,7 @@ impl LogConfig {
 
     /// Whether stderr is a terminal and no format was requested. An explicit format suggests that a program reads the
     /// log.
-    pub(crate) fn is_for_a_person(&self) -> bool {
+    pub fn is_for_a_person(&self) -> bool {
         self.format.is_none() && std::io::stderr().is_terminal()
     }
 }

@@ -5,7 +5,7 @@ use tailwater_text::list;
 
 /// The components that run in this process. All other setup depends on this choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Roles {
+pub enum Roles {
     /// A member that also serves clients. This is the default.
     All,
     /// A member that doesn't serve the client API.
@@ -22,7 +22,7 @@ impl Roles {
     ///
     /// # Errors
     /// Fails if a role is unknown or the combination is not supported. The message says what to change.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut roles: Vec<&str> = list::items(text).collect();
         roles.sort_unstable();
         roles.dedup();
@@ -38,17 +38,17 @@ impl Roles {
     }
 
     /// Whether this process is a member of the cell.
-    pub(crate) fn is_member(self) -> bool {
+    pub fn is_member(self) -> bool {
         matches!(self, Self::All | Self::Consensus)
     }
 
     /// Whether this process serves the etcd API.
-    pub(crate) fn serves_clients(self) -> bool {
+    pub fn serves_clients(self) -> bool {
         matches!(self, Self::All | Self::Fanout | Self::Gateway)
     }
 
     /// Returns the role names that this node announces to other nodes.
-    pub(crate) fn names(self) -> Vec<String> {
+    pub fn names(self) -> Vec<String> {
         let names: &[&str] = match self {
             Self::All => &["consensus", "fanout", "gateway"],
             Self::Consensus => &["consensus"],

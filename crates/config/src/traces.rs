@@ -6,25 +6,25 @@ use tonic::transport::Endpoint;
 use crate::flags::TraceFlags;
 
 /// The sampling rate at which every call is traced.
-pub(crate) const MILLION: u32 = 1_000_000;
+pub const MILLION: u32 = 1_000_000;
 
 /// The validated tracing flags.
 #[derive(Clone, Debug)]
-pub(crate) struct TraceConfig {
+pub struct TraceConfig {
     /// Where spans are sent. Its scheme is always `http`, because our connector handles TLS.
-    pub(crate) collector: Endpoint,
+    pub collector: Endpoint,
     /// The address that the connector dials.
-    pub(crate) target: Target,
+    pub target: Target,
     /// What the connector trusts.
-    pub(crate) tls: ClientTls,
+    pub tls: ClientTls,
     /// Whether spans name the keys of their calls.
-    pub(crate) has_keys: bool,
+    pub has_keys: bool,
     /// The service that the spans belong to.
-    pub(crate) service_name: String,
+    pub service_name: String,
     /// Tells this node from others of that service.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
     /// How many calls without a `traceparent` header are sampled.
-    pub(crate) samples_per_million: u32,
+    pub samples_per_million: u32,
 }
 
 impl TraceConfig {
@@ -65,5 +65,34 @@ impl TraceConfig {
             instance_id: flags.distributed_tracing_instance_id.clone(),
             samples_per_million,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_flags_are_named() {
+        let error = |address: &str, rate| {
+            let flags = TraceFlags {
+                enable_distributed_tracing: true,
+                distributed_tracing_address: address.into(),
+                distributed_tracing_sampling_rate: rate,
+                ..TraceFlags::default()
+            };
+            TraceConfig::from_flags(&flags).err().unwrap_or_default()
+        };
+        for address in
+            ["collector:4317", "[::1]:4317", "https://collector:4317", "http://collector:4317", "dns:///collector:4317"]
+        {
+            assert_eq!(error(address, 1_000_000), "");
+        }
+        for address in ["", "collector", "ftp://collector:4317", "a b:1"] {
+            assert!(error(address, 0).starts_with("--distributed-tracing-address"), "{address}");
+        }
+        for rate in [-1, 1_000_001] {
+            assert!(error("collector:4317", rate).starts_with("--distributed-tracing-sampling-rate"));
+        }
     }
 }

@@ -16,26 +16,31 @@ pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 
 /// Name of the flag that sets the peer listeners.
-pub(crate) const PEER_FLAG: &str = "listen-peer-urls";
+pub const PEER_FLAG: &str = "listen-peer-urls";
 
 /// A listen address and its schemes. A port that appears in both an http: and an https: URL serves both.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Listen {
+pub struct Listen {
     /// The flag that this address came from.
-    pub(crate) flag: &'static str,
-    pub(crate) place: Place,
+    pub flag: &'static str,
+    /// What the listener binds.
+    pub place: Place,
     /// The URL as given, without its scheme.
     pub(crate) authority: String,
     /// The host as given, or `localhost` for a Unix socket.
     pub(crate) host: String,
-    pub(crate) is_plain: bool,
-    pub(crate) is_secure: bool,
+    /// Whether it serves connections without TLS.
+    pub is_plain: bool,
+    /// Whether it serves connections with TLS.
+    pub is_secure: bool,
     /// Whether other processes may listen on the same port.
-    pub(crate) reuses_port: bool,
+    pub reuses_port: bool,
 }
 
+/// An address that a listener can bind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub enum Place {
+    /// A TCP port.
     Port(SocketAddr),
     /// A Unix socket.
     Socket(PathBuf),
@@ -43,7 +48,7 @@ pub(crate) enum Place {
 
 impl Listen {
     /// Whether other machines can connect to this address.
-    pub(crate) fn is_reachable(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         matches!(self.place, Place::Port(address) if !address.ip().to_canonical().is_loopback())
     }
 
@@ -53,7 +58,7 @@ impl Listen {
     }
 
     /// Returns the URL of this address, with or without TLS.
-    pub(crate) fn url(&self, is_secure: bool) -> String {
+    pub fn url(&self, is_secure: bool) -> String {
         let scheme = match (&self.place, is_secure) {
             (Place::Port(_), false) => "http",
             (Place::Port(_), true) => "https",
@@ -222,7 +227,7 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Whether two sorted lists of URLs are equal or resolve to the same addresses. May block on DNS lookups.
-pub(crate) fn lead_to_same(one: &[String], other: &[String]) -> bool {
+pub fn lead_to_same(one: &[String], other: &[String]) -> bool {
     if one == other {
         return true;
     }
@@ -251,7 +256,7 @@ fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Returns the first IP address in `urls` that other machines can reach. Host names are skipped, as in etcd.
-pub(super) fn first_routed_address(urls: &[String]) -> Option<IpAddr> {
+pub(crate) fn first_routed_address(urls: &[String]) -> Option<IpAddr> {
     let addresses =
         urls.iter().filter_map(|url| tailwater_tls::Target::of(url)?.authority().parse::<SocketAddr>().ok());
     addresses.map(|address| address.ip()).find(|address| !address.is_loopback() && !address.is_unspecified())

@@ -6,8 +6,8 @@
 //! must decide.
 //!
 //! Two entries record the choice:
-//! - [`LINK`] in the unit's directory leads to the directory in use, if that is another one.
-//! - [`UNUSED`] marks a copy that the member has run without.
+//! - `LINK` in the unit's directory leads to the directory in use, if that is another one.
+//! - `UNUSED` marks a copy that the member has run without.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -25,10 +25,11 @@ const LINK: &str = "state.generation-in-TAILWATER_DATA_DIR";
 const UNUSED: &str = "UNUSED_COPY";
 
 /// The directory to use.
-pub(crate) struct Choice {
-    pub(crate) path: PathBuf,
+pub struct Choice {
+    /// The data directory.
+    pub path: PathBuf,
     /// Why that isn't the wanted one, and how to move the data.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 /// The operator must decide between two directories.
@@ -48,7 +49,7 @@ pub struct BothHoldData {
 ///
 /// # Errors
 /// Fails with [`BothHoldData`], or if the directory holds an old copy or the choice can't be recorded.
-pub(crate) fn choose(own: &Path, wanted: &Path, allows_old_data: bool) -> anyhow::Result<Choice> {
+pub fn choose(own: &Path, wanted: &Path, allows_old_data: bool) -> anyhow::Result<Choice> {
     let linked = own.join(LINK).canonicalize().ok();
     let in_use = linked.as_deref().into_iter().chain([own]).find(|path| holds_data(path));
     let path = in_use.filter(|in_use| !is_same(in_use, wanted)).unwrap_or(wanted);
@@ -76,7 +77,7 @@ fn holds_data(path: &Path) -> bool {
     names.any(|name| name != LINK && name.to_str().is_some_and(is_data))
 }
 
-/// Makes [`LINK`] lead to `path`, or removes it if that is `own`.
+/// Makes `LINK` lead to `path`, or removes it if that is `own`.
 fn record(own: &Path, path: &Path) -> io::Result<()> {
     let link = own.join(LINK);
     if is_same(own, path) {

@@ -27,7 +27,7 @@ const HASHED_BYTES_MAX: u64 = 1 << 20;
 ///
 /// # Errors
 /// Fails if etcd's folder has appeared or changed since the last start. The message names both ways out.
-pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
+pub fn check(data_dir: &Path) -> anyhow::Result<()> {
     let found = fingerprint(data_dir);
     let is_known = || match recorded(data_dir) {
         Some(known) => is_same(&known, &found),
@@ -47,7 +47,7 @@ pub fn is_outdated(data_dir: &Path) -> bool {
 }
 
 /// Records the folder as it is now. A full disk must not prevent a start, so a failure is only logged.
-pub(crate) fn record(data_dir: &Path) {
+pub fn record(data_dir: &Path) {
     let found = fingerprint(data_dir);
     if recorded(data_dir).as_ref() != Some(&found)
         && let Err(error) = create_file(data_dir, RECORD_FILE, &format!("{found}\n"))

@@ -22,13 +22,13 @@ pub(super) fn is_there(data_dir: &Path) -> bool {
 }
 
 /// Whether the marker was written, and has been deleted since.
-pub(crate) fn is_deleted(data_dir: &Path) -> bool {
+pub fn is_deleted(data_dir: &Path) -> bool {
     data_dir.join(RECORD_FILE).exists() && !is_there(data_dir)
 }
 
 /// Writes the marker under the name `etcd`, and otherwise stops expecting it. A full disk must not prevent a start, so
 /// a failure is only logged.
-pub(crate) fn record(data_dir: &Path, is_named_etcd: bool) {
+pub fn record(data_dir: &Path, is_named_etcd: bool) {
     if let Err(error) = try_record(data_dir, is_named_etcd) {
         tracing::warn!(path = %data_dir.display(), %error, "can't mark the folder `member` in the data directory");
     }
@@ -51,7 +51,7 @@ fn try_record(data_dir: &Path, is_named_etcd: bool) -> io::Result<()> {
 }
 
 /// Tells the operator of a directory whose marker [is deleted](is_deleted) what happened, and what to do.
-pub(crate) fn describe_deletion(data_dir: &Path) -> String {
+pub fn describe_deletion(data_dir: &Path) -> String {
     format!(
         "the folder {} was deleted or emptied, but this member keeps its keys beside it, and still has them all. To \
          reset the member, empty all of {}",

@@ -13,7 +13,7 @@ use super::{DataDir, create_file};
 pub(super) const FORCED_FILE: &str = "FORCED";
 
 /// Whether the flag has acted on this directory, and has been set at every start since.
-pub(crate) fn has_acted(data_dir: &Path) -> bool {
+pub fn has_acted(data_dir: &Path) -> bool {
     DataDir::is_founded(data_dir) && data_dir.join(FORCED_FILE).exists()
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn has_acted(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// Fails if the directory can't be written.
-pub(crate) fn record(data_dir: &Path, has_flag: bool) -> anyhow::Result<()> {
+pub fn record(data_dir: &Path, has_flag: bool) -> anyhow::Result<()> {
     let file = data_dir.join(FORCED_FILE);
     let recorded = match (has_flag, file.exists()) {
         (true, false) => create_file(data_dir, FORCED_FILE, ""),
@@ -32,7 +32,7 @@ pub(crate) fn record(data_dir: &Path, has_flag: bool) -> anyhow::Result<()> {
 }
 
 /// Says what to do about a flag that has acted.
-pub(crate) fn advice(data_dir: &Path) -> String {
+pub fn advice(data_dir: &Path) -> String {
     format!(
         "Remove the flag. To force a new cluster again after another loss, delete {}. See \"Loss of a majority\" in \
          docs/operating/runbook.md",

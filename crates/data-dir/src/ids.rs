@@ -5,14 +5,14 @@ use sha1::{Digest, Sha1};
 
 /// Returns the ID of a founding member: the first eight bytes of the SHA-1 of its sorted peer URLs and the cluster
 /// token.
-pub(crate) fn member_id(peer_urls: &[String], token: &str) -> u64 {
+pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut urls = peer_urls.to_vec();
     urls.sort();
     first_u64(&Sha1::digest(urls.concat() + token))
 }
 
 /// Returns the cluster ID: the first eight bytes of the SHA-1 of the sorted member IDs.
-pub(crate) fn cluster_id(member_ids: &[u64]) -> u64 {
+pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_be_bytes()).collect();

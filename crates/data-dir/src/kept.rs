@@ -10,13 +10,13 @@ use std::path::Path;
 /// Name prefix for a replaced member's data directory.
 pub(super) const MEMBER: &str = "kept-member-";
 /// Name prefix for the snapshot that a mirror takes before copying etcd again.
-pub(crate) const MIRROR: &str = "kept-mirror-";
+pub const MIRROR: &str = "kept-mirror-";
 
 /// Lists the kept data for the operator. Returns `None` if there is none.
 ///
 /// # Errors
 /// Fails if the directory can't be read.
-pub(crate) fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
+pub fn describe(data_dir: &Path) -> std::io::Result<Option<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(std::path::absolute(data_dir)?)? {
         let entry = entry?;

@@ -27,17 +27,17 @@ use tailwater_model::{Member, MemberId};
 use self::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
-pub(crate) mod choice;
+pub mod choice;
 pub mod etcd_folder;
-pub(crate) mod etcd_marker;
-pub(crate) mod forced;
-pub(crate) mod ids;
-pub(crate) mod kept;
+pub mod etcd_marker;
+pub mod forced;
+pub mod ids;
+pub mod kept;
 pub mod lock_file;
-pub(crate) mod log_label;
-pub(crate) mod log_owner;
-pub(crate) mod log_place;
-pub(crate) mod old_data;
+pub mod log_label;
+pub mod log_owner;
+pub mod log_place;
+pub mod old_data;
 mod owner;
 mod restore;
 
@@ -46,11 +46,12 @@ pub use self::owner::owner_in_cluster;
 pub use self::restore::Restore;
 
 const FORMAT: u32 = 1;
+/// The file that says which member owns the directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
 /// Temporary name for the identity file while it is being written.
 const IDENTITY_STAGED: &str = "IDENTITY.tmp";
 /// Directory for the certificates generated on first start.
-pub(crate) const CERTIFICATES: &str = "fixtures";
+pub const CERTIFICATES: &str = "fixtures";
 /// Path of the database in an etcd data directory.
 pub const ETCD_DATABASE: &str = "member/snap/db";
 /// Path of the write-ahead log in an etcd data directory.
@@ -61,39 +62,85 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// The data directory can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
+    /// The directory can't be created, locked or written.
     #[error("data directory {path}: {reason}; {}", remedy(reason))]
-    Unusable { path: String, reason: std::io::Error },
+    Unusable {
+        /// The directory.
+        path: String,
+        /// What the operating system reported.
+        reason: std::io::Error,
+    },
+    /// Another process uses the directory.
     #[error("data directory {path} is used by another process; stop that process or change --data-dir")]
-    Locked { path: String },
+    Locked {
+        /// The directory.
+        path: String,
+    },
+    /// The directory holds etcd's data.
     #[error(
         "data directory {path} belongs to etcd; stop etcd, convert the directory with `tailwater snapshot restore \
          {path} --data-dir=NEW`, and start with --data-dir=NEW"
     )]
-    Etcd { path: String },
+    Etcd {
+        /// The directory.
+        path: String,
+    },
+    /// A new member would overwrite a file that it did not write.
     #[error(
         "data directory {path} contains {found:?}, which a new member would overwrite; move it elsewhere or change \
          --data-dir"
     )]
-    InTheWay { path: String, found: String },
+    InTheWay {
+        /// The directory.
+        path: String,
+        /// That file's name.
+        found: String,
+    },
+    /// The directory has a raft log, but no identity.
     #[error(
         "data directory {path} contains a member's data, but its IDENTITY file is missing; put the file back (fsck \
          may have moved it to lost+found), or restore it from a copy of the directory"
     )]
-    NoIdentity { path: String },
+    NoIdentity {
+        /// The directory.
+        path: String,
+    },
+    /// A restore into the directory was interrupted.
     #[error(
         "data directory {path} contains files left by an interrupted restore; remove {path}/state if it exists, and \
          restore the backup again. To start without the backup, also remove {path}/{IDENTITY_STAGED}"
     )]
-    HalfRestored { path: String },
+    HalfRestored {
+        /// The directory.
+        path: String,
+    },
+    /// The identity has a format that this build does not read.
     #[error(
         "data directory {path} has format {found}, but this build reads format {FORMAT}; use the version that wrote \
          it"
     )]
-    Format { path: String, found: u32 },
+    Format {
+        /// The identity file.
+        path: String,
+        /// The format that it names.
+        found: u32,
+    },
+    /// The identity can't be read, or is damaged.
     #[error("{path}: {reason}; restore the file from a backup")]
-    Corrupt { path: String, reason: String },
+    Corrupt {
+        /// The identity file.
+        path: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The `LOCK` file of a directory without a member is damaged.
     #[error("{path}: {reason}; the directory is not initialized yet, so move this file elsewhere and start again")]
-    CorruptLock { path: String, reason: String },
+    CorruptLock {
+        /// That file.
+        path: String,
+        /// What is wrong with it.
+        reason: String,
+    },
 }
 
 /// Suggests what to do about a directory that can't be written.
@@ -118,24 +165,26 @@ pub enum Locked {
 /// A member's data directory, which stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
-    pub(crate) identity: Identity,
+    /// The IDs of the member and its cluster.
+    pub identity: Identity,
     /// Whether this is a founding member, as opposed to one that joined later.
-    pub(crate) founds: bool,
+    pub founds: bool,
     /// The initial members, sorted by ID.
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
     /// Whether the directory was already initialized before this start.
-    pub(crate) is_existing: bool,
+    pub is_existing: bool,
     /// The disk ID and the list of founders that this member reported to its peers before the cell was founded.
-    pub(crate) told: Told,
+    pub told: Told,
     _lock: LockFile,
 }
 
 /// An uninitialized data directory, which stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct EmptyDir {
-    pub(crate) path: PathBuf,
+    /// Where the directory is.
+    pub path: PathBuf,
     /// The disk ID and the list of founders that this member has reported to its peers so far.
-    pub(crate) told: Told,
+    pub told: Told,
     lock: LockFile,
 }
 
@@ -167,7 +216,7 @@ struct StoredMember {
 
 impl DataDir {
     /// Whether the directory has been initialized for a member.
-    pub(crate) fn is_founded(path: &Path) -> bool {
+    pub fn is_founded(path: &Path) -> bool {
         path.join(IDENTITY_FILE).exists()
     }
 
@@ -242,7 +291,7 @@ impl DataDir {
     ///
     /// # Errors
     /// See [`DataDir::found`].
-    pub fn check_vacant(path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn check_vacant(path: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(path)
             .map_err(|reason| DataDirError::Unusable { path: path.display().to_string(), reason })?;
         if let Some(found) = [IDENTITY_FILE, LOCK_FILE].into_iter().find(|name| path.join(name).exists()) {
@@ -257,7 +306,7 @@ impl EmptyDir {
     ///
     /// # Errors
     /// Fails if the directory can't be written.
-    pub(crate) fn tell(&mut self, told: Told) -> Result<(), DataDirError> {
+    pub fn tell(&mut self, told: Told) -> Result<(), DataDirError> {
         let written = self.lock.write(told.clone()).and_then(|()| File::open(&self.path)?.sync_all());
         written.map_err(|reason| DataDirError::Unusable { path: self.path.display().to_string(), reason })?;
         self.told = told;
@@ -268,7 +317,7 @@ impl EmptyDir {
     ///
     /// # Errors
     /// Fails if the directory can't be written.
-    pub(crate) fn begin(self, beginning: Beginning) -> Result<DataDir, DataDirError> {
+    pub fn begin(self, beginning: Beginning) -> Result<DataDir, DataDirError> {
         let Self { path, told, lock } = self;
         write(&path, &path.join(IDENTITY_FILE), &beginning)
             .map_err(|reason| DataDirError::Unusable { path: path.display().to_string(), reason })?;
@@ -373,7 +422,7 @@ fn is_segment(name: &str) -> bool {
 
 /// Whether the directory contains raft log segments. A subdirectory named `raft` isn't sufficient evidence, because it
 /// could belong to another program.
-pub(crate) fn has_raft_log(path: &Path) -> bool {
+pub fn has_raft_log(path: &Path) -> bool {
     let files = fs::read_dir(path.join("raft")).into_iter().flatten().flatten();
     files.into_iter().any(|file| file.file_name().to_str().is_some_and(is_segment))
 }

@@ -14,6 +14,7 @@ use tailwater_model::MemberId;
 
 use crate::check;
 
+/// The name of the file in the data directory.
 pub const LOCK_FILE: &str = "LOCK";
 /// The prefix of every line.
 const LINE_START: &[u8] = b"{\"told\":";

@@ -25,7 +25,7 @@ fn parse(name: &str) -> Option<Identity> {
 ///
 /// # Errors
 /// Fails if the log belongs to another member.
-pub(crate) fn check(data_dir: &Path, own: Identity) -> anyhow::Result<()> {
+pub fn check(data_dir: &Path, own: Identity) -> anyhow::Result<()> {
     let log = data_dir.join(LOG);
     let files = fs::read_dir(&log).into_iter().flatten().flatten();
     let mut labels = files.filter_map(|file| parse(file.file_name().to_str()?));
@@ -41,7 +41,7 @@ pub(crate) fn check(data_dir: &Path, own: Identity) -> anyhow::Result<()> {
 }
 
 /// Labels the raft log if it is outside the data directory. A failed attempt is retried at the next startup.
-pub(crate) fn write(data_dir: &Path, own: Identity) {
+pub fn write(data_dir: &Path, own: Identity) {
     let log = data_dir.join(LOG);
     if log.is_symlink()
         && let Err(error) = File::create(log.join(label(own))).and_then(|_| File::open(&log)?.sync_all())

@@ -21,7 +21,7 @@ const OWNER: &str = ".owner";
 ///
 /// # Errors
 /// Fails if another data directory uses that log.
-pub(crate) fn claim(data_dir: &Path) -> anyhow::Result<()> {
+pub fn claim(data_dir: &Path) -> anyhow::Result<()> {
     let data_dir = data_dir.canonicalize()?;
     let log = data_dir.join(LOG);
     if !log.is_symlink() || !log.is_dir() {

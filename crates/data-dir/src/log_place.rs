@@ -25,7 +25,7 @@ const MARK: &str = "MOVING";
 ///
 /// # Errors
 /// Fails if `place` is unusable. The message suggests a fix.
-pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
+pub fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let unusable = || format!("--wal-dir: {} can't be used", place.display());
     let data_dir = data_dir.canonicalize()?;
     let log = data_dir.join(LOG);

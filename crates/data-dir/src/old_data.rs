@@ -22,7 +22,7 @@ const DELETING: &str = "removed.deleting";
 ///
 /// # Errors
 /// Fails if the directory can't be changed.
-pub(crate) fn begin(path: &Path) -> Result<()> {
+pub fn begin(path: &Path) -> Result<()> {
     fs::create_dir_all(path.join(UNFINISHED))?;
     File::open(path)?.sync_all()?;
     finish(path)
@@ -56,7 +56,7 @@ pub(super) fn finish(path: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the directory can't be changed.
-pub(crate) fn settle(path: &Path, prove: impl Fn(&Path) -> std::result::Result<(), Unproved>) -> Result<()> {
+pub fn settle(path: &Path, prove: impl Fn(&Path) -> std::result::Result<(), Unproved>) -> Result<()> {
     let deleting = path.join(DELETING);
     if deleting.exists() {
         fs::remove_dir_all(&deleting)?;

@@ -32,4 +32,4 @@ mod settings;
 pub mod startup;
 mod upstream;
 
-pub use serve::serve;
+pub use self::serve::serve;

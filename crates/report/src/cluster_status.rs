@@ -22,16 +22,16 @@ mod releases;
 mod sources;
 pub mod table;
 
-pub(crate) use asker::{Asker, Reach};
+pub use asker::{Asker, Reach};
 pub(crate) use findings::Finding;
 pub use findings::NOSPACE;
 
 /// Timeout for querying a member on a client's behalf.
 const PATIENCE_FOR_OTHERS: Duration = Duration::from_secs(2);
 /// The path prefix under which every node serves a member's status. The member's ID is appended to it.
-pub(crate) const MEMBER_STATUS: &str = "/status/members/";
+pub const MEMBER_STATUS: &str = "/status/members/";
 /// How `/status` begins at a fanout or gateway that hasn't found its cluster. Its conditions follow.
-pub(crate) const NO_STATUS: &str = "this node has no status to report yet: ";
+pub const NO_STATUS: &str = "this node has no status to report yet: ";
 /// How long a node is remembered after it was last reported.
 const LATELY: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,9 @@ pub struct ClusterStatus {
 /// A node and its position in the tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ListedNode {
+    /// The node's description.
     pub node: Node,
+    /// Whether it is a member, and not a fanout or gateway.
     pub is_member: bool,
     pub(crate) is_leader: bool,
     pub(crate) is_learner: bool,
@@ -91,6 +93,7 @@ pub struct ListedNode {
     pub(crate) lag_revisions: i64,
 }
 
+/// An endpoint that gave no description, and the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Unanswered {
     pub(crate) endpoint: String,
@@ -107,7 +110,7 @@ impl std::fmt::Display for Unanswered {
 
 impl ListedNode {
     /// Describes a node that hasn't found its cluster.
-    pub(crate) fn unlisted(name: &str, problems: Vec<Problem>) -> Self {
+    pub fn unlisted(name: &str, problems: Vec<Problem>) -> Self {
         let node =
             Node { name: name.into(), problems: problems.into_iter().map(Into::into).collect(), ..Node::default() };
         // It has no data, so its age is unknown.
@@ -214,14 +217,16 @@ impl ClusterStatus {
 /// A URL at which a node can be queried.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Door {
+    /// A client URL.
     Client(String),
+    /// A peer URL.
     Peer(String),
     /// An indirect route: the client URL of a node that relays the query, and the ID of the member to query.
     Through(String, String),
 }
 
 /// The URLs of one node, in order of preference.
-pub(crate) type Doors = Vec<Door>;
+pub type Doors = Vec<Door>;
 
 /// Settings for collecting the cluster status.
 #[derive(Clone, Debug)]
@@ -236,20 +241,21 @@ pub struct Asking {
     pub patience: Duration,
     /// Overall timeout for all queries. Nodes that haven't responded by then are described using other nodes' reports.
     pub patience_in_all: Duration,
+    /// The maximum number of nodes to query.
     pub nodes_max: usize,
 }
 
 /// Recently seen nodes. They are queried even if no other node reports them now, because a fanout may still be running
 /// when its source is down or unresponsive.
 #[derive(Debug, Default)]
-pub(crate) struct Lately {
+pub struct Lately {
     nodes: BTreeMap<String, (Node, Instant)>,
 }
 
 impl Lately {
     /// Remembers the nodes that responded or were reported by another node, and forgets nodes that haven't been seen
     /// for a while.
-    pub(crate) fn note(&mut self, cluster_status: &ClusterStatus, now: Instant) {
+    pub fn note(&mut self, cluster_status: &ClusterStatus, now: Instant) {
         for listed_node in
             cluster_status.nodes.iter().filter(|listed_node| !listed_node.is_only_remembered && !listed_node.is_member)
         {
@@ -261,7 +267,7 @@ impl Lately {
     }
 
     /// Returns the remembered nodes.
-    pub(crate) fn nodes(&self) -> Vec<Node> {
+    pub fn nodes(&self) -> Vec<Node> {
         self.nodes.values().map(|(node, _)| node.clone()).collect()
     }
 }
@@ -273,7 +279,7 @@ pub async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, 
 }
 
 /// Queries a member through its peer URLs on behalf of a client.
-pub(crate) async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Status, String> {
+pub async fn ask_peer(urls: &[String], link: &LinkConfig) -> Result<Status, String> {
     let mut answer = Err("the member has no peer URL".to_owned());
     for url in urls {
         answer = ask_at_peer_url(&DescribeClient::new(link), url, PATIENCE_FOR_OTHERS).await;

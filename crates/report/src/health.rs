@@ -1,6 +1,6 @@
 //! A node's health, as one list of conditions.
 //!
-//! The probes, `/status`, `/ui`, the log, the metric and the service manager all read that list. [`condition`] has the
+//! The probes, `/status`, `/ui`, the log, the metric and the service manager all read that list. `condition` has the
 //! table that gives each condition its effect, its text and its section of the runbook.
 //!
 //! A condition gets onto the list in one of three ways:
@@ -10,11 +10,11 @@
 //!   One of them reads the node's own metrics. See [`alerts`].
 //! - The code that meets the trouble reports it. See [`Health::report`].
 
-pub(crate) mod alerts;
+pub mod alerts;
 mod condition;
 mod lasting;
 mod monitor;
-pub(crate) mod service_manager;
+pub mod service_manager;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +27,15 @@ use tailwater_gateway::ProbeFailure;
 use tailwater_model::AlarmKind;
 use tokio::sync::Notify;
 
+pub use self::condition::Condition;
+pub(crate) use self::condition::Effect;
 use self::condition::Logged;
-pub(crate) use self::condition::{Condition, Effect};
-pub(crate) use self::lasting::Lasting;
-pub(crate) use self::monitor::Monitor;
+pub use self::lasting::Lasting;
+pub use self::monitor::Monitor;
 use self::service_manager::StatusLine;
 
 /// How a node with [`Condition::ClientsRefused`] begins its answer to each call. The remedy follows.
-pub(crate) const REFUSES_CLIENTS: &str = "tailwater: this node refuses its clients: ";
+pub const REFUSES_CLIENTS: &str = "tailwater: this node refuses its clients: ";
 
 /// How long a condition must last for [`Logged::WarningIfItLasts`]. Also the least time between two lines about one
 /// condition.
@@ -47,7 +48,7 @@ type Check = Box<dyn FnMut(&Health) -> Duration + Send>;
 
 /// The conditions of this node. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct Health(Arc<Shared>);
+pub struct Health(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -60,7 +61,7 @@ struct Shared {
 
 /// What a node knows about a condition beyond its row in the table. Each text that is set replaces the row's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Specifics {
+pub struct Specifics {
     summary: Option<String>,
     detail: Option<String>,
     answer: Option<String>,
@@ -74,21 +75,21 @@ struct Raised {
 }
 
 /// The conditions that were raised at one moment, in the order of the table.
-pub(crate) struct Conditions(Vec<(Condition, Specifics)>);
+pub struct Conditions(Vec<(Condition, Specifics)>);
 
 impl Specifics {
     /// Says what is wrong. Anyone may see this, so it must not name a path, a key or a client.
-    pub(crate) fn summary(self, text: impl Into<String>) -> Self {
+    pub fn summary(self, text: impl Into<String>) -> Self {
         Self { summary: Some(text.into()), ..self }
     }
 
     /// Gives the cause and the remedy. Only the log and callers that may read keys get this.
-    pub(crate) fn detail(self, text: impl Into<String>) -> Self {
+    pub fn detail(self, text: impl Into<String>) -> Self {
         Self { detail: Some(text.into()), ..self }
     }
 
     /// Sets the reason that failing probes give.
-    pub(crate) fn answer(self, text: impl Into<String>) -> Self {
+    pub fn answer(self, text: impl Into<String>) -> Self {
         Self { answer: Some(text.into()), ..self }
     }
 
@@ -110,12 +111,12 @@ impl Specifics {
 
 impl Health {
     /// Raises a condition with the texts of its row, or clears it.
-    pub(crate) fn set(&self, condition: Condition, is_raised: bool) {
+    pub fn set(&self, condition: Condition, is_raised: bool) {
         self.report(condition, is_raised.then(Specifics::default));
     }
 
     /// Raises or updates a condition, or clears it if `specifics` is `None`.
-    pub(crate) fn report(&self, condition: Condition, specifics: Option<Specifics>) {
+    pub fn report(&self, condition: Condition, specifics: Option<Specifics>) {
         let mut all = self.0.raised.lock();
         match (all.get_mut(&condition), specifics) {
             (None, None) => return,
@@ -139,31 +140,31 @@ impl Health {
     }
 
     /// Tells the service manager at once whether this member is a learner.
-    pub(crate) fn show_promotion(&self, promotion: Option<Promotion>) {
+    pub fn show_promotion(&self, promotion: Option<Promotion>) {
         let mut status_line = self.0.status_line.lock();
         status_line.promotion = promotion;
         status_line.show(&self.last_seen());
     }
 
     /// Adds an observer. It runs on any thread, so it must be quick, and change nothing but the list.
-    pub(crate) fn observe(&self, observer: impl FnMut(&Self) + Send + 'static) {
+    pub fn observe(&self, observer: impl FnMut(&Self) + Send + 'static) {
         self.0.observers.lock().push(Box::new(observer));
         self.wake();
     }
 
     /// Adds a check. It runs after the observers, must not block, and returns how soon it needs to run again.
-    pub(crate) fn check(&self, check: impl FnMut(&Self) -> Duration + Send + 'static) {
+    pub fn check(&self, check: impl FnMut(&Self) -> Duration + Send + 'static) {
         self.0.checks.lock().push(Box::new(check));
         self.wake();
     }
 
     /// Makes the monitor run now. Raising or clearing a condition does that too.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.0.wake.notify_one();
     }
 
     /// Runs the observers, and returns the list. An observer must not call this.
-    pub(crate) fn current(&self) -> Conditions {
+    pub fn current(&self) -> Conditions {
         for observer in self.0.observers.lock().iter_mut() {
             observer(self);
         }
@@ -171,13 +172,13 @@ impl Health {
     }
 
     /// Returns for how long the oldest of `conditions` has been raised, if any is.
-    pub(crate) fn time_with(&self, conditions: &[Condition]) -> Option<Duration> {
+    pub fn time_with(&self, conditions: &[Condition]) -> Option<Duration> {
         let raised = self.0.raised.lock();
         conditions.iter().filter_map(|condition| Some(raised.get(condition)?.since.elapsed())).max()
     }
 
     /// Returns the list as it is.
-    pub(crate) fn last_seen(&self) -> Conditions {
+    pub fn last_seen(&self) -> Conditions {
         Conditions(self.0.raised.lock().iter().map(|(condition, it)| (*condition, it.specifics.clone())).collect())
     }
 }
@@ -204,12 +205,13 @@ impl Raised {
 }
 
 impl Conditions {
-    pub(crate) fn has(&self, condition: Condition) -> bool {
+    /// Whether the list has this condition.
+    pub fn has(&self, condition: Condition) -> bool {
         self.0.iter().any(|(raised, _)| *raised == condition)
     }
 
     /// Returns the reason for which the node must refuse calls, if any.
-    pub(crate) fn refusal(&self) -> Option<&'static str> {
+    pub fn refusal(&self) -> Option<&'static str> {
         self.0.iter().find_map(|(condition, _)| match condition.row().effect {
             Effect::RefusesCalls(reason) => Some(reason),
             Effect::Warns | Effect::Unhealthy | Effect::Unready(_) => None,
@@ -217,12 +219,12 @@ impl Conditions {
     }
 
     /// Returns the reason for which `/readyz` fails, if any.
-    pub(crate) fn unready(&self) -> Option<String> {
+    pub fn unready(&self) -> Option<String> {
         self.0.iter().find_map(|(condition, specifics)| specifics.unready(*condition))
     }
 
     /// Returns what can fail a probe. A probe's parameters may exclude the alarms and the missing leader.
-    pub(crate) fn probe_failures(&self) -> Vec<ProbeFailure> {
+    pub fn probe_failures(&self) -> Vec<ProbeFailure> {
         let failure = |(condition, specifics): &(Condition, Specifics)| match condition {
             Condition::Corrupt => Some(ProbeFailure::Alarm(AlarmKind::Corrupt)),
             Condition::NoSpace => Some(ProbeFailure::Alarm(AlarmKind::NoSpace)),
@@ -233,7 +235,7 @@ impl Conditions {
     }
 
     /// Returns the list as other nodes and `/status` get it.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<Problem> {
         // These explain a missing tail, whose own remedy would mislead.
         let is_cause = |it: Condition| it.keeps_copy() || matches!(it, Condition::OtherCluster | Condition::Refused);
         let has_cause = self.0.iter().any(|(condition, _)| is_cause(*condition));
@@ -242,12 +244,12 @@ impl Conditions {
     }
 
     /// Returns one line that anyone may see. It is empty if all is well.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         self.problems().into_iter().map(|problem| problem.summary).collect::<Vec<_>>().join("; ")
     }
 
     /// Sets the metric, which has a series for each condition of the table.
-    pub(crate) fn export(&self) {
+    pub fn export(&self) {
         for condition in Condition::ALL {
             metrics::gauge!("tailwater_condition", "kind" => condition.row().kind).set(u8::from(self.has(*condition)));
         }

@@ -1,8 +1,8 @@
 //! Renders `/metrics`.
 
-pub(crate) mod exposition;
+pub mod exposition;
 pub(crate) mod help;
-pub(crate) mod histogram;
-pub(crate) mod process;
+pub mod histogram;
+pub mod process;
 pub(crate) mod samples;
-pub(crate) mod tenants;
+pub mod tenants;

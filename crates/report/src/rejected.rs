@@ -12,14 +12,14 @@ use tailwater_transport::{Asker, Directory, RejectedNode, Start};
 
 use self::askers::Askers;
 
-pub(crate) mod askers;
-pub(crate) mod given_up;
+pub mod askers;
+pub mod given_up;
 
 /// Gauge for the number of rejected nodes known to this node, labelled by `kind`.
 const REJECTED: &str = "tailwater_turned_away";
 
 /// A member whose data differs from the other members'.
-pub(crate) const OTHER_DATA: &str = "other_data";
+pub const OTHER_DATA: &str = "other_data";
 /// A member that may have lost raft log entries, and doesn't vote until it has recovered them.
 const LOST_ENTRIES: &str = "lost_entries";
 /// A member that can't start, because its data directory is empty.
@@ -38,13 +38,13 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The current list of rejected nodes. Clones share the list.
 #[derive(Clone, Default)]
-pub(crate) struct Known {
+pub struct Known {
     nodes: Arc<Mutex<Vec<RejectedNode>>>,
 }
 
 impl Known {
     /// Returns the nodes that are currently rejected.
-    pub(crate) fn nodes(&self) -> Vec<RejectedNode> {
+    pub fn nodes(&self) -> Vec<RejectedNode> {
         self.nodes.lock().clone()
     }
 
@@ -71,7 +71,7 @@ impl Known {
 
 /// Whether a node's report about itself means that it is quarantined: its data has diverged, and the cluster continues
 /// without it.
-pub(crate) fn is_quarantined(kind: &str, other_goes_on: bool) -> bool {
+pub fn is_quarantined(kind: &str, other_goes_on: bool) -> bool {
     kind == OTHER_DATA && other_goes_on
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn seconds_now() -> u64 {
 }
 
 /// Polls a member indefinitely to keep `known` up to date. `active` returns the members that are currently connected.
-pub(crate) async fn watch(
+pub async fn watch(
     (known, askers): (Known, Arc<Askers>),
     consensus: Consensus,
     directory: Arc<Directory>,

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// The period of what is not urgent. A gateway has no faster round.
-pub(crate) const SLOW_ROUND: Duration = Duration::from_secs(15);
+pub const SLOW_ROUND: Duration = Duration::from_secs(15);
 
 static FIRST_ROUND: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Waits until the next multiple of `period`, counted from the first call in this process.
-pub(crate) async fn next_round(period: Duration) {
+pub async fn next_round(period: Duration) {
     sleep_until(*FIRST_ROUND + next_multiple(FIRST_ROUND.elapsed(), period)).await;
 }
 

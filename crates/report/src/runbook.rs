@@ -1,7 +1,7 @@
 //! The runbook that is built into the program, and how messages refer to its sections.
 //!
 //! A message ends with the text of [`see`]. Messages travel between nodes as plain text, so `/ui` finds the section
-//! again with [`split_reference`].
+//! again with `split_reference`.
 
 mod html;
 
@@ -18,7 +18,7 @@ const ENDINGS: [&str; 2] = ["\" in the runbook", "\" in docs/operating/runbook.m
 pub(crate) const MANUAL_DIRECTORY: &str = "/usr/share/doc/tailwater/manual";
 
 /// Refers to a heading of the runbook.
-pub(crate) fn see(section: &str) -> String {
+pub fn see(section: &str) -> String {
     format!("See \"{section}{}", ENDINGS[0])
 }
 

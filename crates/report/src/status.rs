@@ -21,8 +21,10 @@ const REPLICA_URLS_MAX: usize = 3;
 /// A node, the nodes that follow it, and its view of the cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
+    /// The node that answered.
     pub node: Node,
     pub(crate) readers: Vec<Node>,
+    /// The members of its cell.
     pub members: Vec<MemberStatus>,
     /// The leader's ID, or empty if unknown.
     pub(crate) leader: String,
@@ -42,6 +44,7 @@ pub struct Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CellStatus {
+    /// The cell's name.
     pub name: String,
     pub(crate) cluster_id: String,
     /// "ready", or a one- or two-word summary of the problem. Empty if the node doesn't query the cells.
@@ -49,6 +52,7 @@ pub struct CellStatus {
     /// A description of the problem and its remedy.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
+    /// The newest revision that the cell is known to have.
     pub revision: i64,
     pub(crate) disk_bytes: u64,
     /// Empty for the home cell, or if the caller may not see keys.
@@ -95,9 +99,12 @@ pub(crate) struct Rejected {
 /// A node's description. It comes from the node itself or, with fewer details, from the node that it follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    pub(crate) id: String,
+    /// The node's ID.
+    pub id: String,
+    /// The node's `--name`.
     pub name: String,
     pub(crate) roles: Vec<String>,
+    /// Whether the node is ready to serve.
     pub ready: bool,
     pub(crate) revision: i64,
     pub(crate) position: u64,
@@ -105,7 +112,9 @@ pub struct Node {
     /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub(crate) path: Vec<String>,
     pub(crate) core_age_ms: u64,
+    /// The URLs that the node advertises to clients.
     pub client_urls: Vec<String>,
+    /// The URLs that the node advertises to other nodes.
     pub peer_urls: Vec<String>,
     /// The key ranges that the node holds. Empty if it holds all keys, or if the caller may not see keys.
     pub(crate) ranges: Vec<Range>,
@@ -113,6 +122,7 @@ pub struct Node {
     #[serde(default)]
     pub(crate) is_partial: bool,
     pub(crate) version: String,
+    /// The ID of the node's cluster.
     pub cluster_id: String,
     pub(crate) load: NodeLoad,
     /// The cluster's format level, or 0 if not reported.
@@ -123,15 +133,18 @@ pub struct Node {
     pub(crate) mirror: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) closed_links: Vec<ClosedLink>,
+    /// The node's conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) problems: Vec<Problem>,
+    pub problems: Vec<Problem>,
+    /// `None` unless the node rebalances its connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) tier: Option<Tier>,
+    pub tier: Option<Tier>,
     /// On a fanout or gateway: an ID that all nodes have in common which may list each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) advertised_tier: Option<String>,
+    pub advertised_tier: Option<String>,
+    /// Whether the node has an `--audit-log`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_audit_log: bool,
+    pub has_audit_log: bool,
     /// The names in the node's `--allow-unsafe`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) allowed_unsafe: Vec<String>,
@@ -156,15 +169,18 @@ pub(crate) struct Store {
 
 /// A fanout's `--rebalance-tier`, and its number of client connections with watches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tier {
-    pub(crate) name: String,
-    pub(crate) connections: u64,
+pub struct Tier {
+    /// The name of the tier.
+    pub name: String,
+    /// The number of this fanout's connections that have watches.
+    pub connections: u64,
 }
 
 /// One of a node's conditions; see [`crate::health`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Problem {
-    pub(crate) kind: String,
+pub struct Problem {
+    /// The condition as one machine-readable word.
+    pub kind: String,
     pub(crate) summary: String,
     /// The cause and the remedy. Empty if the caller may not see keys.
     pub(crate) detail: String,
@@ -184,10 +200,13 @@ pub(crate) struct Range {
     pub(crate) end: String,
 }
 
+/// An entry of the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    pub(crate) id: String,
+    /// The member's ID.
+    pub id: String,
     pub(crate) name: String,
+    /// The URLs at which other nodes reach the member.
     pub peer_urls: Vec<String>,
     pub(crate) client_urls: Vec<String>,
     pub(crate) is_learner: bool,
@@ -201,7 +220,8 @@ pub fn json(told: &impl Serialize) -> String {
 }
 
 impl Node {
-    pub(crate) fn parsed_cluster_id(&self) -> Option<u64> {
+    /// Returns the ID of the node's cluster, or `None` if it isn't hexadecimal.
+    pub fn parsed_cluster_id(&self) -> Option<u64> {
         u64::from_str_radix(&self.cluster_id, 16).ok()
     }
 
@@ -281,7 +301,7 @@ impl From<&Cell> for CellStatus {
 
 impl Status {
     /// Describes a node that routes to `cells`, according to the node's current table of cells.
-    pub(crate) fn with_cells(description: ClusterReport, cells: Option<&tailwater_gateway::Cells>) -> Self {
+    pub fn with_cells(description: ClusterReport, cells: Option<&tailwater_gateway::Cells>) -> Self {
         let Some((router, table)) = cells.and_then(|cells| Some((cells, cells.table()?))) else {
             return description.into();
         };
@@ -292,20 +312,22 @@ impl Status {
         Self { cells, ..ClusterReport { cells: None, ..description }.into() }
     }
 
-    pub(crate) fn with_store(mut self, store: Option<StoreLoad>) -> Self {
+    /// Adds the figures of a member's store.
+    pub fn with_store(mut self, store: Option<StoreLoad>) -> Self {
         self.node.store = store.map(|StoreLoad { bytes, quota_bytes, writes, write_micros, syncs, sync_micros }| {
             Store { bytes, quota_bytes, writes, write_micros, syncs, sync_micros }
         });
         self
     }
 
-    pub(crate) fn with_window(mut self, seconds: Option<u64>) -> Self {
+    /// Adds the age of the oldest event in the node's window.
+    pub fn with_window(mut self, seconds: Option<u64>) -> Self {
         self.node.window_seconds = seconds;
         self
     }
 
     /// Removes keys and client addresses, for callers that may not read keys.
-    pub(crate) fn without_keys(mut self) -> Self {
+    pub fn without_keys(mut self) -> Self {
         for cell in self.cells.iter_mut().chain(&mut self.restored_cells) {
             cell.ranges.clear();
             if let Some(incoming) = &mut cell.incoming {
@@ -456,7 +478,7 @@ impl From<Member> for MemberStatus {
 }
 
 /// Describes the cell if it is detached.
-pub(crate) fn detached(table: &CellTable) -> Option<Specifics> {
+pub fn detached(table: &CellTable) -> Option<Specifics> {
     let refusal = table.message().detached().refusal()?;
     let summary = format!("the cell {} is detached", table.message().part);
     let detail = refusal.replacen("tailwater: a cell is detached and", "it", 1);

@@ -3,10 +3,10 @@
 //! The log consists of JSON lines in etcd's format. A terminal gets human-readable lines instead, unless `--log-format`
 //! is set.
 
-pub(crate) mod audit;
+pub mod audit;
 mod journal;
 mod terminal;
-pub(crate) mod traces;
+pub mod traces;
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
@@ -237,7 +237,7 @@ fn timestamp(now: SystemTime) -> String {
 ///
 /// # Errors
 /// Fails if another recorder is installed.
-pub(crate) fn start_metrics(runtime: &Handle) -> anyhow::Result<PrometheusHandle> {
+pub fn start_metrics(runtime: &Handle) -> anyhow::Result<PrometheusHandle> {
     let buckets: Vec<f64> = (0..14).map(|exponent| 0.001 * f64::from(1 << exponent)).collect();
     // Range requests get smaller buckets, because they are faster than the other measured operations.
     let list_buckets: Vec<f64> = (0..20).map(|exponent| 0.0001 * f64::from(1 << exponent)).collect();

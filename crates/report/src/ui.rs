@@ -3,11 +3,11 @@
 //! through the JSON API. `/ui/runbook` is the runbook.
 //!
 //! While any page is open, a single task collects the cluster status once a second, and all viewers share the result.
-//! There are at most [`STREAMS_MAX`] streams, each with at most [`FRAMES_WAITING_MAX`] queued frames. A viewer that
+//! There are at most `STREAMS_MAX` streams, each with at most `FRAMES_WAITING_MAX` queued frames. A viewer that
 //! stops reading is disconnected and may reconnect.
 //!
 //! The cluster page shows the topology and the same information as the metrics. Keys, prefixes and client addresses
-//! appear only on the client port, and only while every client may read every key. See [`Viewer::may_see_keys`].
+//! appear only on the client port, and only while every client may read every key. See [`Ui::serve`].
 
 use std::cell::LazyCell;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ mod frame;
 mod page;
 
 /// Paths of the cluster page, its event stream, the key browser and the runbook.
-pub(crate) const PAGE: &str = "/ui";
+pub const PAGE: &str = "/ui";
 pub(crate) const EVENTS: &str = "/ui/events";
 pub(crate) const KEYS: &str = "/ui/keys";
 pub(crate) const RUNBOOK: &str = "/ui/runbook";
@@ -48,13 +48,13 @@ const PERIOD: Duration = Duration::from_secs(1);
 const RETRY: &str = "retry: 1000\n\n";
 
 /// A pending query for the cluster status.
-pub(crate) type StatusQuery = Pin<Box<dyn Future<Output = ClusterStatus> + Send>>;
+pub type StatusQuery = Pin<Box<dyn Future<Output = ClusterStatus> + Send>>;
 /// Starts such queries. It keeps its connections to the other nodes until it is dropped.
-pub(crate) type StatusSource = Box<dyn Fn() -> StatusQuery + Send>;
+pub type StatusSource = Box<dyn Fn() -> StatusQuery + Send>;
 
 /// Serves the web UI. Clones share the list of viewers.
 #[derive(Clone)]
-pub(crate) struct Ui {
+pub struct Ui {
     shared: Arc<Shared>,
 }
 
@@ -88,8 +88,8 @@ struct Viewer {
 
 impl Ui {
     /// Creates a UI that collects the cluster status on `runtime`. Keys are shown only if both `is_open` and
-    /// [`Viewer::may_see_keys`] are true.
-    pub(crate) fn new(
+    /// the `may_see_keys` of [`Ui::serve`] are true.
+    pub fn new(
         name: String,
         status_source: impl Fn() -> StatusSource + Send + Sync + 'static,
         is_open: impl Fn() -> bool + Send + Sync + 'static,
@@ -113,7 +113,7 @@ impl Ui {
     }
 
     /// Answers a GET request. Returns `None` if the path doesn't belong to the UI.
-    pub(crate) fn serve(&self, request: &Request<Body>, may_see_keys: bool) -> Option<Response<Body>> {
+    pub fn serve(&self, request: &Request<Body>, may_see_keys: bool) -> Option<Response<Body>> {
         match request.uri().path() {
             PAGE => Some(page::CLUSTER.response()),
             KEYS => Some(page::KEYS.response()),
@@ -125,7 +125,7 @@ impl Ui {
     }
 
     /// Ends a connection's streams so that the connection can close.
-    pub(crate) fn end_streams_of(&self, peer: SocketAddr) {
+    pub fn end_streams_of(&self, peer: SocketAddr) {
         self.shared.viewers.lock().open.retain(|viewer| viewer.peer != Some(peer));
     }
 

@@ -7,16 +7,18 @@ use tailwater_model::KeyRange;
 
 /// What a node's own flags, or those of the members, ask to audit.
 #[derive(Clone, Debug)]
-pub(crate) struct Scope {
-    pub(crate) level: AuditLevel,
+pub struct Scope {
+    /// The most detailed kind of call that is audited.
+    pub level: AuditLevel,
     /// Empty for all keys.
     prefixes: Vec<KeyRange>,
     /// Whether calls fail while their lines can't be written.
-    pub(crate) refuses: bool,
+    pub refuses: bool,
 }
 
 impl Scope {
-    pub(crate) fn of(policy: &AuditPolicy) -> Self {
+    /// Returns what `policy` asks to audit.
+    pub fn of(policy: &AuditPolicy) -> Self {
         Self {
             level: match policy.level() {
                 Level::Admin => AuditLevel::Admin,
@@ -37,13 +39,14 @@ impl Scope {
         }
     }
 
-    pub(crate) fn touches(&self, keys: &KeyRange) -> bool {
+    /// Whether any of these keys is audited.
+    pub fn touches(&self, keys: &KeyRange) -> bool {
         self.prefixes.is_empty()
             || self.prefixes.iter().any(|it| it.contains(keys.start()) || keys.contains(it.start()))
     }
 
     /// A call that names no keys is wanted under any prefix, because it may still delete keys by revoking their lease.
-    pub(crate) fn wants(&self, call: &CallRecord) -> bool {
+    pub fn wants(&self, call: &CallRecord) -> bool {
         let read = call.compared.iter().filter(|_| self.level == AuditLevel::All);
         call.level <= Some(self.level)
             && (call.keys.is_empty() || call.keys.iter().chain(read).any(|keys| self.touches(keys)))

@@ -28,17 +28,19 @@ pub(crate) const ARCHIVE_MOUNT_FILE: &str = "ARCHIVE_MOUNT";
 
 /// A node's archive settings.
 #[derive(Clone)]
-pub(crate) struct Archiving {
-    pub(crate) url: String,
-    pub(crate) archive: Archive,
-    pub(crate) writer: WriterConfig,
-    pub(crate) interval: Duration,
+pub struct Archiving {
+    /// The URL of the archive.
+    pub url: String,
+    /// The opened archive.
+    pub archive: Archive,
+    /// The settings of its writer.
+    pub writer: WriterConfig,
+    /// How often the writer stores new changes.
+    pub interval: Duration,
     /// Whether members with empty data directories restore their cluster from the archive.
-    pub(crate) restores: bool,
+    pub restores: bool,
     /// Why this node must not begin a new archive, although it may continue one.
-    pub(crate) refusal_to_begin: Option<String>,
-    /// Where a member records the mount point of the archive's directory.
-    pub(crate) mount_record: Option<PathBuf>,
+    pub refusal_to_begin: Option<String>,
 }
 
 impl fmt::Debug for Archiving {

@@ -12,16 +12,17 @@ use crate::urls;
 
 /// The etcd to mirror.
 #[derive(Clone, Debug)]
-pub(crate) struct Follow {
+pub struct Follow {
     /// The etcd's URLs. Empty if none are configured.
-    pub(crate) urls: Vec<String>,
+    pub urls: Vec<String>,
     /// TLS settings for connections to the source and the standby.
-    pub(crate) tls: ClientTls,
-    pub(crate) tls_files: TlsConfig,
+    pub tls: ClientTls,
+    /// The files that `tls` was made from.
+    pub tls_files: TlsConfig,
     /// `None` if no password is set.
-    pub(crate) login: Option<Login>,
+    pub login: Option<Login>,
     /// Whether this mirror stands in for `etcd grpc-proxy`.
-    pub(crate) is_proxy: bool,
+    pub is_proxy: bool,
 }
 
 impl Follow {

@@ -12,13 +12,15 @@ use crate::text_file;
 
 /// Whether and how the membership changes without operator intervention.
 #[derive(Clone, Debug)]
-pub(crate) struct Healing {
-    pub(crate) is_on: bool,
+pub struct Healing {
+    /// Whether lost members are replaced.
+    pub is_on: bool,
     /// `--initial-cluster-token`, which the leader and an empty member must share.
-    pub(crate) token: String,
+    pub token: String,
     /// The names in `--initial-cluster`. Empty if it is missing or malformed, which an existing data directory allows.
-    pub(crate) initial_names: Vec<String>,
-    pub(crate) members_file: Option<PathBuf>,
+    pub initial_names: Vec<String>,
+    /// The file that names the members which the cluster should have.
+    pub members_file: Option<PathBuf>,
 }
 
 impl Healing {
@@ -43,7 +45,7 @@ impl Healing {
     ///
     /// # Errors
     /// Fails if the file can't be used. The message names the flag.
-    pub(crate) async fn wanted_members(&self) -> Result<Vec<Member>, String> {
+    pub async fn wanted_members(&self) -> Result<Vec<Member>, String> {
         let healing = self.clone();
         tokio::task::spawn_blocking(move || healing.read_members()).await.map_err(|error| error.to_string())?
     }

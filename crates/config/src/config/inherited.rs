@@ -13,7 +13,7 @@ use crate::roles::Roles;
 
 impl Config {
     /// Returns this node's values of the settings that can be inherited.
-    pub(crate) fn settings(&self) -> Settings {
+    pub fn settings(&self) -> Settings {
         let tokens = match self.auth.token {
             TokenConfig::None => Tokens::None,
             TokenConfig::Simple(_) => Tokens::Simple,
@@ -39,7 +39,7 @@ impl Config {
     }
 
     /// Returns this configuration with other values for those settings. It gains no JWT key.
-    pub(crate) fn with_settings(&self, settings: &Settings) -> Self {
+    pub fn with_settings(&self, settings: &Settings) -> Self {
         let token = match settings.tokens() {
             Tokens::None => TokenConfig::None,
             Tokens::Simple => TokenConfig::Simple(Duration::from_secs(settings.token_ttl_seconds.into())),

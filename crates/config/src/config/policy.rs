@@ -24,12 +24,12 @@ impl Config {
     }
 
     /// Returns the addresses at which this node serves calls.
-    pub(crate) fn call_listens(&self) -> impl Iterator<Item = &Listen> {
+    pub fn call_listens(&self) -> impl Iterator<Item = &Listen> {
         self.client_listens.iter().chain(&self.http_listens).filter(|_| self.roles.serves_clients())
     }
 
     /// Whether this is a mirror that must not lend its certificate to strangers.
-    pub(crate) fn guards_its_etcd(&self) -> bool {
+    pub fn guards_its_etcd(&self) -> bool {
         self.follow.shows_certificate() && !self.allowed.contains(&Unsafe::OpenClients)
     }
 

@@ -13,11 +13,13 @@ use crate::urls::Listen;
 
 /// The TLS configuration for client and peer connections.
 #[derive(Clone, Debug)]
-pub(crate) struct TlsSides {
-    pub(crate) client: TlsConfig,
-    pub(crate) peer: TlsConfig,
+pub struct TlsSides {
+    /// The settings of the client ports.
+    pub client: TlsConfig,
+    /// The settings of the peer ports.
+    pub peer: TlsConfig,
     /// Connects to the client URLs of other nodes.
-    pub(crate) client_dialer: ClientTls,
+    pub client_dialer: ClientTls,
     /// Connects to the peer URLs of other nodes.
     pub(crate) peer_dialer: ClientTls,
     /// Cipher suites that were requested but are not supported.
@@ -122,7 +124,7 @@ impl TlsSides {
     ///
     /// # Errors
     /// Fails if the certificates can't be written, or the TLS files for connecting to peers are unusable.
-    pub(crate) fn prepare(&self) -> anyhow::Result<()> {
+    pub fn prepare(&self) -> anyhow::Result<()> {
         if !self.unserved_suites.is_empty() {
             tracing::warn!(cipher_suites = self.unserved_suites.join(","), "ignoring unsupported cipher suites");
         }
@@ -204,7 +206,7 @@ fn check_certificates(
 }
 
 /// Annotates a TLS error with the flag that caused it and a suggested fix.
-pub(crate) fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyhow::Error {
+pub fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyhow::Error {
     let prefix = if is_peer { "peer-" } else { "" };
     let flag_of = |path: &PathBuf| {
         let flags = [

@@ -45,6 +45,7 @@ const DISCOVERY: &[(&str, &str)] = &[
 /// The parsed configuration file: its flags with their values, and any unknown keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FileFlags {
+    /// The name and value of each flag that the file sets.
     pub flags: Vec<(String, String)>,
     pub(crate) unknown: Vec<String>,
 }

@@ -33,7 +33,7 @@ impl Dropped {
         (!value.is_empty()).then_some(dropped)
     }
 
-    /// Like [`Dropped::new`], for an `ETCD_*` or `TAILWATER_*` variable.
+    /// Returns the guard that an `ETCD_*` or `TAILWATER_*` variable asks for, if any.
     pub fn variable(variable: &str, value: &str, advice: &str) -> Option<Self> {
         Self::new(&super::any_flag_of(variable)?, value, advice)
     }

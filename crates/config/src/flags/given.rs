@@ -10,14 +10,15 @@ use super::guards::GUARDS;
 /// The names of the flags that were given. Variables and configuration files count, because they are turned into flags
 /// before parsing. This adds no flag to the command.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Given {
+pub struct Given {
     names: BTreeSet<String>,
     /// The text of each of the [`GUARDS`] that was given or has a default.
     guards: BTreeMap<&'static str, String>,
 }
 
 impl Given {
-    pub(crate) fn has(&self, flag: &str) -> bool {
+    /// Whether the flag with this name was given.
+    pub fn has(&self, flag: &str) -> bool {
         self.names.contains(flag)
     }
 

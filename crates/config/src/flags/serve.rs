@@ -15,7 +15,7 @@ use super::units::{milliseconds, seconds};
 use crate::allowed::Unsafe;
 
 /// The etcd version that is reported to clients by default.
-pub(crate) const REPORTED_VERSION: &str = "3.7.3";
+pub const REPORTED_VERSION: &str = "3.7.3";
 
 /// Flags of `tailwater serve`. Each may also be given as TAILWATER_NAME or ETCD_NAME in the environment.
 #[derive(Clone, Debug, Args)]
@@ -44,13 +44,13 @@ pub struct Flags {
     pub(crate) initial_advertise_peer_urls: Option<String>,
     /// The initial members, as NAME=URL separated by commas [default: this member alone]
     #[arg(long)]
-    pub(crate) initial_cluster: Option<String>,
+    pub initial_cluster: Option<String>,
     /// "new", or "existing" to join a cluster
     #[arg(long, default_value = "new")]
     pub(crate) initial_cluster_state: String,
     /// "member", "fanout", "gateway", or "consensus" for a member without clients. "all" is the same as "member", and "fanout,gateway" as "fanout"
     #[arg(long, default_value = "member")]
-    pub(crate) roles: String,
+    pub roles: String,
     /// Peer URLs of the nodes that a fanout follows or a gateway uses to discover replicas, in order of preference
     #[arg(long, default_value = "")]
     pub(crate) upstream: String,
@@ -63,7 +63,7 @@ pub struct Flags {
 
     /// Token that goes into the IDs of a new cluster, to keep different clusters apart
     #[arg(long, default_value = "etcd-cluster")]
-    pub(crate) initial_cluster_token: String,
+    pub initial_cluster_token: String,
     /// Time between two heartbeats of the leader; a plain number is milliseconds
     #[arg(long, default_value = format!("{:?}", defaults::HEARTBEAT_INTERVAL), value_parser = milliseconds)]
     pub(crate) heartbeat_interval: u32,
@@ -265,6 +265,7 @@ pub struct Flags {
     #[command(flatten)]
     pub(crate) archiving: ArchivingFlags,
 
+    /// The flags of a mirror.
     #[command(flatten)]
     pub follow: FollowFlags,
 
@@ -274,9 +275,11 @@ pub struct Flags {
     #[command(flatten)]
     pub(crate) traces: TraceFlags,
 
+    /// The flags that find the founding members.
     #[command(flatten)]
-    pub(crate) discovery: DiscoveryFlags,
+    pub discovery: DiscoveryFlags,
 
+    /// The TLS flags.
     #[command(flatten)]
     pub tls: TlsFlags,
 }

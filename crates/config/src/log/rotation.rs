@@ -24,7 +24,7 @@ const FORM: &str = "0000-00-00T00-00-00.000";
 /// The settings from `--log-rotation-config-json`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// Maximum file size in megabytes. 0 means the default.
     maxsize: u64,
     /// Number of days to keep rotated files. 0 means forever.
@@ -57,12 +57,12 @@ impl Settings {
     }
 
     /// Whether old files are kept forever.
-    pub(crate) fn keeps_all(&self) -> bool {
+    pub fn keeps_all(&self) -> bool {
         self.maxbackups == 0 && self.maxage == 0
     }
 
     /// The maximum total size of the old files, or `None` if their number is unlimited.
-    pub(crate) fn kept_bytes(&self) -> Option<u64> {
+    pub fn kept_bytes(&self) -> Option<u64> {
         (self.maxbackups > 0).then(|| self.bytes_max().saturating_mul(self.maxbackups as u64))
     }
 
@@ -73,7 +73,7 @@ impl Settings {
 
 /// A log file that rotates when it is full.
 #[derive(Debug)]
-pub(crate) struct Rotated {
+pub struct Rotated {
     path: PathBuf,
     settings: Settings,
     current: Mutex<Current>,
@@ -87,7 +87,7 @@ struct Current {
 
 impl Rotated {
     /// Opens the log file, appending to it if it exists.
-    pub(crate) fn open(path: &Path, settings: Settings) -> io::Result<Arc<Self>> {
+    pub fn open(path: &Path, settings: Settings) -> io::Result<Arc<Self>> {
         let file = open_log(path)?;
         let bytes = file.metadata()?.len();
         let rotated = Arc::new(Self { path: path.to_owned(), settings, current: Mutex::new(Current { file, bytes }) });
@@ -96,24 +96,25 @@ impl Rotated {
     }
 
     /// Writes a line. Rotates first if the line would exceed the size limit.
-    pub(crate) fn write(self: &Arc<Self>, line: &[u8]) -> io::Result<()> {
+    pub fn write(self: &Arc<Self>, line: &[u8]) -> io::Result<()> {
         let mut current = self.with_room_for(line.len());
         current.bytes += line.len() as u64;
         current.file.write_all(line)
     }
 
     /// Like [`Rotated::write`], but returns how much was written, so that the caller can resume after an error.
-    pub(crate) fn write_some(self: &Arc<Self>, lines: &[u8]) -> io::Result<usize> {
+    pub fn write_some(self: &Arc<Self>, lines: &[u8]) -> io::Result<usize> {
         let mut current = self.with_room_for(lines.len());
         current.file.write(lines).inspect(|written| current.bytes += *written as u64)
     }
 
-    pub(crate) fn sync(&self) -> io::Result<()> {
+    /// Makes all lines written so far durable.
+    pub fn sync(&self) -> io::Result<()> {
         self.current.lock().file.sync_data()
     }
 
     /// Reopens the path if another program has moved or deleted the file.
-    pub(crate) fn follow_path(&self) -> io::Result<()> {
+    pub fn follow_path(&self) -> io::Result<()> {
         let mut current = self.current.lock();
         if fs::metadata(&self.path).ok().map(|named| named.ino()) != Some(current.file.metadata()?.ino()) {
             current.file = open_log(&self.path)?;
@@ -202,7 +203,7 @@ impl Rotated {
 }
 
 /// Opens a log file for appending. The umask decides who can read the file, but the file is never made world-writable.
-pub(crate) fn open_log(path: &Path) -> io::Result<File> {
+pub fn open_log(path: &Path) -> io::Result<File> {
     let file = File::options().append(true).create(true).mode(0o664).open(path)?;
     let metadata = file.metadata()?;
     let permissions = without_world_write(metadata.permissions().mode());

@@ -34,7 +34,7 @@ impl Served {
     }
 
     /// A full disk must not prevent a start, so a failure is only logged.
-    pub(crate) fn record(&self) {
+    pub fn record(&self) {
         if !self.is_recorded()
             && let Err(error) = fs::write(&self.file, &self.text)
         {
@@ -51,7 +51,7 @@ impl Served {
 ///
 /// # Errors
 /// Fails if it has served before.
-pub(crate) fn check_founding(config: &Config) -> anyhow::Result<()> {
+pub fn check_founding(config: &Config) -> anyhow::Result<()> {
     let Some(served) = &config.served else { return Ok(()) };
     ensure!(
         !served.is_recorded() || config.allowed.contains(&Unsafe::EmptyCluster),

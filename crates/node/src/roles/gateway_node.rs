@@ -9,6 +9,7 @@ use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_report::rounds::SLOW_ROUND;
+use tailwater_report::status::detached;
 use tailwater_report::telemetry;
 use tailwater_transport::{ClusterReport, HeldCopy, NodeReport};
 
@@ -129,7 +130,7 @@ impl GatewayNode {
             let is_lost = !cells.try_follow(described.cells.clone()) && cells.table().is_some();
             let is_cut_off = is_lost && cells.told().iter().flatten().all(|told| told.revision == 0);
             let only = described.cells.as_ref().filter(|_| cells.table().is_none());
-            self.shared.health.report(Condition::Detached, only.and_then(|table| checks::detached(table)));
+            self.shared.health.report(Condition::Detached, only.and_then(|table| detached(table)));
             self.shared.health.set(Condition::NoCell, is_cut_off);
             self.shared.health.set(Condition::TableLost, is_lost);
             if cluster.lock().replace(described).is_none() {

@@ -18,7 +18,8 @@ const HELPERS_MAX: usize = 3;
 
 /// Which of the nodes that an answer names are queried too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub enum Reach {
+    /// Every node.
     All,
     /// The members and relays. That is enough to list all fanouts.
     Sources,
@@ -26,7 +27,7 @@ pub(crate) enum Reach {
 
 /// Keeps its connections for later queries, until all clones are dropped.
 #[derive(Clone)]
-pub(crate) struct Asker(Arc<Shared>);
+pub struct Asker(Arc<Shared>);
 
 struct Shared {
     asking: Asking,
@@ -35,14 +36,15 @@ struct Shared {
 }
 
 impl Asker {
-    pub(crate) fn new(asking: Asking) -> Self {
+    /// Returns an asker that has no connections yet.
+    pub fn new(asking: Asking) -> Self {
         let clients = TextClient::new(&asking.clients);
         let peers = DescribeClient::new(&asking.peers);
         Self(Arc::new(Shared { asking, clients, peers }))
     }
 
     /// See [`super::ask_all`].
-    pub(crate) async fn ask_all(
+    pub async fn ask_all(
         &self,
         reach: Reach,
         doors: Vec<Doors>,
@@ -117,7 +119,7 @@ impl Asker {
     }
 
     /// Queries one node. Another node may have taken its place.
-    pub(crate) async fn ask_node(&self, node: &Node) -> Result<Status, Unanswered> {
+    pub async fn ask_node(&self, node: &Node) -> Result<Status, Unanswered> {
         let asking = &self.0.asking;
         let doors = doors_of(&node.client_urls, &node.peer_urls, asking);
         let answer = tokio::time::timeout(asking.patience_in_all, self.clone().ask(Some(node.id.clone()), doors)).await;

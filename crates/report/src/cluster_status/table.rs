@@ -26,7 +26,7 @@ const MEASURED_COLUMNS: Range<usize> = 4..14;
 const STREAMS_SHOWN_MAX: usize = 20;
 
 /// Formats a Unix time in UTC, to the second.
-pub(crate) fn instant(seconds: u64) -> String {
+pub fn instant(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
     let Some(time) = time else { return "an invalid time".into() };
     let year = time.year();

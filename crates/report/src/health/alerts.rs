@@ -1,5 +1,5 @@
 //! Raises the conditions that a node reads from its own metrics, so that it shows without Prometheus what the alerts
-//! would. [`rules`] has the table.
+//! would. `rules` has the table.
 
 mod rules;
 mod series;
@@ -30,7 +30,8 @@ struct Alert {
 /// Recent values of two counters, the oldest first.
 struct Window(VecDeque<(Instant, [f64; 2])>);
 
-pub(crate) fn check(health: &Health, recorder: PrometheusHandle) {
+/// Adds the check that samples `recorder`, and raises the conditions that follow from its metrics.
+pub fn check(health: &Health, recorder: PrometheusHandle) {
     let mut sampled = Instant::now();
     let mut alerts = Alerts::new(sampled);
     health.check(move |health| {

@@ -31,12 +31,14 @@ pub(super) enum Logged {
     Error,
 }
 
-pub(crate) struct Row {
+/// What the table says about one condition.
+pub struct Row {
     /// The name in JSON, the metric and the log.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     pub(crate) effect: Effect,
     pub(super) logged: Logged,
-    pub(crate) summary: &'static str,
+    /// What is wrong, in one line.
+    pub summary: &'static str,
     remedy: &'static str,
     /// A heading of the runbook.
     pub(crate) section: &'static str,
@@ -77,19 +79,34 @@ impl Condition {
 }
 
 macro_rules! conditions {
-    ($($name:ident { $($row:tt)* })*) => {
+    ($($name:ident {
+        kind: $kind:expr,
+        effect: $effect:expr,
+        logged: $logged:expr,
+        summary: $summary:literal,
+        remedy: $remedy:expr,
+        section: $section:expr,
+    })*) => {
         /// Something about a node that an operator should know.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Condition {
-            $($name,)*
+        pub enum Condition {
+            $(#[doc = $summary] $name,)*
         }
 
         impl Condition {
             pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
 
-            pub(crate) const fn row(self) -> Row {
+            /// Returns this condition's row of the table.
+            pub const fn row(self) -> Row {
                 match self {
-                    $(Self::$name => Row { $($row)* },)*
+                    $(Self::$name => Row {
+                        kind: $kind,
+                        effect: $effect,
+                        logged: $logged,
+                        summary: $summary,
+                        remedy: $remedy,
+                        section: $section,
+                    },)*
                 }
             }
         }

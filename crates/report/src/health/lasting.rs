@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// A flag that follows its input only once that has stayed the same for a while.
-pub(crate) struct Lasting {
+pub struct Lasting {
     begins_after: Duration,
     ends_after: Duration,
     is_raised: bool,
@@ -12,12 +12,13 @@ pub(crate) struct Lasting {
 }
 
 impl Lasting {
-    pub(crate) fn new(begins_after: Duration, ends_after: Duration) -> Self {
+    /// Returns a lowered flag. Trouble raises it after `begins_after`, and calm lowers it after `ends_after`.
+    pub fn new(begins_after: Duration, ends_after: Duration) -> Self {
         Self { begins_after, ends_after, is_raised: false, differs_since: None }
     }
 
     /// Notes whether there is trouble now, and returns the flag.
-    pub(crate) fn update(&mut self, is_bad: bool, now: Instant) -> bool {
+    pub fn update(&mut self, is_bad: bool, now: Instant) -> bool {
         let patience = if is_bad { self.begins_after } else { self.ends_after };
         if is_bad == self.is_raised || now - *self.differs_since.get_or_insert(now) >= patience {
             self.is_raised = is_bad;

@@ -13,7 +13,7 @@ use crate::rounds::{SLOW_ROUND, next_round};
 const UNLOGGED_ROUND: Duration = Duration::from_secs(1);
 
 /// Runs the observers and checks until it is dropped.
-pub(crate) struct Monitor {
+pub struct Monitor {
     health: Health,
     /// The task holds the sender.
     running: watch::Receiver<()>,
@@ -21,14 +21,15 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn start(health: &Health, runtime: &Handle) -> Self {
+    /// Starts the task that runs the checks of `health`. It ends when the monitor is dropped.
+    pub fn start(health: &Health, runtime: &Handle) -> Self {
         let (sender, running) = watch::channel(());
         let task = AbortOnDropHandle::new(runtime.spawn(run(health.clone(), sender)));
         Self { health: health.clone(), running, _task: task }
     }
 
     /// Returns an error if a check has panicked. The node must stop then, because nothing would make it unready.
-    pub(crate) async fn failed(&self) -> anyhow::Error {
+    pub async fn failed(&self) -> anyhow::Error {
         self.running.clone().changed().await.ok();
         anyhow::anyhow!("internal error: the task that checks this node's health stopped unexpectedly")
     }
@@ -55,7 +56,7 @@ async fn run(health: Health, _running: watch::Sender<()>) {
 
 impl Health {
     /// Runs the observers and the checks, and logs what is due. Returns how soon the next round is needed.
-    pub(crate) fn run_round(&self, now: Instant) -> Duration {
+    pub fn run_round(&self, now: Instant) -> Duration {
         self.current();
         let mut period = self.0.checks.lock().iter_mut().map(|check| check(self)).fold(SLOW_ROUND, Duration::min);
         for (condition, raised) in self.0.raised.lock().iter_mut() {

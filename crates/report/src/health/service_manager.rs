@@ -49,7 +49,8 @@ pub(super) fn status(promotion: Option<Promotion>, conditions: &Conditions) -> S
     format!("STATUS={}", if line.is_empty() { "all is well" } else { &line })
 }
 
-pub(crate) fn tell_ready() {
+/// Tells the service manager, if there is one, that the node is ready. A failure is only logged.
+pub fn tell_ready() {
     if let Err(error) = notify("READY=1", true) {
         tracing::warn!(%error, "could not notify the service manager");
     }

@@ -21,7 +21,7 @@ struct Sample {
 }
 
 /// Sorts the metrics in `text`.
-pub(crate) fn arrange(text: &str) -> String {
+pub fn arrange(text: &str) -> String {
     let mut families: BTreeMap<&str, Family<'_>> = BTreeMap::new();
     let mut name = "";
     for line in text.lines().filter(|line| !line.is_empty()) {

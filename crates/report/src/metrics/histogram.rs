@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 const NAMES: [&str; 1] = ["tailwater_fanout_delivery_seconds"];
 
 /// Merges the counters of each histogram into a single Prometheus histogram family, with its buckets in order.
-pub(crate) fn gather(text: &str) -> String {
+pub fn gather(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut samples = [const { Vec::new() }; NAMES.len()];
     for line in text.split_inclusive('\n') {

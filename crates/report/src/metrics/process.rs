@@ -9,7 +9,7 @@ use std::fs;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Renders the metrics in Prometheus's text format. Omits values that /proc doesn't provide.
-pub(crate) fn render() -> String {
+pub fn render() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let stat = read("/proc/self/stat");
     let status = read("/proc/self/status");
@@ -36,7 +36,7 @@ pub(crate) fn render() -> String {
 }
 
 /// Returns the resident memory of this process in bytes, or 0 if /proc doesn't provide it.
-pub(crate) fn resident_bytes() -> u64 {
+pub fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
@@ -44,7 +44,7 @@ pub(crate) fn resident_bytes() -> u64 {
 }
 
 /// Returns the CPU time of this process in seconds, or 0 if /proc doesn't provide it.
-pub(crate) fn used_cpu_seconds() -> f64 {
+pub fn used_cpu_seconds() -> f64 {
     cpu_seconds(&fs::read_to_string("/proc/self/stat").unwrap_or_default()).unwrap_or(0.0)
 }
 

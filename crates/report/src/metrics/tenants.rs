@@ -7,7 +7,7 @@ use http::Response;
 const LABELS: [&str; 2] = ["prefix=\"", "user=\""];
 
 /// Removes the per-tenant series from a response.
-pub(crate) async fn hide(response: Response<Body>) -> Response<Body> {
+pub async fn hide(response: Response<Body>) -> Response<Body> {
     let (head, body) = response.into_parts();
     let text = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     Response::from_parts(head, without_tenants(&String::from_utf8_lossy(&text)).into())

@@ -20,14 +20,14 @@ const ASKER_BYTES_MAX: usize = 4096;
 
 /// The members that have recently sent a query.
 #[derive(Default)]
-pub(crate) struct Askers {
+pub struct Askers {
     /// The times of each member's first and latest query in a given state.
     asked: Mutex<BTreeMap<Asker, (Instant, Instant)>>,
 }
 
 impl Askers {
     /// Records a query from a member with an empty data directory.
-    pub(crate) fn hear(&self, asker: Asker) {
+    pub fn hear(&self, asker: Asker) {
         self.hear_at(asker, Instant::now());
     }
 

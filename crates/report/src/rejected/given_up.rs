@@ -11,7 +11,7 @@ use super::{Known, OTHER_HISTORY, seconds_now};
 const TOLD_FOR: u64 = 3600;
 
 /// Detects a discarded state by comparing successive snapshots of a fanout.
-pub(crate) struct GivenUp {
+pub struct GivenUp {
     known: Known,
     id: MemberId,
     name: String,
@@ -22,12 +22,12 @@ pub(crate) struct GivenUp {
 
 impl GivenUp {
     /// Watches the fanout with this ID and name.
-    pub(crate) fn new(known: Known, id: MemberId, name: String) -> Self {
+    pub fn new(known: Known, id: MemberId, name: String) -> Self {
         Self { known, id, name, seen: (0, Position(0)), last: None }
     }
 
     /// Checks the current snapshot. `source` is the node that the fanout reads from.
-    pub(crate) fn look(&mut self, snapshot: &ReadSnapshot, source: MemberId) {
+    pub fn look(&mut self, snapshot: &ReadSnapshot, source: MemberId) {
         let now = seconds_now();
         self.look_at(snapshot, source, now);
         self.known.note(self.last.iter().cloned().collect(), now);

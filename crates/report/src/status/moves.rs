@@ -90,7 +90,7 @@ impl MoveStatus {
     }
 
     /// Says how far the move has come.
-    pub fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         let Self { from, to, keys, keys_done, pause_ms, reason, .. } = self;
         let count = if *keys > 0 { format!(", {keys_done} of {keys} keys") } else { String::new() };
         let pause = if *pause_ms > 0 { format!(" after a pause of {pause_ms} ms") } else { String::new() };

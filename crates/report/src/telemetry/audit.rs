@@ -29,8 +29,9 @@ const KEPT_BYTES: u64 = 1000 << 20;
 /// File names that stand for standard output.
 const STDOUT: [&str; 3] = ["stdout", "/dev/stdout", "-"];
 
+/// A node's audit log, with the lines that wait to be written.
 #[derive(Debug)]
-pub(crate) struct AuditLog {
+pub struct AuditLog {
     /// `None` if lines go to the ordinary log.
     config: Option<AuditConfig>,
     /// This node's name.
@@ -59,7 +60,7 @@ struct Queue {
 
 impl AuditLog {
     /// Creates the queue of the node `name`. [`AuditLog::start`] opens the file.
-    pub(crate) fn new(config: Option<AuditConfig>, name: &str) -> Self {
+    pub fn new(config: Option<AuditConfig>, name: &str) -> Self {
         let file = config.as_ref().filter(|config| !STDOUT.contains(&config.path.as_str()));
         let kept_bytes = file.and_then(|config| config.rotation.kept_bytes());
         Self {
@@ -75,19 +76,19 @@ impl AuditLog {
     }
 
     /// Audits what the members audit, besides what this node's own flags ask for.
-    pub(crate) fn inherit(self: &Arc<Self>, of_members: Option<&AuditPolicy>, health: &Health) {
+    pub fn inherit(self: &Arc<Self>, of_members: Option<&AuditPolicy>, health: &Health) {
         let own = self.config.as_ref().map(|config| &config.policy);
         *self.scopes.write() = own.into_iter().chain(of_members).map(Scope::of).collect();
         self.start(health).expect("without a file to open, only a lack of threads fails a start");
     }
 
     /// Whether any calls are audited.
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         !self.scopes.read().is_empty()
     }
 
     /// Whether calls that must be audited are currently rejected.
-    pub(crate) fn refuses_calls(&self) -> bool {
+    pub fn refuses_calls(&self) -> bool {
         self.refuses_on_failure() && {
             let queue = self.queue.lock();
             queue.is_failing || queue.lines.len() >= QUEUE_BYTES_MAX
@@ -100,7 +101,7 @@ impl AuditLog {
 
     /// Logs the keys that were deleted with a lease. A lease without keys is logged only if it expired, because a
     /// revocation has its own line.
-    pub(crate) fn write_lease_end(&self, lease: &EndedLease, cause: &LeaseEnd) {
+    pub fn write_lease_end(&self, lease: &EndedLease, cause: &LeaseEnd) {
         let is_wanted = if lease.keys.is_empty() {
             *cause == LeaseEnd::Expired
         } else {

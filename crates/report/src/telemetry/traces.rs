@@ -32,7 +32,7 @@ const NAME_CHARS_MAX: usize = 128;
 
 /// Starts spans. Clones share one queue to the collector.
 #[derive(Clone)]
-pub(crate) struct Tracer {
+pub struct Tracer {
     queue: mpsc::Sender<otlp::Span>,
     has_keys: bool,
     samples_per_million: u32,
@@ -40,7 +40,7 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Starts the task that exports spans on `runtime`. The task ends after the last tracer is dropped.
-    pub(crate) fn start(config: &TraceConfig, health: &Health, runtime: &Handle) -> Self {
+    pub fn start(config: &TraceConfig, health: &Health, runtime: &Handle) -> Self {
         let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
         runtime.spawn(otlp::export(config.clone(), spans, health.clone()));
         Self { queue, has_keys: config.has_keys, samples_per_million: config.samples_per_million }
@@ -48,7 +48,7 @@ impl Tracer {
 
     /// Starts a span if the call is sampled. Also writes the span's context to the request headers, so that the span
     /// becomes the parent if the request is forwarded to another node.
-    pub(crate) fn sample(&self, request: &mut Request<Body>) -> Option<Box<CallSpan>> {
+    pub fn sample(&self, request: &mut Request<Body>) -> Option<Box<CallSpan>> {
         let parent = TraceContext::read(request.headers());
         if !parent.map_or_else(|| rand::random_ratio(self.samples_per_million, MILLION), |parent| parent.is_sampled) {
             return None;
@@ -74,7 +74,7 @@ impl Tracer {
 }
 
 /// The span of a running call. Dropping it ends the span.
-pub(crate) struct CallSpan {
+pub struct CallSpan {
     /// Stays empty on a node that only forwards the call.
     traced: Traced,
     has_keys: bool,
@@ -91,7 +91,7 @@ pub(crate) struct CallSpan {
 
 impl CallSpan {
     /// Keeps the span open until the response has been sent.
-    pub(crate) fn end_with(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
+    pub fn end_with(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
         self.read_status(response.headers());
         response.map(|body| Body::new(TracedBody { body, span: self }))
     }
@@ -151,29 +151,5 @@ mod tests {
             assert!(tracer.sample(&mut Request::default()).is_some());
         }
         assert_eq!(spans.len(), 2);
-    }
-
-    #[test]
-    fn invalid_flags_are_named() {
-        let error = |address: &str, rate| {
-            let flags = TraceFlags {
-                enable_distributed_tracing: true,
-                distributed_tracing_address: address.into(),
-                distributed_tracing_sampling_rate: rate,
-                ..TraceFlags::default()
-            };
-            TraceConfig::from_flags(&flags).err().unwrap_or_default()
-        };
-        for address in
-            ["collector:4317", "[::1]:4317", "https://collector:4317", "http://collector:4317", "dns:///collector:4317"]
-        {
-            assert_eq!(error(address, 1_000_000), "");
-        }
-        for address in ["", "collector", "ftp://collector:4317", "a b:1"] {
-            assert!(error(address, 0).starts_with("--distributed-tracing-address"), "{address}");
-        }
-        for rate in [-1, 1_000_001] {
-            assert!(error("collector:4317", rate).starts_with("--distributed-tracing-sampling-rate"));
-        }
     }
 }

@@ -51,7 +51,7 @@ impl AuditLog {
     ///
     /// # Errors
     /// Fails if the file can't be opened.
-    pub(crate) fn start(self: &Arc<Self>, health: &Health) -> anyhow::Result<()> {
+    pub fn start(self: &Arc<Self>, health: &Health) -> anyhow::Result<()> {
         let mut thread = self.thread.lock();
         if thread.is_some() || !self.is_on() {
             return Ok(());
@@ -79,7 +79,7 @@ impl AuditLog {
     }
 
     /// Writes the remaining lines.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         let Some(end) = self.thread.lock().take() else { return };
         self.report_omitted(true);
         if self.config.is_some() {
