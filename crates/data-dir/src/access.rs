@@ -8,8 +8,10 @@ use std::sync::OnceLock;
 use rustix::fs::Mode;
 
 use super::forced::FORCED_FILE;
-use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, etcd_folder, etcd_marker, is_written_here};
-use crate::config::ARCHIVE_MOUNT_FILE;
+use super::{
+    ARCHIVE_MOUNT_FILE, CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, etcd_folder, etcd_marker,
+    is_written_here,
+};
 
 /// Permission bits for group and others.
 const OTHERS: u32 = 0o077;

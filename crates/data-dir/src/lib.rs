@@ -52,6 +52,8 @@ pub const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_STAGED: &str = "IDENTITY.tmp";
 /// Directory for the certificates generated on first start.
 pub const CERTIFICATES: &str = "fixtures";
+/// The file that names the mount point of the member's archive.
+pub const ARCHIVE_MOUNT_FILE: &str = "ARCHIVE_MOUNT";
 /// Path of the database in an etcd data directory.
 pub const ETCD_DATABASE: &str = "member/snap/db";
 /// Path of the write-ahead log in an etcd data directory.

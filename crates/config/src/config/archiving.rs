@@ -7,6 +7,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tailwater_api::tail::ArchivePolicy;
 use tailwater_archive::{Archive, Keys, StoreConfig, Writer, WriterConfig, open_store};
+use tailwater_data_dir::ARCHIVE_MOUNT_FILE;
 use tailwater_model::CellTable;
 use tailwater_text::list;
 
@@ -23,9 +24,6 @@ const BASE_AFTER_BYTES: u64 = 256 << 20;
 const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The file in a member's data directory that names the mount point of its archive.
-pub(crate) const ARCHIVE_MOUNT_FILE: &str = "ARCHIVE_MOUNT";
-
 /// A node's archive settings.
 #[derive(Clone)]
 pub struct Archiving {
@@ -41,6 +39,8 @@ pub struct Archiving {
     pub restores: bool,
     /// Why this node must not begin a new archive, although it may continue one.
     pub refusal_to_begin: Option<String>,
+    /// Where a member records the mount point of the archive's directory.
+    pub mount_record: Option<PathBuf>,
 }
 
 impl fmt::Debug for Archiving {

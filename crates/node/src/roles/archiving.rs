@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
-use tailwater_archive::{Feed, MemberPolicies, Writer};
+use tailwater_archive::{Feed, MemberPolicies, Writer, record_mount};
 use tailwater_config::{Archiving, Config};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
