@@ -63,7 +63,6 @@ pub(crate) fn storage_version(reported_version: &str) -> String {
 
 /// The maximum size of a message from a client. Clones share it, so a change reaches the forwarders of all cells.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct MessageLimit(Arc<AtomicUsize>);
 
 impl MessageLimit {

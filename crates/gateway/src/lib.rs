@@ -86,43 +86,30 @@
 //! * No request is read from a stream until there is room for its response.
 
 mod config;
-mod deprecated;
 mod entry;
-#[doc(hidden)]
 pub mod fuzzing;
 mod metrics;
 mod route;
 mod service;
 mod wire;
 
-#[doc(hidden)]
 pub use config::MessageLimit;
 pub use config::{ApiServerConfig, AutoCompaction};
-#[expect(deprecated, reason = "it was released")]
-pub use deprecated::run_auto_compaction;
-#[expect(deprecated, reason = "these names were released")]
-pub use deprecated::{Gateway, GatewayConfig, VouchForwarder, Voucher};
-pub use deprecated::{HashForwarder, MemberAsker, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
-#[doc(hidden)]
 pub use route::ExpectedCell;
 pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Cells, Forwarder, ReplicaInfo};
-pub use service::api_server::{ApiServer, Asking, ListedTier, ListedUrls, Members};
-#[doc(hidden)]
+pub use service::api_server::{ApiServer, Asking, ListedTier, ListedUrls, Members, NoMembers};
 pub use service::auth::DelegatedJwts;
 pub use service::auth::{
     AuthConfig, AuthConfigError, AuthDelegate, AuthTeller, JwtConfig, LoginForwarder, TokenClock, TokenConfig,
 };
 pub use service::compactor::auto_compact;
-#[doc(hidden)]
 pub use service::current_config::CurrentConfig;
 pub use service::http::refuse_page;
-#[doc(hidden)]
 pub use service::http::version_without_store;
 pub use service::member_tasks::maintain;
-#[doc(hidden)]
-pub use service::probe::{ProbeFailure, answer_probe, probe_without_store};
+pub use service::probe::{ProbeFailure, answer_probe};
 pub use service::snapshot::{
     Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore, unconfirmed,
 };
@@ -135,5 +122,4 @@ pub use wire::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CL
 pub use wire::open_watches::OpenWatches;
 pub use wire::sender::{is_forwarded, is_forwarded_for_client};
 pub use wire::status::{Code, Fault};
-#[doc(hidden)]
 pub use wire::when_woken::when_woken;

@@ -220,7 +220,6 @@ impl Forwarder {
     }
 
     /// Sets what this node shows in the member list. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn list_urls(&self, urls: ListedUrls) {
         self.shared.listed_urls.get_or_init(|| urls);
     }
@@ -237,7 +236,6 @@ impl Forwarder {
 
     /// From now on, a new connection carries calls only if it ends at the right replica of `cell`. Call this before each
     /// update of the replicas.
-    #[doc(hidden)]
     pub fn expect(&self, cell: ExpectedCell) {
         let own_id = self.shared.here.get().map(|here| here.id());
         self.shared.expected.store(Some(Arc::new(ExpectedCell { own_id, ..cell })));
@@ -333,14 +331,12 @@ impl Forwarder {
 
     /// Adds a replica that is reached by calling `serve` instead of over a socket. It doesn't use batches or shared
     /// watches.
-    #[doc(hidden)]
     pub fn add_served(&self, id: u64, serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static) {
         self.add(Arc::new(Replica::served(id, Box::new(serve), None)));
     }
 
     /// Like [`Forwarder::add_served`], for the simulator. `spawn` runs the tasks of probes, batches and shared watches.
     /// While `is_listening` is false, no connection can be opened.
-    #[doc(hidden)]
     pub fn add_simulated(
         &self,
         id: u64,
@@ -357,7 +353,6 @@ impl Forwarder {
     }
 
     /// Starts the probes that are due, as a round of discovery does. For the simulator.
-    #[doc(hidden)]
     pub fn probe_simulated(&self) {
         for replica in self.shared.replicas.read().iter().filter(|replica| replica.is_probe_due()) {
             replica.spawn(Arc::clone(replica).run_probe());
@@ -403,14 +398,12 @@ impl Forwarder {
     }
 
     /// Returns the maximum size of a message from a client, which can be changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn message_limit(&self) -> &MessageLimit {
         &self.shared.message_limit
     }
 
     /// Sets the members' election timeout, which decides how long watches bear with a lack of replicas.
-    #[doc(hidden)]
     pub fn set_election_timeout(&self, timeout: Duration) {
         self.shared.election_timeout.set(timeout);
     }
@@ -442,7 +435,6 @@ impl Forwarder {
     }
 
     /// Like [`ApiServer::set_unready`], and ends the open watch streams.
-    #[doc(hidden)]
     pub fn set_unready(&self, reason: Option<&'static str>) {
         self.shared.unready.set(reason);
         self.shared.serving.send_if_modified(|serving| {

@@ -154,7 +154,8 @@ async fn fanout(layout: Layout, has_auth: bool) -> (Fanout, tempfile::TempDir) {
 /// Returns a node that knows no leader.
 fn server(fanout: &Fanout) -> ApiServer {
     let plane = Arc::new(Confirms(Arc::default()));
-    let server = ApiServer::with_plane(plane, fanout.clone(), None, config(), Box::new(String::new));
+    let server =
+        ApiServer::new(plane, fanout.clone(), None, Box::new(crate::NoMembers), config(), Box::new(String::new));
     server.accept_forwarded_names(&ForwardingSecret(SECRET.into()));
     server
 }

@@ -260,7 +260,6 @@ impl Cells {
     }
 
     /// Returns the client URLs of some of another cell's replicas, with ready replicas first.
-    #[doc(hidden)]
     #[must_use]
     pub fn replica_urls(&self, name: &str, count_max: usize) -> Vec<String> {
         let others = self.shared.others.borrow();
@@ -277,7 +276,6 @@ impl Cells {
     }
 
     /// Describes each replica, in any cell, at whose URL someone else answers.
-    #[doc(hidden)]
     #[must_use]
     pub fn wrong_addresses(&self) -> Vec<String> {
         let others = self.shared.others.borrow();

@@ -9,9 +9,7 @@ use super::ReplicaInfo;
 
 /// What discovery knows about a cell. Two clusters that were founded with the same flags have the same cluster and member
 /// IDs, so only their histories tell them apart.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ExpectedCell {
     /// The cell's own cluster ID.
     pub cluster_id: u64,

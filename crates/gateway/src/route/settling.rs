@@ -28,7 +28,6 @@ type Ended = (Answer, Next<()>);
 
 impl Forwarder {
     /// Lets writes to the leader have request IDs. Call this after each update of the replicas.
-    #[doc(hidden)]
     pub fn set_log(&self, log: Option<KnownLog>) {
         *self.shared.log.lock() = log;
     }

@@ -16,7 +16,6 @@ use crate::ApiServer;
 impl ApiServer {
     /// Returns the forwarder whose replicas must be kept up to date during a stall. It exists once
     /// [`Cells::beside`](crate::Cells::beside) has been called.
-    #[doc(hidden)]
     #[must_use]
     pub fn stall_forwarder(&self) -> Option<Forwarder> {
         Some(self.cells().get().and_then(WeakCells::upgrade)?.own_forwarder().clone())
@@ -24,7 +23,6 @@ impl ApiServer {
 
     /// Forwards the clients' calls if the disk has stalled and another replica is ready, and serves them otherwise.
     /// Returns whether they are forwarded. Call it regularly during a stall.
-    #[doc(hidden)]
     pub fn set_stalled(&self, is_stalled: bool) -> bool {
         let Some(forwarder) = self.stall_forwarder() else { return false };
         let forwards = is_stalled && forwarder.pick(&[KeyRange::all()], &[self.config().member_id]).is_some();
@@ -38,7 +36,6 @@ impl ApiServer {
     }
 
     /// Ends the local watches, if calls are forwarded. Call it regularly during a long stall.
-    #[doc(hidden)]
     pub fn move_watches(&self) {
         if self.stall().is_on() {
             self.stall().mark_as_long();

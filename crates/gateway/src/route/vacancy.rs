@@ -72,13 +72,11 @@ impl Vacancy {
 
 impl Forwarder {
     /// Lets the calls of the next moments wait for discovery, which hasn't found anything yet.
-    #[doc(hidden)]
     pub fn expect_replicas(&self) {
         self.shared.vacancy.on_round(true);
     }
 
     /// Resolves when a call is waiting for the next round of discovery.
-    #[doc(hidden)]
     pub async fn awaits_discovery(&self) {
         self.shared.vacancy.awaited.notified().await;
     }
@@ -108,7 +106,6 @@ impl Forwarder {
     }
 
     /// Says why calls don't get through to a replica whose keys no ready one holds, if there is such a replica.
-    #[doc(hidden)]
     #[must_use]
     pub fn missing_keys(&self) -> Option<String> {
         let replicas = self.shared.replicas.read();

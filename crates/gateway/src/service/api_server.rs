@@ -34,7 +34,7 @@ use crate::wire::status::{Code, Fault};
 use crate::wire::term::HighestTerm;
 use crate::wire::token_use::TokenUses;
 use answered::Answered;
-pub use members::{Asking, ListedTier, ListedUrls, Members};
+pub use members::{Asking, ListedTier, ListedUrls, Members, NoMembers};
 use tailwater_plane::{Plane, Proposal, ProposeError, Reply, Request, Response, flow_of};
 use tailwater_state::{Answer, Applied, ApplyError, check_limits};
 
@@ -88,9 +88,8 @@ impl ApiServer {
     ///
     /// # Panics
     /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
-    #[doc(hidden)]
     #[must_use]
-    pub fn with_members(
+    pub fn new(
         write_plane: Arc<dyn Plane>,
         fanout: Fanout,
         storage: Option<EventLog>,
@@ -191,7 +190,6 @@ impl ApiServer {
     }
 
     /// Sets whether this fanout's calls don't reach the leader. Gateways then prefer any other replica.
-    #[doc(hidden)]
     pub fn set_lacks_route(&self, lacks_route: bool) {
         self.shared.lacks_route.store(lacks_route, Ordering::Relaxed);
     }
@@ -206,7 +204,6 @@ impl ApiServer {
     }
 
     /// Returns the configuration, parts of which can be changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn config(&self) -> &CurrentConfig {
         &self.shared.config

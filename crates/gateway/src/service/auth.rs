@@ -248,7 +248,6 @@ impl ApiServer {
     }
 
     /// Issues a token without a login. The simulator uses this, because passwords are checked on other threads.
-    #[doc(hidden)]
     #[must_use]
     pub fn issue_token(&self, user: &str) -> Option<String> {
         self.tokens().assign(&self.auth().rules, user).ok()

@@ -12,7 +12,6 @@ use crate::wire::token_use::TokenUses;
 use crate::{AccessControl, ApiServerConfig};
 
 /// The current values of a [`ApiServerConfig`]. Those that can change have no other copy, so none is out of date.
-#[doc(hidden)]
 pub struct CurrentConfig {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,

@@ -99,7 +99,6 @@ impl ApiServer {
 
     /// Whether a plain HTTP request comes from root, or auth is known to be disabled.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_from_root(&self, request: &Request<Body>) -> bool {
         let (mut head, ()) = Request::new(()).into_parts();
         head.headers.clone_from(request.headers());
@@ -294,7 +293,6 @@ fn version(server: &ApiServer) -> Response<Body> {
 }
 
 /// Returns the body of `/version` for a port that has no store behind it.
-#[doc(hidden)]
 #[must_use]
 pub fn version_without_store(version: &str) -> String {
     let version = Version { etcdserver: version.into(), etcdcluster: version.into(), storage: None };

@@ -24,7 +24,6 @@ use crate::{ApiServer, ApiServerConfig};
 ///
 /// # Errors
 /// Fails on a storage error, or if a hash is requested for a revision that the store doesn't have.
-#[doc(hidden)]
 pub async fn maintain(
     storage: EventLog,
     status: impl FnOnce() -> ConsensusStatus,

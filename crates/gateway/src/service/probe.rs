@@ -14,7 +14,6 @@ const READY_CHECKS: &[Check] =
 
 /// Something that a node knows to be wrong, without running a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ProbeFailure {
     /// An alarm is raised.
     Alarm(AlarmKind),
@@ -64,28 +63,11 @@ struct Health {
 }
 
 /// Responds to a probe on a node without a store. The first of its `failures` that counts gives the reason.
-#[doc(hidden)]
 pub fn answer_probe(uri: &Uri, failures: impl FnOnce() -> Vec<ProbeFailure>) -> Response<Body> {
-    answer_from(Probe::parse(uri.path(), uri.query().unwrap_or_default()), |_| failures())
-}
-
-/// Like [`answer_probe`], without parameters. If the node is unready or unhealthy, the callbacks return the reason.
-#[doc(hidden)]
-pub fn probe_without_store(
-    path: &str,
-    unready: impl FnOnce() -> Option<String>,
-    unhealthy: impl FnOnce() -> Option<String>,
-) -> Response<Body> {
-    answer_from(Probe::parse(path, ""), |kind| {
-        let reason = if kind == Kind::Health { unhealthy() } else { unready() };
-        reason.into_iter().map(ProbeFailure::Unready).collect()
-    })
-}
-
-fn answer_from(probe: Option<Probe>, failures: impl FnOnce(Kind) -> Vec<ProbeFailure>) -> Response<Body> {
+    let probe = Probe::parse(uri.path(), uri.query().unwrap_or_default());
     // The named checks need a store.
     let Some(probe) = probe.filter(|probe| probe.only.is_none()) else { return not_found() };
-    let failures = if probe.kind == Kind::Live { Vec::new() } else { failures(probe.kind) };
+    let failures = if probe.kind == Kind::Live { Vec::new() } else { failures() };
     probe.answer(&[], probe.first_reason(failures))
 }
 
@@ -231,11 +213,5 @@ mod tests {
         let checks = |path| Probe::parse(path, "").map(|probe| probe.checks());
         assert_eq!(checks("/readyz/non_learner"), Some(vec![Check::NonLearner]));
         assert_eq!(["/livez/non_learner", "/readyz/", "/health/x"].map(checks), [None, None, None]);
-    }
-
-    #[test]
-    fn the_released_function_asks_the_callback_of_its_path() {
-        let status = |path| probe_without_store(path, || None, || Some("ALARM NOSPACE".into())).status().as_u16();
-        assert_eq!(["/livez", "/readyz", "/health", "/other"].map(status), [200, 200, 503, 404]);
     }
 }

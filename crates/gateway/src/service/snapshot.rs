@@ -85,20 +85,12 @@ impl Snapshots {
         Self { log, slots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
     }
 
-    /// Starts a snapshot of the current state. Must be called inside a tokio runtime.
+    /// Starts a snapshot of the current state. With a `table`, the store holds the keys of all its cells except the
+    /// excluded ones. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// Fails if too many snapshots are in progress.
-    pub fn open(&self) -> Result<SnapshotPieces, Fault> {
-        self.open_with(None)
-    }
-
-    /// Like [`Snapshots::open`], but for a store that holds the keys of all cells in `table` except the excluded ones.
-    ///
-    /// # Errors
-    /// See [`Snapshots::open`].
-    #[doc(hidden)]
-    pub fn open_with(&self, table: Option<Table>) -> Result<SnapshotPieces, Fault> {
+    pub fn open(&self, table: Option<Table>) -> Result<SnapshotPieces, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =
             slot.map_err(|_| Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()))?;

@@ -15,15 +15,12 @@ pub(crate) const KNOWS_FORWARDER: HeaderName = HeaderName::from_static("tailwate
 /// Indicates that a node sends a progress notification before it ends a watch stream. The node adds this header to the
 /// watch requests that it receives, as a signal to its own watch code. It also adds the header to the response, which
 /// tells a gateway to send progress before ending the client's stream too.
-#[doc(hidden)]
 pub const PROGRESS_ON_CLOSE: HeaderName = HeaderName::from_static("tailwater-progress-on-close");
 
 /// The progress request that a node adds to a watch stream just before ending it. Includes the gRPC prefix.
-#[doc(hidden)]
 pub const LAST_PROGRESS_REQUEST: &[u8] = &[0, 0, 0, 0, 5, 0x1a, 0, 0xb0, 0x06, 1];
 
 /// Like [`LAST_PROGRESS_REQUEST`], but only for the watchers that have `progress_notify`.
-#[doc(hidden)]
 pub const LAST_NOTIFY_REQUEST: &[u8] = &[0, 0, 0, 0, 8, 0x1a, 0, 0xb0, 0x06, 1, 0xc8, 0x06, 1];
 
 /// Fields that a node appends to a `WatchRequest`. Field 100 is the revision floor in a multi-cell cluster.

@@ -8,7 +8,6 @@ type Check = dyn Fn() -> bool + Send + Sync;
 
 /// The watch streams of one connection. A stream enters itself if its request has this extension. Clones share the
 /// streams.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct OpenWatches {
     checks: Arc<Mutex<Vec<Weak<Check>>>>,

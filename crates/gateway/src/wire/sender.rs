@@ -254,7 +254,6 @@ pub fn is_forwarded(headers: &HeaderMap) -> bool {
 }
 
 /// Whether a call was forwarded for one client. A gateway's shared watch is not.
-#[doc(hidden)]
 #[must_use]
 pub fn is_forwarded_for_client(headers: &HeaderMap) -> bool {
     is_forwarded(headers) && headers::has(headers, &REMOTE)

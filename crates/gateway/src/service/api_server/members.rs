@@ -1,6 +1,5 @@
 //! What a node asks of the members.
 
-use std::any::Any;
 use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
@@ -13,37 +12,52 @@ use crate::service::snapshot::SnapshotPieces;
 use crate::wire::status::Fault;
 
 /// A member's future answer.
-#[doc(hidden)]
 pub type Asking<T> = BoxFuture<'static, Result<T, Fault>>;
 
 /// What an [`ApiServer`](crate::ApiServer) asks of the members, apart from the writes and barriers of its write plane.
 ///
-/// A fanout has no store and no secrets, so it needs every method. A member returns `None` from all but the first.
-#[doc(hidden)]
-pub trait Members: Any + Send + Sync {
+/// A fanout has no store and no secrets, so it needs every method. A member implements only the first.
+pub trait Members: Send + Sync {
     /// Runs a task on a member, which may be this node. Without a task, the member only reports its status.
     fn maintain(&self, member: MemberId, task: Option<Task>) -> Asking<MaintainResponse>;
 
     /// Asks for the hash of a member's store up to a revision. `None` means the newest revision.
-    fn hash(&self, at: Option<Revision>) -> Option<Asking<StoreHash>>;
+    fn hash(&self, _at: Option<Revision>) -> Option<Asking<StoreHash>> {
+        None
+    }
 
     /// Asks for a snapshot. Unless it `may_be_stale`, it has every write that was acknowledged before this call.
-    fn snapshot(&self, may_be_stale: bool) -> Option<Asking<SnapshotPieces>>;
+    fn snapshot(&self, _may_be_stale: bool) -> Option<Asking<SnapshotPieces>> {
+        None
+    }
 
     /// Asks who has this password or simple token, by a state at least as recent as this node's. The answer is `None` if
     /// the credentials are invalid.
-    fn check_login(&self, shown: Shown) -> Option<Asking<Option<Authenticated>>>;
+    fn check_login(&self, _shown: Shown) -> Option<Asking<Option<Authenticated>>> {
+        None
+    }
 
     /// Returns what to show in place of the members' client URLs.
-    fn listed_urls(&self) -> Option<&ListedUrls>;
+    fn listed_urls(&self) -> Option<&ListedUrls> {
+        None
+    }
 
     /// Returns the quota of the member whose size the write plane reports, if it is known.
-    fn quota_bytes(&self) -> Option<u64>;
+    fn quota_bytes(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The [`Members`] of a server that reaches no other node, as in the simulator.
+pub struct NoMembers;
+
+impl Members for NoMembers {
+    fn maintain(&self, _: MemberId, _: Option<Task>) -> Asking<MaintainResponse> {
+        Box::pin(async { Err(Fault::unserved("etcdserverpb.Maintenance", tailwater_api::grpc::MEMBER)) })
+    }
 }
 
 /// What a node without a store shows in place of the members' client URLs.
-#[doc(hidden)]
-#[non_exhaustive]
 pub struct ListedUrls {
     pub(crate) own: Vec<String>,
     pub(crate) tier: Option<ListedTier>,

@@ -80,7 +80,7 @@ pub(crate) async fn server(plane: Arc<dyn Plane>) -> (ApiServer, tempfile::TempD
 /// Like [`server`], with the tail that its fanout follows.
 pub(crate) async fn server_with_tail(plane: Arc<dyn Plane>) -> (ApiServer, Tail, tempfile::TempDir) {
     let (fanout, tail, dir) = fanout_with_facts(Vec::new()).await;
-    (ApiServer::with_plane(plane, fanout, None, config(), Box::new(String::new)), tail, dir)
+    (ApiServer::new(plane, fanout, None, Box::new(crate::NoMembers), config(), Box::new(String::new)), tail, dir)
 }
 
 /// Starts a fanout at position 10. The directory must outlive it.
@@ -173,10 +173,11 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     let fanout = Fanout::start(FanoutConfig::default(), members.clone());
     fanout.ready().await;
     let confirmed = Arc::new(AtomicU64::new(255));
-    let server = ApiServer::with_plane(
+    let server = ApiServer::new(
         Arc::new(Confirms(confirmed.clone())),
         fanout.clone(),
         None,
+        Box::new(crate::NoMembers),
         config(),
         Box::new(String::new),
     );

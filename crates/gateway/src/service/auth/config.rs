@@ -76,7 +76,6 @@ impl AuthConfig {
     }
 
     /// Returns the lifetime of simple tokens, or its default if this node uses none.
-    #[doc(hidden)]
     #[must_use]
     pub fn simple_ttl(&self) -> Duration {
         match self.token {
@@ -86,7 +85,6 @@ impl AuthConfig {
     }
 
     /// Returns a number that is equal on nodes that accept each other's JWTs, or `None` if this node uses no JWTs.
-    #[doc(hidden)]
     #[must_use]
     pub fn jwt_key_id(&self) -> Option<u64> {
         self.jwts().map(|jwts| jwts.key_id())
@@ -98,7 +96,6 @@ impl AuthConfig {
     }
 
     /// Returns the bcrypt cost that is used.
-    #[doc(hidden)]
     #[must_use]
     pub fn cost(&self) -> u32 {
         if BCRYPT_COSTS.contains(&self.bcrypt_cost) { self.bcrypt_cost } else { BCRYPT_COST_DEFAULT }

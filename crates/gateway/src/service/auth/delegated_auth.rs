@@ -50,7 +50,7 @@ pub struct AuthDelegate {
 impl AuthDelegate {
     /// Creates an `AuthDelegate` that gets the auth state from `state`.
     #[must_use]
-    pub fn with_plane(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn Plane>, patience: Duration) -> Self {
+    pub fn new(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn Plane>, patience: Duration) -> Self {
         let jwts = config.jwts().map(Arc::new);
         let clock = config.clock.clone();
         Self { state, passwords: config.passwords(), jwts, clock, write_plane, patience, last: Mutex::default() }
@@ -89,7 +89,6 @@ impl AuthDelegate {
     ///
     /// # Errors
     /// Also fails if this node doesn't have the key that this takes.
-    #[doc(hidden)]
     pub async fn check_jwt(&self, at: Position, shown: Shown) -> Result<Option<Authenticated>, Fault> {
         let no_key = || Fault::Other(Code::Unavailable, "tailwater: this member has no --auth-token=jwt".into());
         let jwts = self.jwts.clone().ok_or_else(no_key)?;
@@ -201,12 +200,7 @@ mod tests {
 
     fn delegate(facts: AuthFacts) -> AuthDelegate {
         let state = Box::new(move || Some((Position(5), facts.clone())));
-        AuthDelegate::with_plane(
-            &AuthConfig::default(),
-            state,
-            Arc::new(Confirms(Arc::default())),
-            Duration::from_millis(20),
-        )
+        AuthDelegate::new(&AuthConfig::default(), state, Arc::new(Confirms(Arc::default())), Duration::from_millis(20))
     }
 
     /// Covers the whole flow for a client of a fanout: it logs in and then uses its token.

@@ -28,7 +28,6 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 const EXPIRED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Has the members issue and verify JWTs.
-#[doc(hidden)]
 pub struct DelegatedJwts {
     /// Identifies the keys of the running members.
     pub(super) key_ids: BTreeSet<u64>,

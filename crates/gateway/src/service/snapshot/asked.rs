@@ -61,7 +61,7 @@ impl ApiServer {
                 if asked == Asked::Current && via != Via::Direct {
                     self.settle(false).await.map_err(|fault| unconfirmed(fault.status().1))?;
                 }
-                snapshots.open()
+                snapshots.open(None)
             }
             (None, _) => {
                 let unserved = || Fault::unserved("etcdserverpb.Maintenance", "Snapshot");
@@ -72,7 +72,6 @@ impl ApiServer {
 }
 
 /// Returns the error for a snapshot that might lack acknowledged writes.
-#[doc(hidden)]
 #[must_use]
 pub fn unconfirmed(reason: &str) -> Fault {
     let text = format!(

@@ -153,7 +153,6 @@ impl Restoration {
     }
 
     /// See [`Founder::note_unused_revisions`].
-    #[doc(hidden)]
     pub fn note_unused_revisions(&mut self) {
         self.founder.note_unused_revisions();
     }

@@ -13,7 +13,6 @@ const OF_QUEUES: [&str; 2] = ["mutex: ", "election: "];
 
 /// A call's effect on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Effect {
     /// The call changed or may have changed something, or was a login or an administrative task.
     Change,
@@ -26,7 +25,6 @@ pub enum Effect {
 impl CallRecord {
     /// `ok`, `denied`, `failed`, or `unknown` for a change that may have been applied.
     #[must_use]
-    #[doc(hidden)]
     pub fn outcome(&self) -> &'static str {
         match self.fault {
             None => "ok",
@@ -39,7 +37,6 @@ impl CallRecord {
     /// Returns the call's effect. A call that ends before its permissions are checked has no effect, regardless of its
     /// error.
     #[must_use]
-    #[doc(hidden)]
     pub fn effect(&self) -> Effect {
         // UserGet and RoleGet count as reads, because any user may read their own name and roles.
         let is_read = self.level == Some(AuditLevel::All)

@@ -25,7 +25,6 @@ const FIELDS_MAX: usize = 32;
 
 /// Who made a call, what it asked for, and how it ended.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct CallRecord {
     /// The gRPC path.
     pub method: &'static str,
@@ -66,7 +65,6 @@ pub struct CallRecord {
 
 /// What a txn does to a key or range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Operation {
     /// The txn gets or compares it.
     Read,
