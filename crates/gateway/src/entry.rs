@@ -15,20 +15,21 @@ use axum::body::Body;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
 use tailwater_fanout::TextMemory;
+use tailwater_rpc::call::{self, Answering, Input, refusal};
+use tailwater_rpc::call_notes::{self, TAKES_NOTES};
+use tailwater_rpc::cors::AccessControl;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::origin::peer_of;
+use tailwater_rpc::request_id::{self, TAKES_IDS};
+use tailwater_rpc::sender::{Sender, name_sender};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::verdict::UNREADY;
+use tailwater_rpc::{inflate, json, node_header, routing_header};
+use tailwater_service::server::ApiServer;
+use tailwater_service::server::stall::Interrupted;
+use tailwater_service::server::tenants::take_note;
 
 use crate::route::{Forwarder, LaterWrite, Routes, member_list, own_health};
-use crate::service::stall::Interrupted;
-use crate::service::tenants::take_note;
-use crate::wire::call::{Answering, Input, refusal};
-use crate::wire::call_notes::{self, TAKES_NOTES};
-use crate::wire::methods::Method;
-use crate::wire::origin::peer_of;
-use crate::wire::request_id::{self, TAKES_IDS};
-use crate::wire::sender::{Sender, name_sender};
-use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::UNREADY;
-use crate::wire::{call, inflate, json, node_header, routing_header};
-use crate::{AccessControl, ApiServer};
 use way::{GatewayWay, Way};
 
 mod way;
@@ -43,7 +44,7 @@ impl ApiServer {
     /// Like [`ApiServer::serve`], for a connection from `peer`.
     pub async fn serve_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
         if !call::is_grpc(request.headers()) || request.version() != http::Version::HTTP_2 {
-            return Box::pin(crate::service::http::serve(self, request)).await;
+            return Box::pin(tailwater_service::http::serve(self, request)).await;
         }
         if inflate::names_encoding(request.headers()) {
             let serve = |request| self.serve_from(peer, request);
@@ -90,7 +91,7 @@ impl ApiServer {
     /// Serves one HTTP request on a listener that only offers metrics and health checks.
     pub async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
         let (head, _) = request.into_parts();
-        crate::service::http::serve_metrics(self, &head.method, &head.uri).await
+        tailwater_service::http::serve_metrics(self, &head.method, &head.uri).await
     }
 
     /// Serves a call that this process's forwarder has chosen this node for.

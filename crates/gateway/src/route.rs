@@ -2,7 +2,7 @@
 //! prefixes for the other keys.
 //!
 //! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Small ones are
-//! [batched](crate::wire::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
+//! [batched](tailwater_rpc::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
 //!
 //! A read goes to one replica that holds all of its ranges. Results from several replicas of one cell are never merged,
 //! but [`Cells`] merges the results from different cells. A watch stream is split up by [`watch`], since its watchers
@@ -23,7 +23,8 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use metrics::{Counter, counter, gauge};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
@@ -32,22 +33,22 @@ use tailwater_api::tenants::{Activity, NodeActivity};
 use tailwater_fanout::SocketShare;
 use tailwater_model::{ForwardingSecret, KeyRange, defaults};
 use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES};
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
+use tailwater_rpc::methods::{Kind, Method};
+use tailwater_rpc::position::Answered;
+use tailwater_rpc::sender::{Sender, name_sender};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::term::HighestTerm;
+use tailwater_rpc::token_use::TokenUses;
+use tailwater_service::config::{ElectionTimeout, MessageLimit};
+use tailwater_service::server::{ApiServer, ListedUrls};
+use tailwater_service::unready::Unready;
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch as signal};
 
-use crate::config::{ElectionTimeout, MessageLimit};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::service::unready::Unready;
-use crate::wire::answers::Answers;
-use crate::wire::call::{Answering, Decoded, call_of, post, refusal, with_prefix};
-use crate::wire::methods::{Kind, Method};
-use crate::wire::position::Answered;
-use crate::wire::sender::{Sender, name_sender};
-use crate::wire::status::{Code, Fault};
-use crate::wire::term::HighestTerm;
-use crate::wire::token_use::TokenUses;
-use crate::{ApiServer, ListedUrls};
 
 mod attempts;
 mod batcher;

@@ -11,16 +11,15 @@ use tailwater_api::write::RequestId;
 use tailwater_fanout::Fanout;
 use tailwater_model::{AuthFacts, CellTable, Fact, ForwardingSecret, Revision};
 use tailwater_plane::route::Step;
-
-use crate::ApiServer;
-use crate::service::api_server::tests::{Confirms, config, fanout_with_facts};
-use crate::wire::answers::status_of;
-use crate::wire::forwarded::{NameKey, name_client};
-use crate::wire::identity::PROXIED;
-use crate::wire::position::{POSITION_MIN, Place};
-use crate::wire::request_id::{self, TO_PROPOSE};
-use crate::wire::routing_header::{ROUTING_HEADER, RoutingHeaders};
-use crate::wire::status::Fault;
+use tailwater_rpc::answers::status_of;
+use tailwater_rpc::forwarded::{NameKey, name_client};
+use tailwater_rpc::identity::PROXIED;
+use tailwater_rpc::position::{POSITION_MIN, Place};
+use tailwater_rpc::request_id::{self, TO_PROPOSE};
+use tailwater_rpc::routing_header::{ROUTING_HEADER, RoutingHeaders};
+use tailwater_rpc::status::Fault;
+use tailwater_service::server::ApiServer;
+use tailwater_service::server::tests::{Confirms, config, fanout_with_facts};
 
 mod claims;
 mod ways;
@@ -154,8 +153,14 @@ async fn fanout(layout: Layout, has_auth: bool) -> (Fanout, tempfile::TempDir) {
 /// Returns a node that knows no leader.
 fn server(fanout: &Fanout) -> ApiServer {
     let plane = Arc::new(Confirms(Arc::default()));
-    let server =
-        ApiServer::new(plane, fanout.clone(), None, Box::new(crate::NoMembers), config(), Box::new(String::new));
+    let server = ApiServer::new(
+        plane,
+        fanout.clone(),
+        None,
+        Box::new(tailwater_service::server::NoMembers),
+        config(),
+        Box::new(String::new),
+    );
     server.accept_forwarded_names(&ForwardingSecret(SECRET.into()));
     server
 }

@@ -1,6 +1,6 @@
 //! Decides who serves a call, or why it is refused. Nothing here does IO.
 //!
-//! [`wire::sender`](crate::wire::sender) has checked the call's claims. A call with an unproven claim is refused before
+//! [`wire::sender`](tailwater_rpc::sender) has checked the call's claims. A call with an unproven claim is refused before
 //! it can take any way that would use the claim. The method's own permissions are checked later, by the node that runs
 //! it. `tests/ways.rs` has these rules as a table.
 
@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tailwater_api::errors::BAD_SIGNATURE;
 use tailwater_model::CellTable;
+use tailwater_rpc::methods::{Access, Method};
+use tailwater_rpc::sender::{Claim, Kind, Sender};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::server::cell::only_for_nodes;
 
 use crate::route::{Forwarder, Routes};
-use crate::service::cell::only_for_nodes;
-use crate::wire::methods::{Access, Method};
-use crate::wire::sender::{Claim, Kind, Sender};
-use crate::wire::status::{Code, Fault};
 
 /// The routing node passes this error on to its client, which may then try another endpoint.
 const OLDER_ROUTER: &str =
@@ -117,7 +117,7 @@ pub(super) fn check_routing(sender: &Sender, table: Option<&CellTable>) -> Resul
     }
 }
 
-/// Fails unless the sender may send a [note](crate::wire::call_notes), which ends up in the audit log.
+/// Fails unless the sender may send a [note](tailwater_rpc::call_notes), which ends up in the audit log.
 pub(super) fn check_note(sender: &Sender, has_auth: bool) -> Result<(), Fault> {
     match (sender.kind, sender.name) {
         (Kind::Client | Kind::Unproven, _) => Err(only_for_nodes()),

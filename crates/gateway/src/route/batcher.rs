@@ -1,4 +1,4 @@
-//! The gateway side of a stream of [batched calls](crate::wire::batch). All queued calls are sent together. [`Calls`]
+//! The gateway side of a stream of [batched calls](tailwater_rpc::batch). All queued calls are sent together. [`Calls`]
 //! makes the decisions, and this file does the IO.
 
 use std::convert::Infallible;
@@ -14,14 +14,13 @@ use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use parking_lot::Mutex;
 use tailwater_api::grpc::{self, RequestStream};
+use tailwater_rpc::batch::{self, FAILURE, SUCCESS, TOO_LARGE, parse_head};
+use tailwater_rpc::call::{call_of, with_prefix};
+use tailwater_rpc::verdict::Verdict;
 use tokio::sync::{Notify, oneshot};
 
 use self::calls::{Added, Calls, Fate, Tick};
 use super::unanswered::Unanswered;
-use crate::wire::batch;
-use crate::wire::batch::{FAILURE, SUCCESS, TOO_LARGE, parse_head};
-use crate::wire::call::{call_of, with_prefix};
-use crate::wire::verdict::Verdict;
 
 mod calls;
 

@@ -7,9 +7,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body::Frame;
 use tailwater_api::grpc;
+use tailwater_rpc::status::Code;
 
 use super::replica::ActiveCall;
-use crate::wire::status::Code;
 
 /// Forwards frames on demand. A broken connection is reported as a gRPC status that clients understand.
 pub(super) struct ForwardedBody {

@@ -19,15 +19,15 @@ use metrics::gauge;
 use parking_lot::Mutex;
 use tailwater_api::cells::{Cell, ConsultResponse, Table};
 use tailwater_model::{CellTable, Slot};
+use tailwater_rpc::routing_header::RoutingHeaders;
+use tailwater_service::server::ApiServer;
+use tailwater_service::server::cell::Seen;
 use tailwater_tls::ClientTls;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Forwarder;
-use crate::ApiServer;
 use crate::metrics::{CELL_REVISION, CELL_UP};
-use crate::service::cell::Seen;
-use crate::wire::routing_header::RoutingHeaders;
 
 mod calls;
 mod client;

@@ -20,6 +20,8 @@ use http::{Request, Response, Uri};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tailwater_fanout::SocketShare;
+use tailwater_rpc::call::{call_of, with_prefix};
+use tailwater_rpc::methods::Method;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -31,8 +33,6 @@ use super::identify;
 use super::probe::{Dialed, Probe};
 use super::socket::{Wire, batched, keep_alive};
 use super::unanswered::Unanswered;
-use crate::wire::call::{call_of, with_prefix};
-use crate::wire::methods::Method;
 
 mod incoming;
 mod window;

@@ -8,10 +8,11 @@ use tailwater_api::grpc::PREFIX_BYTES;
 
 use super::response::{ResponseHead, with_id};
 pub use super::socket::fuzzing::edited_frames;
+use tailwater_rpc::call::Decoded;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::position::Place;
+
 use super::wanted;
-use crate::wire::call::Decoded;
-use crate::wire::methods::Method;
-use crate::wire::position::Place;
 
 /// Replaces the watch ID in a watch response. For a canonically encoded response, the parsed head must agree with a
 /// full decode, and only the ID may change. Returns `true` if the input is a watch response.

@@ -2,8 +2,7 @@
 //! and that connection also carries other clients' calls.
 
 use http::HeaderMap;
-
-use crate::wire::status::{Code, Fault};
+use tailwater_rpc::status::{Code, Fault};
 
 /// Maximum size of a request's headers over HTTP/2. It leaves room for a token of several kilobytes.
 pub const HEADERS_BYTES_MAX: u32 = 64 << 10;

@@ -5,15 +5,15 @@ use http::{Request, Response};
 use serde::Deserialize;
 use tailwater_api::errors::OWN_PREFIX;
 use tailwater_model::HistoryId;
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::node_header;
+use tailwater_rpc::position::{POSITION, POSITION_MIN, Place};
+use tailwater_rpc::status::Fault;
+use tailwater_rpc::verdict::Verdict;
 
 use super::channel::{Connection, Pace, health_check};
 use super::expected::Responder;
 use super::unanswered::Unanswered;
-use crate::wire::answers::Answers;
-use crate::wire::node_header;
-use crate::wire::position::{POSITION, POSITION_MIN, Place};
-use crate::wire::status::Fault;
-use crate::wire::verdict::Verdict;
 
 const STATUS_BYTES_MAX: usize = 4 << 20;
 

@@ -12,13 +12,13 @@ use http::{HeaderMap, HeaderValue, Response};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::{self, OWN_URLS};
 use tailwater_model::MemberId;
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::call::refusal;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::sender::Sender;
+use tailwater_service::server::ListedUrls;
 
 use super::cells::reply;
-use crate::ListedUrls;
-use crate::wire::answers::Answers;
-use crate::wire::call::refusal;
-use crate::wire::methods::Method;
-use crate::wire::sender::Sender;
 
 /// The broadcast address. No machine has it, and a TCP connection to it fails at once, without a packet or a lookup.
 const NOWHERE: &str = "255.255.255.255:2379";

@@ -7,13 +7,13 @@ use axum::body::Body;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::Response;
 use tailwater_api::grpc;
+use tailwater_rpc::call::decode;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::status::Fault;
+use tailwater_service::answer::{Chunks as _, framed, streaming};
+use tailwater_service::methods::admin::{HealthWatch, health_of};
 
 use super::Forwarder;
-use crate::service::admin::{HealthWatch, health_of};
-use crate::service::body::{Chunks as _, framed, streaming};
-use crate::wire::call::decode;
-use crate::wire::methods::Method;
-use crate::wire::status::Fault;
 
 /// How often a watch looks whether any replica is ready. It sees the start of a drain at once.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -3,9 +3,8 @@
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, WeakShared};
 use parking_lot::Mutex;
-
-use crate::wire::position::Place;
-use crate::wire::status::Fault;
+use tailwater_rpc::position::Place;
+use tailwater_rpc::status::Fault;
 
 /// The check under way may have begun too early for a stream, but the one after it can't have.
 const JOINED_MAX: usize = 2;

@@ -16,17 +16,17 @@ use futures_util::{FutureExt as _, stream};
 use http::request::Parts;
 use http::{Request, Response};
 use tailwater_api::grpc;
+use tailwater_rpc::call::{self, Answering, refusal, with_prefix};
+use tailwater_rpc::methods::{Kind, Method};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::verdict::Verdict;
+use tailwater_service::answer::{Answer, streaming};
+use tailwater_service::caller::{Caller, Node};
+use tailwater_service::queue;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Forwarder, headers};
-use crate::service::body::{Answer, streaming};
-use crate::service::caller::{Caller, Node};
-use crate::service::queue;
-use crate::wire::call::{self, Answering, refusal, with_prefix};
-use crate::wire::methods::{Kind, Method};
-use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::Verdict;
 
 mod notes;
 

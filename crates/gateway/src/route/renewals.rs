@@ -17,18 +17,18 @@ use http::{HeaderMap, Response};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tailwater_api::grpc::{self, RequestStream};
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::call::{mark_as_grpc, refusal, with_prefix};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::status::Fault;
+use tailwater_rpc::token_use::TokenKey;
+use tailwater_rpc::verdict::Verdict;
 use tokio::sync::futures::OwnedNotified;
 
 use super::connections::Purpose;
 use super::requests::{RequestSender, channel};
 use super::unanswered::{Retry, Unanswered};
 use super::{ATTEMPTS_MAX, Forwarder, Replica};
-use crate::wire::answers::Answers;
-use crate::wire::call::{mark_as_grpc, refusal, with_prefix};
-use crate::wire::methods::Method;
-use crate::wire::status::Fault;
-use crate::wire::token_use::TokenKey;
-use crate::wire::verdict::Verdict;
 
 /// No request is read while this many bytes of them wait for answers.
 const UNANSWERED_BYTES_MAX: usize = 32 << 10;

@@ -14,6 +14,16 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::call::{Answering, timeout};
+use tailwater_rpc::call_notes::TAKES_NOTES;
+use tailwater_rpc::forwarded::{NameKey, needs_signature};
+use tailwater_rpc::identity::PROXIED;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::request_id::TakesIds;
+use tailwater_rpc::verdict::{NO_ROUTE, Verdict};
+use tailwater_rpc::{headers, node_header};
+use tailwater_service::server::ApiServer;
 use tailwater_tls::ClientTls;
 use tokio::sync::Notify;
 use tokio::sync::futures::{Notified, OwnedNotified};
@@ -28,17 +38,6 @@ use super::position_checks::PositionChecks;
 use super::probe::{Address, Expected, Probe};
 use super::unanswered::Unanswered;
 use super::watch::Groups;
-use crate::ApiServer;
-use crate::wire::answers::Answers;
-use crate::wire::call::{Answering, timeout};
-use crate::wire::call_notes::TAKES_NOTES;
-use crate::wire::forwarded::{NameKey, needs_signature};
-use crate::wire::headers;
-use crate::wire::identity::PROXIED;
-use crate::wire::methods::Method;
-use crate::wire::node_header;
-use crate::wire::request_id::TakesIds;
-use crate::wire::verdict::{NO_ROUTE, Verdict};
 
 /// What a gateway knows about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,7 +98,7 @@ pub(super) struct Replica {
     silent: Notify,
     /// The [`TakesIds`] that the replica has announced.
     takes_ids: AtomicU8,
-    /// Whether the replica has said that it handles [call notes](crate::wire::call_notes).
+    /// Whether the replica has said that it handles [call notes](tailwater_rpc::call_notes).
     takes_notes: AtomicBool,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,

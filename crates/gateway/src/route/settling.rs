@@ -12,6 +12,9 @@ use tailwater_model::MemberId;
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Outcome, Route, Step};
 use tailwater_plane::settling::{KnownLog, SETTLED_WRITES, label_of};
+use tailwater_rpc::batch::{SETTLE, WITH_ID};
+use tailwater_rpc::position::MAY_REFUSE;
+use tailwater_rpc::request_id::{self, TakesIds};
 use tokio::sync::futures::Notified;
 
 use super::Forwarder;
@@ -19,9 +22,6 @@ use super::attempts::Attempts;
 use super::replica::Replica;
 use super::unanswered::{Retry, Unanswered, outcome_of};
 use super::unary::{Answer, Unary};
-use crate::wire::batch::{SETTLE, WITH_ID};
-use crate::wire::position::MAY_REFUSE;
-use crate::wire::request_id::{self, TakesIds};
 
 /// The answer for the client if the call ends here, and whether it does.
 type Ended = (Answer, Next<()>);

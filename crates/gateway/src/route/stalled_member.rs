@@ -9,9 +9,9 @@
 //! connections, and so get to the other side.
 
 use tailwater_model::KeyRange;
+use tailwater_service::server::ApiServer;
 
 use super::{Forwarder, Replica, WeakCells};
-use crate::ApiServer;
 
 impl ApiServer {
     /// Returns the forwarder whose replicas must be kept up to date during a stall. It exists once

@@ -6,11 +6,11 @@
 use http::StatusCode;
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Outcome, Repeat, Route, Step};
+use tailwater_rpc::answers::status_of;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::verdict::Verdict;
 
 use super::unary::Answer;
-use crate::wire::answers::status_of;
-use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::Verdict;
 
 /// Why a call got no answer from its replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,13 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Repeat, Route, Step};
+use tailwater_rpc::batch;
+use tailwater_rpc::call::{post, with_prefix};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::position::MAY_REFUSE;
+use tailwater_rpc::request_id::TakesIds;
+use tailwater_rpc::routing_header::ROUTING_HEADER;
+use tailwater_rpc::status::Fault;
 
 use super::attempts::Attempts;
 use super::connections::Purpose;
@@ -17,13 +24,6 @@ use super::replica::{Call, Replica};
 use super::unanswered::{Retry, Unanswered, outcome_of};
 use super::wanted::Wanted;
 use super::{Forwarder, no_replica};
-use crate::wire::batch;
-use crate::wire::call::{post, with_prefix};
-use crate::wire::methods::Method;
-use crate::wire::position::MAY_REFUSE;
-use crate::wire::request_id::TakesIds;
-use crate::wire::routing_header::ROUTING_HEADER;
-use crate::wire::status::Fault;
 
 /// How an attempt has ended.
 pub(super) type Answer = Result<Call, Unanswered>;

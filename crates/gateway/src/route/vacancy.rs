@@ -2,7 +2,7 @@
 //!
 //! At first, calls wait. In a rolling restart, the next replica may be serving already, but not be discovered yet. The
 //! same holds for a gateway that has just started. Later its watches end, and those that come back are
-//! [told](crate::service::unready).
+//! [told](tailwater_service::unready).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use http::HeaderMap;
 use parking_lot::Mutex;
 use tailwater_model::{KeyRange, Scope};
+use tailwater_rpc::status::Fault;
+use tailwater_service::unready::must_tell;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Forwarder, Replica};
-use crate::service::unready::must_tell;
-use crate::wire::status::Fault;
 
 /// Calls wait until this long after discovery last found a ready replica.
 const VACANCY_MAX: Duration = Duration::from_millis(2500);
@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_watch_that_requires_a_leader_is_told_after_a_long_time_without_replicas() {
         let forwarder = Forwarder::new(1 << 20, None);
-        let headers = HeaderMap::from_iter([(crate::wire::call::HAS_LEADER, http::HeaderValue::from_static("true"))]);
+        let headers = HeaderMap::from_iter([(tailwater_rpc::call::HAS_LEADER, http::HeaderValue::from_static("true"))]);
         for second in 0..20 {
             forwarder.check_vacancy();
             let is_told = forwarder.watch_fault(crate::route::no_replica(), &[], &headers) == Fault::NoLeader;

@@ -3,12 +3,10 @@
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_model::KeyRange;
-
-use crate::service::txn;
-use crate::service::write_lists::{returns_list, values_max};
-use crate::wire::call::{Decoded, decode};
-use crate::wire::methods::{Audited, Method};
-use crate::wire::status::Fault;
+use tailwater_rpc::call::{Decoded, decode};
+use tailwater_rpc::methods::{Audited, Method};
+use tailwater_rpc::status::Fault;
+use tailwater_service::txn::{self, returns_list, values_max};
 
 /// The routing requirements of a call that sends a single request message.
 #[derive(Debug, Default, PartialEq, Eq)]

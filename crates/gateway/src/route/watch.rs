@@ -34,17 +34,17 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{self, RequestStream};
 use tailwater_model::{KeyRange, Slot};
+use tailwater_rpc::marks::WatchMarks;
+use tailwater_rpc::open_watches::OpenWatches;
+use tailwater_rpc::origin::Origin;
+use tailwater_rpc::read_ahead::ReadAhead;
+use tailwater_rpc::status::{Code, Fault};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
 
 use super::Forwarder;
 use super::cells::Client;
 use super::response::{Parsed, ResponseHead, with_id};
-use crate::wire::marks::WatchMarks;
-use crate::wire::open_watches::OpenWatches;
-use crate::wire::origin::Origin;
-use crate::wire::read_ahead::ReadAhead;
-use crate::wire::status::{Code, Fault};
 
 mod arrivals;
 mod closing;

@@ -1,15 +1,15 @@
 //! The way that each call takes, by its method, its sender and the kind of node.
 
 use tailwater_api::errors::{BAD_SIGNATURE, OTHER_CELL};
+use tailwater_rpc::call::{TIMEOUT, call_of, with_prefix};
+use tailwater_rpc::identity::TOKEN;
+use tailwater_rpc::methods::Method::{self, *};
+use tailwater_rpc::origin::Origin;
+use tailwater_rpc::{node_header, routing_header};
 
 use super::*;
 use crate::entry::way::Way;
-use crate::wire::call::{TIMEOUT, call_of, with_prefix};
-use crate::wire::identity::TOKEN;
-use crate::wire::methods::Method::{self, *};
-use crate::wire::origin::Origin;
-use crate::wire::{node_header, routing_header};
-use crate::{Cells, Forwarder};
+use crate::route::{Cells, Forwarder};
 
 const DETACHED: &str = "a cell is detached";
 const OLDER: &str = "which this endpoint's release doesn't support";

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::HeaderMap;
 use tailwater_api::grpc;
+use tailwater_rpc::batch::{CALLS_MAX, put_head};
+use tailwater_rpc::verdict::Verdict;
 
 use crate::route::unanswered::Unanswered;
-use crate::wire::batch::{CALLS_MAX, put_head};
-use crate::wire::verdict::Verdict;
 
 /// If this many bytes are queued, the stream's flow control window is the bottleneck. Further calls then get their own
 /// streams.

@@ -15,33 +15,35 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream;
-use http::{Response, request::Parts};
+use http::Response;
+use http::request::Parts;
 use prost::Message;
 use tailwater_api::cells::repair_request::Action;
-use tailwater_api::cells::{ConsultRequest, RepairRequest, SteerRequest, SteerResponse, steer_request::Change};
+use tailwater_api::cells::steer_request::Change;
+use tailwater_api::cells::{ConsultRequest, RepairRequest, SteerRequest, SteerResponse};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse, UsageRequest};
 use tailwater_api::{errors, etcdserverpb as pb, grpc};
 use tailwater_model::usage::Usage;
 use tailwater_model::{OpenMove, Slot, Slots};
+use tailwater_rpc::answers::{Answers, status_of};
+use tailwater_rpc::call::{Decoded, Input, decode, with_prefix};
+use tailwater_rpc::checks;
+use tailwater_rpc::methods::{Kind, Method};
+use tailwater_rpc::routing_header::TableChanges;
+use tailwater_rpc::sender::Sender;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::verdict::Verdict;
+use tailwater_service::answer::streaming;
+use tailwater_service::auth::Credentials;
+use tailwater_service::server::ApiServer;
+use tailwater_service::server::cell::over_two_cells;
+use tailwater_service::server::stall::Interrupted;
+use tailwater_service::snapshot::{self, Asked};
+use tailwater_service::txn;
 
 use super::reply::reply;
 use super::{Client, Routes};
-use crate::ApiServer;
 use crate::route::{call_headers, headers, wanted, watch};
-use crate::service::auth::Credentials;
-use crate::service::body::streaming;
-use crate::service::cell::over_two_cells;
-use crate::service::snapshot::{self, Asked};
-use crate::service::stall::Interrupted;
-use crate::service::txn;
-use crate::wire::answers::{Answers, status_of};
-use crate::wire::call::{Decoded, Input, decode, with_prefix};
-use crate::wire::checks;
-use crate::wire::methods::{Kind, Method};
-use crate::wire::routing_header::TableChanges;
-use crate::wire::sender::Sender;
-use crate::wire::status::{Code, Fault};
-use crate::wire::verdict::Verdict;
 
 /// Maximum number of attempts to route a call while the table of cells is changing.
 const ATTEMPTS_MAX: usize = 40;
@@ -168,7 +170,7 @@ impl Call<'_> {
             Quotas => self.quotas(self.request()?).await,
             Steer => self.steer(self.request()?).await,
             Repair => self.repair(self.request::<RepairRequest>()?.action()).await,
-            Consult => Err(crate::service::cell::only_for_nodes()),
+            Consult => Err(tailwater_service::server::cell::only_for_nodes()),
             MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Status | Defragment | Hash
             | HashKv | MoveLeader | Downgrade | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock
             | HealthCheck | HealthWatch | Move | Top | Report => self.send_to_own().await,
@@ -444,7 +446,9 @@ impl Call<'_> {
         let first = open().await?;
         let mut pieces = snapshot::merge(table.clone(), all, first, open)?;
         let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
-        Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::service::body::framed(&piece)))))
+        Ok(streaming(stream::StreamExt::map(pieces, |piece| {
+            piece.map(|piece| tailwater_service::answer::framed(&piece))
+        })))
     }
 
     async fn steer(&self, request: SteerRequest) -> Result<Response<Body>, Fault> {

@@ -13,17 +13,17 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use prost::Message;
 use tailwater_api::cells::{ConsultRequest, ConsultResponse};
 use tailwater_model::{CellTable, KeyRange, Revision, Slot, Slots};
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::forwarded::name_client;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::routing_header;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::server::cell::Seen;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Routes;
 use crate::route::wanted::Wanted;
 use crate::route::{Forwarder, no_replica};
-use crate::service::cell::Seen;
-use crate::wire::answers::Answers;
-use crate::wire::forwarded::name_client;
-use crate::wire::methods::Method;
-use crate::wire::routing_header;
-use crate::wire::status::{Code, Fault};
 
 /// A cell that takes longer than this to respond counts as unreachable. Calls that don't need that cell proceed without
 /// it.

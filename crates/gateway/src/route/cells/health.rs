@@ -4,10 +4,10 @@
 use tailwater_api::cells::{ConsultRequest, ConsultResponse, Detached, Links};
 use tailwater_api::errors;
 use tailwater_model::{CellTable, Slot};
+use tailwater_rpc::status::Fault;
 
 use super::Client;
 use super::client::WRONG_CELL;
-use crate::wire::status::Fault;
 
 type Answers = [(Slot, Result<ConsultResponse, Fault>)];
 

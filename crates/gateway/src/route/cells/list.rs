@@ -13,15 +13,15 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_fanout::SortBy;
 use tailwater_model::{KeyRange, Revision, Slot, Slots};
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::answer::{framed, streaming};
+use tailwater_service::methods::range::Plan;
 
 use super::Client;
 use super::reply::Held;
 use crate::route::wanted::Wanted;
-use crate::service::body::{framed, streaming};
-use crate::service::range::Plan;
-use crate::wire::answers::Answers;
-use crate::wire::methods::Method;
-use crate::wire::status::{Code, Fault};
 
 /// Maximum number of attempts to read the latest state. The read restarts if its revision is compacted.
 const ATTEMPTS_MAX: usize = 8;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use http::HeaderMap;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_model::{CellTable, Slot, Slots};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::server::ApiServer;
 use tokio::time::{sleep, timeout};
 
 use super::client::RETRY_PAUSE;
 use super::{Cells, Client, Routes};
-use crate::ApiServer;
-use crate::wire::status::{Code, Fault};
 
 /// How often the home is asked for its table while a range is frozen.
 const FROZEN_POLL: Duration = Duration::from_millis(10);

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::Response;
 use prost::Message;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::answer::{check_len, framed, streaming};
 
 use super::Cells;
-use crate::service::body::{check_len, framed, streaming};
-use crate::wire::status::{Code, Fault};
 
 /// Maximum total size of the lists that span several cells. A list is never refused if it is small or is the only one
 /// in progress.

@@ -6,16 +6,17 @@ use http::Response;
 use prost::{Message, Oneof};
 use tailwater_api::cells::ConsultRequest;
 use tailwater_api::compare::Compared;
-use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_model::{Revision, Slots};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::status::Fault;
+use tailwater_service::txn::{check_revision, holds_for, is_read_only, is_serializable};
 
 use super::Client;
 use super::list::List;
 use super::reply::Held;
-use crate::service::txn::{check_revision, holds_for, is_read_only, is_serializable};
-use crate::wire::methods::Method;
-use crate::wire::status::Fault;
 
 /// A `TxnResponse` whose keys are left encoded.
 #[derive(Clone, PartialEq, Message)]

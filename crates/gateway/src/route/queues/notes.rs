@@ -1,4 +1,4 @@
-//! Sends the [notes](crate::wire::call_notes) of one call to replicas that have announced them.
+//! Sends the [notes](tailwater_rpc::call_notes) of one call to replicas that have announced them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::request::Parts;
+use tailwater_rpc::answers::Answers;
+use tailwater_rpc::call::{TIMEOUT, post};
+use tailwater_rpc::call_notes::{CallEnd, CallNote, Noted, PATH, RESPONSE_START_BYTES};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::answer::{Answer, framed};
+use tailwater_service::auth::Credentials;
+use tailwater_service::server::tenants::log_untaken_note;
 use tokio::time::{Instant, sleep};
 
 use super::{ForClient, within};
 use crate::route::connections::Purpose;
 use crate::route::unanswered::Retry;
 use crate::route::{Replica, name_sender, no_replica};
-use crate::service::auth::Credentials;
-use crate::service::body::{Answer, framed};
-use crate::service::tenants::log_untaken_note;
-use crate::wire::answers::Answers;
-use crate::wire::call::{TIMEOUT, post};
-use crate::wire::call_notes::{CallEnd, CallNote, Noted, PATH, RESPONSE_START_BYTES};
-use crate::wire::methods::Method;
-use crate::wire::status::{Code, Fault};
 
 /// How long a gateway tries to deliver the last note, and the pause between its rounds.
 const DELIVERY_MAX: Duration = Duration::from_secs(30);

@@ -8,13 +8,14 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{FrameError, RequestStream};
+use tailwater_rpc::marks::WatchMarks;
+use tailwater_rpc::read_ahead::ReadAhead;
+use tailwater_rpc::status::Fault;
 
 use super::overtaking::{Connection, NewWatch};
-use crate::wire::marks::WatchMarks;
-use crate::wire::read_ahead::ReadAhead;
-use crate::wire::status::Fault;
 
 /// Reading pauses while the queued requests take this much memory.
 const QUEUED_BYTES_MAX: usize = 256 << 10;

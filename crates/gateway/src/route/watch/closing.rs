@@ -7,12 +7,13 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_rpc::marks::PROGRESS_ON_CLOSE;
+use tailwater_rpc::status::Fault;
 use tokio::time::{Sleep, sleep};
 
 use super::{Lane, WatchBody};
-use crate::wire::marks::PROGRESS_ON_CLOSE;
-use crate::wire::status::Fault;
 
 /// How long to wait for progress from the other upstreams.
 const PROGRESS_TIME: Duration = Duration::from_millis(250);

@@ -7,13 +7,13 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::answer::framed;
+use tailwater_service::methods::watch::decode_create;
 
 use super::missed::{Source, Starting};
 use super::{Done, Lane, Link, Merge, Pending, ResumePoint, SharedLink, Turn, Upstream, WatchBody, range_of};
 use crate::route::response::ResponseHead;
-use crate::service::body::framed;
-use crate::service::watch::decode_create;
-use crate::wire::status::{Code, Fault};
 
 /// Maximum number of multi-cell watchers on one stream. Each of them opens its own stream to each of its cells.
 const MERGED_MAX: usize = 4096;

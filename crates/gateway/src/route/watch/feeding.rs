@@ -6,15 +6,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{HeaderMap, header};
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_fanout::SocketShare;
+use tailwater_rpc::routing_header::ROUTING_HEADER;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::group::{Feed, IDENTITY, PERIOD};
 use super::link::{Link, Request};
 use super::ring::{Pace, Phase};
 use crate::route::connections::Purpose;
-use crate::wire::routing_header::ROUTING_HEADER;
 
 /// The minimum size is always available to a ring. Anything beyond it is reserved from `--watch-memory-bytes`.
 const RING_BYTES_MIN: usize = 64 << 10;

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, HeaderName, header};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
-use tailwater_api::etcdserverpb::{self as pb};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_rpc::call::HAS_LEADER;
+use tailwater_rpc::forwarded::CLIENT;
+use tailwater_rpc::identity::{PROXIED, TOKEN};
 use tokio::sync::Notify;
 
 use super::ring::{Cursor, Phase, Ring};
-use crate::wire::call::HAS_LEADER;
-use crate::wire::forwarded::CLIENT;
-use crate::wire::identity::{PROXIED, TOKEN};
 
 /// All headers that determine which events a watch may receive.
 pub(super) const IDENTITY: [HeaderName; 5] = [TOKEN, header::AUTHORIZATION, CLIENT, PROXIED, HAS_LEADER];

@@ -10,9 +10,17 @@ use http::HeaderMap;
 use http_body::Body as _;
 use prost::Message as _;
 use tailwater_api::cells::WatchFloor;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::FrameDecoder;
 use tailwater_model::{HistoryId, KeyRange, Slot};
+use tailwater_rpc::answers::status_of;
+use tailwater_rpc::call::with_prefix;
+use tailwater_rpc::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::position::Place;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::token_use::TokenKey;
 use tokio::sync::futures::OwnedNotified;
 
 use crate::route::Forwarder;
@@ -21,13 +29,6 @@ use crate::route::connections::Purpose;
 use crate::route::replica::{ActiveCall, Replica};
 use crate::route::requests::{RequestSender, channel};
 use crate::route::unanswered::{Retry, Unanswered};
-use crate::wire::answers::status_of;
-use crate::wire::call::with_prefix;
-use crate::wire::marks::{KNOWS_FORWARDER, PROGRESS_ON_CLOSE, WatchMarks};
-use crate::wire::methods::Method;
-use crate::wire::position::Place;
-use crate::wire::status::{Code, Fault};
-use crate::wire::token_use::TokenKey;
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;

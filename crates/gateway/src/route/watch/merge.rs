@@ -12,14 +12,15 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use prost::Message;
 use tailwater_api::cells::ConsultRequest;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_fanout::FOLLOW_UP_PERIOD;
+use tailwater_rpc::marks::WatchMarks;
+use tailwater_rpc::status::{Code, Fault};
 use tokio::time::Instant;
 
 use super::{Link, Request, range_of};
 use crate::route::cells::Client;
-use crate::wire::marks::WatchMarks;
-use crate::wire::status::{Code, Fault};
 
 mod order;
 

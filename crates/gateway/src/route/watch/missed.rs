@@ -15,7 +15,10 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use prost::Message as _;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_rpc::marks::FIRST_SWAPPED;
+use tailwater_rpc::status::Fault;
 use tokio::time::{Instant, timeout};
 
 use super::link::{Link, Request};
@@ -26,8 +29,6 @@ use crate::route::Forwarder;
 use crate::route::connections::Purpose;
 use crate::route::replica::Replica;
 use crate::route::response::{Parsed, event_ends};
-use crate::wire::marks::FIRST_SWAPPED;
-use crate::wire::status::Fault;
 
 /// How long the answers to writes are awaited, from when the create request is sent. A missed write has been applied,
 /// so its answer is on its way. One that takes longer probably waits for a leader, which a watch must not.

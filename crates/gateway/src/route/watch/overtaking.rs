@@ -26,12 +26,12 @@ use prost::Message;
 use tailwater_api::etcdserverpb::{self as pb, request_op};
 use tailwater_api::grpc::PREFIX_BYTES;
 use tailwater_model::KeyRange;
+use tailwater_rpc::methods::Method;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::arrivals::Inbox;
 use super::range_of;
-use crate::wire::methods::Method;
 use answer::AnswerScan;
 
 mod answer;

@@ -11,13 +11,13 @@ use std::task::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_rpc::call::with_prefix;
+use tailwater_rpc::marks::WatchMarks;
+use tailwater_rpc::polling::Polling;
 use tokio::time::Instant;
 
 use super::{Turn, WatchBody};
 use crate::route::response::ResponseHead;
-use crate::wire::call::with_prefix;
-use crate::wire::marks::WatchMarks;
-use crate::wire::polling::Polling;
 
 /// The progress reported to the client so far, and how to forward the next notifications.
 #[derive(Default)]

@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_fanout::Fanout;
 use tailwater_model::{KeyRange, Revision};
+use tailwater_rpc::open_watches::{Entered, OpenWatches};
 
 use super::range_of;
 use crate::route::response::{ResponseHead, event_ends};
-use crate::wire::open_watches::{Entered, OpenWatches};
 
 pub(super) struct ResumePoints {
     /// By the client's watch ID.

@@ -6,6 +6,9 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::HeaderMap;
+use tailwater_rpc::identity::token_of;
+use tailwater_rpc::marks::PROGRESS_ON_CLOSE;
+use tailwater_rpc::status::Fault;
 use tokio::time::Instant;
 
 use super::group::Subscription;
@@ -14,9 +17,6 @@ use super::parsed;
 use super::ready::Ready;
 use super::sharing::{Action, Sharing};
 use crate::route::response::Parsed;
-use crate::wire::identity::token_of;
-use crate::wire::marks::PROGRESS_ON_CLOSE;
-use crate::wire::status::Fault;
 
 /// A pseudo watch ID for the replica's stream. Real watch IDs are positive.
 const STREAM: i64 = 0;

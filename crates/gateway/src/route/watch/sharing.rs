@@ -15,16 +15,17 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_create_request::FilterType;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_rpc::marks::{FIRST_SWAPPED, WatchMarks};
+use tailwater_rpc::status::{Code, Fault};
 
 use self::holding::Holding;
 use super::group::{Feed, Group, Groups};
 use super::link::Request;
 use super::ring::{Cursor, Read};
 use crate::route::response::{Parsed, ResponseHead, event_ends, offset_after, rebuilt};
-use crate::wire::marks::{FIRST_SWAPPED, WatchMarks};
-use crate::wire::status::{Code, Fault};
 
 mod holding;
 

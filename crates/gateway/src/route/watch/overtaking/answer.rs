@@ -4,8 +4,7 @@
 
 use tailwater_api::grpc::PREFIX_BYTES;
 use tailwater_api::wire;
-
-use crate::wire::methods::Method;
+use tailwater_rpc::methods::Method;
 
 // Field numbers in etcd's responses.
 const HEADER: u64 = 1;
@@ -109,11 +108,12 @@ impl AnswerScan {
 mod tests {
     use proptest::prelude::*;
     use prost::Message as _;
-    use tailwater_api::etcdserverpb::{self as pb, response_op::Response};
+    use tailwater_api::etcdserverpb as pb;
+    use tailwater_api::etcdserverpb::response_op::Response;
     use tailwater_api::mvccpb::KeyValue;
+    use tailwater_rpc::call::with_prefix;
 
     use super::*;
-    use crate::wire::call::with_prefix;
 
     fn txn(revision: i64, results: Vec<(Response, bool)>) -> (pb::TxnResponse, bool) {
         let has_written = results.iter().any(|(_, has_written)| *has_written);

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::Request;
-use tailwater_api::etcdserverpb::{response_op, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb::response_op;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::RequestStream;
 use tailwater_api::mvccpb::{Event, KeyValue};
+use tailwater_rpc::call::{call_of, mark_as_grpc, with_prefix};
 use tailwater_testkit::PATIENCE;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -16,7 +18,6 @@ use tokio::time::timeout;
 use super::*;
 use crate::route::Forwarder;
 use crate::route::requests::{RequestSender, channel};
-use crate::wire::call::{call_of, mark_as_grpc, with_prefix};
 
 const CLIENT: u16 = 1000;
 const OTHER_CLIENT: u16 = 2000;

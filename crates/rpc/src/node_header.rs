@@ -1,0 +1,21 @@
+//! The header with which a node asks who answers on a connection.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::headers::formatted;
+
+/// On a health check, asks the node to answer the check itself. The response then has the node's ID in this header, in
+/// hex. Releases up to 0.3.0 ignore it.
+pub(crate) const NODE: HeaderName = HeaderName::from_static("tailwater-node");
+
+pub(crate) fn ask(headers: &mut HeaderMap) {
+    headers.insert(NODE, HeaderValue::from_static("who"));
+}
+
+pub(crate) fn tell(headers: &mut HeaderMap, id: u64) {
+    headers.insert(NODE, formatted(format_args!("{id:x}")));
+}
+
+pub(crate) fn told(headers: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(headers.get(NODE)?.to_str().ok()?, 16).ok()
+}

@@ -1,0 +1,123 @@
+//! The routing header, and the other headers of a call that one node routes to a cell. They are sent to client ports,
+//! so the table's secret proves that they come from a node. Otherwise any client could raise the revision, or claim
+//! another client's name.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use tailwater_model::{CellTable, Revision};
+
+use crate::forwarded::believe_name;
+use crate::headers::formatted;
+
+/// Request header: the secret in base64, a slash, a plus, and the floor in decimal. A call with this routing header is
+/// never routed again.
+///
+/// The plus shows that the sender supports moves between cells. Releases up to 0.2.0 don't send it, and read it as the
+/// floor's sign.
+pub(crate) const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater-cell");
+/// Response header: a revision that is at least as high as the one in the response.
+pub(crate) const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
+
+/// Response header: the number of cells in the replica's table when it responded, plus the steps of all moves.
+pub(crate) const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
+
+/// The value of [`CELLS`]. It is stored as a response extension, so that it isn't sent to clients.
+#[derive(Clone, Copy)]
+pub(crate) struct TableChanges(pub(crate) usize);
+
+/// Creates the routing headers for one table.
+pub(crate) struct RoutingHeaders(String);
+
+impl RoutingHeaders {
+    pub(crate) fn new(table: &CellTable) -> Self {
+        Self(BASE64.encode(&table.message().secret))
+    }
+
+    pub(crate) fn make(&self, floor: Revision) -> HeaderValue {
+        formatted(format_args!("{}/+{floor}", self.0))
+    }
+}
+
+/// Returns the floor from a valid routing header, and makes the call look as if it came from the client named in its
+/// headers.
+pub(crate) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
+    let (shown, floor) = head.headers.get(ROUTING_HEADER)?.to_str().ok()?.split_once('/')?;
+    let mut buffer = [0; 48];
+    let secret = &table.message().secret;
+    let shown = BASE64.decode_slice(shown, &mut buffer).ok().map(|len| &buffer[..len])?;
+    // Compare in constant time.
+    let difference = shown.iter().zip(secret.iter()).fold(0, |all, (one, other)| all | (one ^ other));
+    if secret.is_empty() || shown.len() != secret.len() || difference != 0 {
+        return None;
+    }
+    let floor = floor.parse().ok()?;
+    believe_name(head);
+    Some(floor)
+}
+
+/// Whether the sender of a valid routing header supports moves between cells. The secret's alphabet has no plus.
+pub(crate) fn knows_moves(headers: &HeaderMap) -> bool {
+    headers.get(ROUTING_HEADER).is_some_and(|value| value.as_bytes().contains(&b'+'))
+}
+
+/// Reports a revision and the value of [`CELLS`] to the routing node.
+pub(crate) fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
+    headers.insert(REVISION, formatted(format_args!("{revision}")));
+    headers.insert(CELLS, formatted(format_args!("{cells}")));
+}
+
+/// Removes and returns the revision and [`CELLS`] from a replica's response headers. A missing value is returned as 0.
+pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, TableChanges) {
+    let mut take = |name| headers.remove(name).and_then(|told| told.to_str().ok()?.parse::<i64>().ok()).unwrap_or(0);
+    (take(REVISION), TableChanges(usize::try_from(take(CELLS)).unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::cells::{Cell, Table};
+    use tailwater_service::auth::Credentials;
+
+    use super::*;
+    use crate::forwarded::{CLIENT, name_client};
+    use crate::identity::PROXIED;
+
+    fn table(secret: &'static str) -> CellTable {
+        CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into(), ..Table::default() })
+            .expect("a home alone")
+    }
+
+    fn call(secret: &'static str, client: Option<&str>) -> Parts {
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        head.headers.insert(ROUTING_HEADER, RoutingHeaders::new(&table(secret)).make(Revision(70)));
+        head.headers.insert(PROXIED, HeaderValue::from_static("tailwater"));
+        head.headers.insert(CLIENT, HeaderValue::from_static("cm9vdA"));
+        name_client(&mut head.headers, client);
+        head
+    }
+
+    #[test]
+    fn only_the_secret_lets_a_call_set_a_floor_or_name_a_client() {
+        for (secret, shown) in [("secret", "secreT"), ("secret", "secre"), ("secret", ""), ("", "")] {
+            let mut head = call(shown, Some("root"));
+            assert_eq!(accept(&table(secret), &mut head), None, "{shown:?}");
+            assert_eq!(Credentials::of(&head).common_name(), None);
+        }
+        for client in [Some("zoë\n"), None] {
+            let mut head = call("secret", client);
+            assert_eq!(accept(&table("secret"), &mut head), Some(70));
+            assert_eq!(Credentials::of(&head).common_name(), client);
+        }
+    }
+
+    #[test]
+    fn the_header_of_an_earlier_release_is_valid_but_recognized() {
+        // The standard alphabet of base64 would encode this secret with a plus.
+        let mut head = call(">>>", None);
+        assert!(knows_moves(&head.headers));
+        head.headers.insert(ROUTING_HEADER, HeaderValue::from_static("Pj4-/70"));
+        assert_eq!(accept(&table(">>>"), &mut head), Some(70));
+        assert!(!knows_moves(&head.headers));
+    }
+}

@@ -1,0 +1,155 @@
+//! JSON web tokens on a node that has no key. A member issues them, and verifies each new one. Its answer names the key
+//! and says how long the token still lasts. So the token ends here when it does at the members: when that time has
+//! passed, whatever this node's wall clock says, or when no running member has the key.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _};
+use parking_lot::Mutex;
+use tailwater_api::write::Caller;
+use tailwater_state::{Authenticated, LoginMark, Shown};
+use tokio::time::{Instant, timeout};
+use tailwater_rpc::status::Fault;
+
+use super::LoginForwarder;
+use super::jwt::{Claimed, JwtTokens};
+use super::refusals::Refusals;
+use super::simple::digest;
+use super::token::millis;
+
+/// Maximum number of cached tokens.
+const VERIFIED_MAX: usize = 1 << 16;
+/// How long a member's answer holds if its key isn't among those of the running members. It may have just started.
+const UNLISTED_KEY_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a member's refusal holds. It is short because the next member may have another key.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
+/// How long to wait for a member's answer about a token that has expired by this node's clock, which is usually right.
+const EXPIRED_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Has the members issue and verify JWTs.
+pub struct DelegatedJwts {
+    /// Identifies the keys of the running members.
+    pub(super) key_ids: BTreeSet<u64>,
+    pub(super) forwarder: LoginForwarder,
+    /// By the SHA-256 of the whole token.
+    verified: Mutex<HashMap<[u8; 32], Verified>>,
+    /// Whether each refused token was current by this node's clock. One that has since become so is verified again.
+    refused: Refusals<bool>,
+}
+
+#[derive(Clone)]
+struct Verified {
+    claimed: Claimed,
+    at: Instant,
+    /// `None` from a member of 0.5.0. This node's wall clock then decides.
+    validity: Option<Validity>,
+}
+
+/// What a member says about a valid JWT. It travels as the `mark` of `VouchResponse`, which has the format.
+#[derive(Clone, Copy)]
+pub(super) struct Validity {
+    key_id: u64,
+    lasts_ms: u64,
+}
+
+impl DelegatedJwts {
+    /// `key_ids` holds the [`crate::auth::AuthConfig::jwt_key_id`] of each running member, and `forwarder` reaches one of them.
+    #[must_use]
+    pub fn new(key_ids: BTreeSet<u64>, forwarder: LoginForwarder) -> Self {
+        Self { key_ids, forwarder, verified: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) }
+    }
+
+    /// Takes over the tokens from before a change of the members' keys, except those whose key is unknown.
+    pub(super) fn copy_from(&self, earlier: &Self) {
+        let mut verified = earlier.verified.lock().clone();
+        verified.retain(|_, token| token.validity.is_some());
+        *self.verified.lock() = verified;
+    }
+
+    /// Returns the token's user if a member has verified the token, and it is still valid.
+    pub(super) fn caller(&self, token: &str, now_seconds: u64) -> Option<Caller> {
+        let digest = digest(token);
+        let verified = self.verified.lock();
+        let token = verified.get(&digest)?;
+        (token.has_key_in(&self.key_ids) && token.is_current(now_seconds)).then(|| token.claimed.user())
+    }
+
+    /// Whether a member must be asked to verify this token.
+    pub(super) fn is_unknown(&self, token: &str, now_seconds: u64) -> bool {
+        let digest = digest(token);
+        let is_verified = self.verified.lock().get(&digest).is_some_and(|token| token.has_key_in(&self.key_ids));
+        !is_verified
+            && Claimed::read(token).is_some_and(|it| self.refused.get(&digest) != Some(it.is_current(now_seconds)))
+    }
+
+    /// Asks a member to verify a token, and caches the answer.
+    ///
+    /// # Errors
+    /// Fails if no member answers, unless the token has expired by this node's clock.
+    pub(super) async fn verify(&self, token: String, now_seconds: u64) -> Result<(), Fault> {
+        let digest = digest(&token);
+        let is_current = Claimed::read(&token).is_some_and(|claimed| claimed.is_current(now_seconds));
+        let asked = (self.forwarder)(Shown::Token(token));
+        let answer = if is_current { asked.await } else { timeout(EXPIRED_PATIENCE, asked).await.unwrap_or(Ok(None)) };
+        match answer {
+            Ok(Some(authenticated)) => self.learn(&authenticated, now_seconds),
+            Err(fault) if is_current => return Err(fault),
+            Ok(None) | Err(_) => self.refused.insert(digest, is_current),
+        }
+        Ok(())
+    }
+
+    /// Caches a token that a member has just issued or verified.
+    pub(super) fn learn(&self, Authenticated { token, mark, .. }: &Authenticated, now_seconds: u64) {
+        let Some(claimed) = Claimed::read(token) else { return };
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_MAX {
+            verified.retain(|_, token| token.has_key_in(&self.key_ids) && token.is_current(now_seconds));
+            // Without enough room, each new token would scan the cache. Evicted tokens are verified again.
+            if verified.len() > VERIFIED_MAX / 8 * 7 {
+                verified.clear();
+            }
+        }
+        verified.insert(digest(token), Verified { claimed, at: Instant::now(), validity: Validity::from_mark(mark) });
+    }
+}
+
+impl Verified {
+    fn has_key_in(&self, key_ids: &BTreeSet<u64>) -> bool {
+        self.validity.is_none_or(|it| key_ids.contains(&it.key_id) || self.at.elapsed() < UNLISTED_KEY_LIFETIME)
+    }
+
+    fn is_current(&self, now_seconds: u64) -> bool {
+        match self.validity {
+            Some(validity) => millis(self.at.elapsed()) < validity.lasts_ms,
+            None => self.claimed.is_current(now_seconds),
+        }
+    }
+}
+
+impl Validity {
+    const VERSION: u8 = 1;
+
+    /// Describes a token that `jwts` has issued or verified.
+    pub(super) fn of(token: &str, jwts: &JwtTokens, now_ms: u64) -> Self {
+        Self { key_id: jwts.key_id(), lasts_ms: Claimed::read(token).map_or(0, |claimed| claimed.lasts_ms(now_ms)) }
+    }
+
+    pub(super) fn to_mark(self) -> LoginMark {
+        let mut mark = LoginMark::default();
+        let mut rest = &mut mark[..];
+        rest.put_u8(Self::VERSION);
+        rest.put_u64(self.key_id);
+        rest.put_u64(self.lasts_ms);
+        mark
+    }
+
+    fn from_mark(mark: &LoginMark) -> Option<Self> {
+        let mut rest = &mark[..];
+        (rest.get_u8() == Self::VERSION).then(|| Self { key_id: rest.get_u64(), lasts_ms: rest.get_u64() })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,255 @@
+//! Reserves memory for the lists of keys that a write can return.
+//!
+//! A txn that writes may also read ranges, and a delete can return the deleted keys. Members read these lists while
+//! applying the command. All members must get the same result, so none may reject a list for lack of memory.
+//!
+//! Instead, the node that received the request checks that there is enough memory before it proposes the command. It
+//! reads the lists at the current revision, and reserves their share of `--list-memory-bytes` until the response has
+//! been sent. A read also sees the txn's earlier puts, so their size is added to the reservation.
+//!
+//! Single-key results share one reservation. Kubernetes txns return at most one value, and only if their comparison
+//! fails. They skip the check, unless the keys in memory indicate that the comparison will fail and that the value may
+//! be large.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::compare::CompareTarget;
+use tailwater_api::etcdserverpb::request_op::Request;
+use tailwater_api::write::command::Command;
+use tailwater_fanout::ListPermit;
+use tailwater_model::{Event, KeyRange, Revision};
+use tailwater_plane::route::Step;
+use tokio::sync::OwnedSemaphorePermit;
+use tailwater_rpc::status::{Code, Fault};
+
+use crate::server::ApiServer;
+use crate::auth::Credentials;
+use crate::answer::{Answer, check_len};
+use crate::txn::{compared, holds_for, operations};
+
+/// The approximate size of a key's revisions, version and lease in a response.
+const KEY_EXTRA_BYTES: usize = 32;
+/// A single value up to this size needs no reservation.
+const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// The memory reserved for the lists of one response. Released on drop.
+#[derive(Default)]
+pub(crate) struct WriteLists {
+    permits: Vec<Arc<ListPermit>>,
+    /// Total size in bytes of the single values and small lists that have no separate memory reservation.
+    loose_bytes: usize,
+    /// The keys that the txn has put so far, with the sizes of their values.
+    puts: BTreeMap<Bytes, usize>,
+    /// The permit held by a txn that returns one large value.
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+/// An encoded response together with its memory reservation.
+struct Counted {
+    answer: Bytes,
+    _lists: WriteLists,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.answer
+    }
+}
+
+impl WriteLists {
+    /// Attaches the reservation to `answer`, so that it is released once the response has been sent.
+    pub(crate) fn keep_for(self, answer: Bytes) -> Answer {
+        if self.bytes() == 0 {
+            Answer::Message(answer)
+        } else {
+            Answer::Counted(Bytes::from_owner(Counted { answer, _lists: self }))
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.permits.iter().map(|permit| permit.bytes()).sum()
+    }
+
+    /// Counts the earlier puts that `read` may return. Stops counting above `bytes_max`, which bounds the work.
+    fn count_own_puts(&mut self, read: &pb::RangeRequest, bytes_max: usize) {
+        let range = KeyRange::from_etcd(read.key.clone(), read.range_end.clone());
+        for (key, value_bytes) in self.puts.range(read.key.clone()..).take_while(|(key, _)| range.contains(key)) {
+            if self.loose_bytes > bytes_max {
+                return;
+            }
+            self.loose_bytes += key.len() + KEY_EXTRA_BYTES + if read.keys_only { 0 } else { *value_bytes };
+        }
+    }
+}
+
+impl ApiServer {
+    /// Reserves memory for the lists in the response to `command`.
+    ///
+    /// # Errors
+    /// Fails if the caller isn't authorized for the command, other responses hold too much memory, or the lists exceed
+    /// gRPC's message size limit. A txn also fails if its own lists exceed `--list-memory-bytes`.
+    pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        // Settling runs no command, and its answer never has stored values.
+        if matches!(credentials.step.as_deref(), Some(Step::Settle(_))) {
+            return Ok(WriteLists::default());
+        }
+        let has_lists = match command {
+            Command::Txn(request) => match values_max(request) {
+                1 if self.may_return_large_value(request) => {
+                    return Box::pin(self.reserve_value(credentials, command)).await;
+                }
+                values => values > 1,
+            },
+            Command::DeleteRange(request) => returns_list(request),
+            _ => false,
+        };
+        if has_lists { Box::pin(self.reserve_lists(credentials, command)).await } else { Ok(WriteLists::default()) }
+    }
+
+    /// Predicts from the keys in memory whether a txn may return a large value. The keys may change before the txn is
+    /// applied; the leader accounts for that case.
+    fn may_return_large_value(&self, txn: &pb::TxnRequest) -> bool {
+        let is_large = |event: Arc<Event>| !event.is_whole() || event.bytes().len() > SMALL_VALUE_BYTES_MAX;
+        let may_return = |op: &pb::RequestOp| match &op.request {
+            Some(Request::RequestTxn(inner)) => self.may_return_large_value(inner),
+            Some(Request::RequestRange(range)) => {
+                range.revision > 0 || self.fanout().newest(&range.key).is_some_and(is_large)
+            }
+            // Writes are ignored here, because a write that returns a value also replaces it.
+            _ => false,
+        };
+        for compare in &txn.compare {
+            if !compare.range_end.is_empty() || compare.target == CompareTarget::Value as i32 {
+                return operations(txn).any(may_return);
+            }
+            if !holds_for(compare, self.fanout().newest(&compare.key).iter().map(|event| compared(event))) {
+                return txn.failure.iter().any(may_return);
+            }
+        }
+        txn.success.iter().any(may_return)
+    }
+
+    async fn reserve_value(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        self.authorize_command(credentials, command).await?;
+        let turn = self.turn_for_large_value(credentials).await?;
+        let lists = self.reserve_lists(credentials, command).await?;
+        Ok(WriteLists { _turn: (lists.bytes() > 0).then_some(turn), ..lists })
+    }
+
+    async fn reserve_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        let mut lists = WriteLists::default();
+        self.authorize_command(credentials, command).await?;
+        let now = self.fanout().snapshot().cursor.revision;
+        match command {
+            Command::Txn(request) => self.admit_txn(credentials, request, now, &mut lists).await?,
+            Command::DeleteRange(request) => self.admit_list(credentials, deleted(request), now, &mut lists).await?,
+            _ => {}
+        }
+        lists.puts.clear();
+        let reserve = || self.fanout().reserve_list(lists.loose_bytes, lists.bytes());
+        let permit = match reserve() {
+            Ok(permit) => permit,
+            Err(_) => self.await_list_memory(credentials, || std::future::ready(reserve())).await?,
+        };
+        lists.permits.push(Arc::new(permit));
+        check_len(lists.bytes())?;
+        // A standalone read may exceed the limit, but a txn may not, because all other writes wait while its lists are
+        // copied.
+        let bytes_max = self.fanout().list_memory_bytes_max();
+        if matches!(command, Command::Txn(_)) && lists.bytes() > bytes_max {
+            let text =
+                format!("tailwater: a txn that writes may return at most {bytes_max} bytes (--list-memory-bytes)");
+            return Err(Fault::Other(Code::ResourceExhausted, text));
+        }
+        Ok(lists)
+    }
+
+    async fn admit_txn(
+        &self,
+        credentials: &Credentials,
+        request: &pb::TxnRequest,
+        now: Revision,
+        lists: &mut WriteLists,
+    ) -> Result<(), Fault> {
+        let Ok((_, branch)) = self.branch(credentials, request, now).await else { return Ok(()) };
+        for op in branch {
+            match &op.request {
+                Some(Request::RequestTxn(request)) => {
+                    Box::pin(self.admit_txn(credentials, request, now, lists)).await?
+                }
+                Some(request) => {
+                    self.admit_list(credentials, list(request), now, lists).await?;
+                    if let Request::RequestPut(put) = request {
+                        lists.puts.insert(put.key.clone(), put.value.len());
+                    }
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn admit_list(
+        &self,
+        credentials: &Credentials,
+        request: Option<pb::RangeRequest>,
+        now: Revision,
+        lists: &mut WriteLists,
+    ) -> Result<(), Fault> {
+        let Some(request) = request else { return Ok(()) };
+        let at = if request.revision > 0 { Revision(request.revision) } else { now };
+        if request.revision <= 0 {
+            lists.count_own_puts(&request, self.fanout().list_memory_bytes_max());
+        }
+        match self.read(credentials, &request, Some(at), lists.bytes()).await {
+            Ok(answer) if answer.permit.bytes() > 0 => lists.permits.push(answer.permit),
+            Ok(answer) => {
+                for event in &answer.events {
+                    lists.loose_bytes += if request.keys_only { event.key().len() } else { event.bytes().len() };
+                }
+            }
+            Err(fault) if fault.status().0 == Code::ResourceExhausted => return Err(fault),
+            // Ignore other errors. Either the members will report the same error when they apply the command, or the
+            // read only failed because this node doesn't hold these keys.
+            Err(_) => {}
+        }
+        check_len(lists.bytes())
+    }
+}
+
+pub(crate) fn returns_list(request: &pb::DeleteRangeRequest) -> bool {
+    request.prev_kv && !request.range_end.is_empty()
+}
+
+/// Returns the maximum number of values in the txn's response, or `usize::MAX` if it may contain a list.
+pub(crate) fn values_max(request: &pb::TxnRequest) -> usize {
+    let of_op = |op: &pb::RequestOp| match &op.request {
+        Some(Request::RequestTxn(request)) => values_max(request),
+        Some(request) => list(request).map_or(0, |read| if read.range_end.is_empty() { 1 } else { usize::MAX }),
+        None => 0,
+    };
+    let of_branch = |ops: &[pb::RequestOp]| ops.iter().map(of_op).fold(0, usize::saturating_add);
+    of_branch(&request.success).max(of_branch(&request.failure))
+}
+
+/// Builds a range request that reads the values in the operation's response. Returns `None` if there are no such
+/// values.
+fn list(request: &Request) -> Option<pb::RangeRequest> {
+    match request {
+        Request::RequestRange(range) if !range.count_only => Some(range.clone()),
+        Request::RequestPut(put) if put.prev_kv => {
+            Some(pb::RangeRequest { key: put.key.clone(), ..Default::default() })
+        }
+        Request::RequestDeleteRange(request) => deleted(request),
+        _ => None,
+    }
+}
+
+/// Builds a range request for the keys that the delete removes. Returns `None` unless `prev_kv` is set.
+fn deleted(request: &pb::DeleteRangeRequest) -> Option<pb::RangeRequest> {
+    let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
+    prev_kv.then(|| pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })
+}
