@@ -10,7 +10,7 @@ use tailwater_api::grpc::{self, FrameDecoder};
 use crate::status::{Code, Fault};
 
 /// The stream of messages in a response.
-pub(crate) struct Answers {
+pub struct Answers {
     body: Body,
     decoder: FrameDecoder,
     /// The final status, once the response has ended.
@@ -20,7 +20,7 @@ pub(crate) struct Answers {
 impl Answers {
     /// # Errors
     /// Fails if the response consists only of an error status.
-    pub(crate) fn of(response: Response<Body>) -> Result<Self, Fault> {
+    pub fn of(response: Response<Body>) -> Result<Self, Fault> {
         let (head, body) = response.into_parts();
         if let Some(status) = status_of(&head.headers) {
             status?;
@@ -32,7 +32,7 @@ impl Answers {
     ///
     /// # Errors
     /// Fails if the response ended with an error status.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(message) = self.decoder.next_message()? {
                 return Ok(Some(message));
@@ -48,7 +48,7 @@ impl Answers {
     ///
     /// # Errors
     /// Fails if the response ended with an error status.
-    pub(crate) async fn decoded<A: Message + Default>(&mut self) -> Result<Option<A>, Fault> {
+    pub async fn decoded<A: Message + Default>(&mut self) -> Result<Option<A>, Fault> {
         let decoded = self.next().await?.map(A::decode).transpose();
         decoded.map_err(|error| Fault::Other(Code::Internal, error.to_string()))
     }
@@ -57,7 +57,7 @@ impl Answers {
     ///
     /// # Errors
     /// Fails if the response ended with an error status.
-    pub(crate) async fn only<A: Message + Default>(mut self) -> Result<A, Fault> {
+    pub async fn only<A: Message + Default>(mut self) -> Result<A, Fault> {
         let answer = self.decoded().await?.ok_or(Fault::Stopped)?;
         self.end().await?;
         Ok(answer)
@@ -93,14 +93,14 @@ impl Answers {
     ///
     /// # Errors
     /// Fails if the response ended with an error status.
-    pub(crate) async fn end(&mut self) -> Result<(), Fault> {
+    pub async fn end(&mut self) -> Result<(), Fault> {
         while self.next_piece().await?.is_some() {}
         Ok(())
     }
 }
 
 /// Reads the gRPC status from headers or trailers. Returns `None` if they have no status.
-pub(crate) fn status_of(headers: &HeaderMap) -> Option<Result<(), Fault>> {
+pub fn status_of(headers: &HeaderMap) -> Option<Result<(), Fault>> {
     let code = headers.get("grpc-status")?.to_str().ok().and_then(|code| code.parse().ok());
     if code == Some(0) {
         return Some(Ok(()));

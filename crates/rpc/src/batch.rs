@@ -14,7 +14,7 @@
 //!
 //! | direction | kind | meaning |
 //! |---|---|---|
-//! | request | 0 to 3 | an index into [`METHODS`]; 128 is added for a read |
+//! | request | 0 to 3 | an index into `METHODS`; 128 is added for a read |
 //! | request | 64 more | a write with a [request ID](crate::request_id), for the leader itself |
 //! | request | 32 more | the same write again; the replica only finds out what became of that ID |
 //! | answer | 0 | success |
@@ -35,16 +35,21 @@ pub use serve::serve_batch;
 pub const PATH: &str = "/tailwater.batch.v1.Batch/Calls";
 pub(crate) const METHODS: [Method; 4] = [Method::Range, Method::Put, Method::Txn, Method::DeleteRange];
 pub(crate) const READ: u8 = 128;
-pub(crate) const WITH_ID: u8 = 64;
-pub(crate) const SETTLE: u8 = 32;
-pub(crate) const SUCCESS: u8 = 0;
-pub(crate) const FAILURE: u8 = 1;
-pub(crate) const TOO_LARGE: u8 = 2;
+/// Added to a request's kind if the write has a request ID.
+pub const WITH_ID: u8 = 64;
+/// Added to a request's kind if the replica must only find out what became of that ID.
+pub const SETTLE: u8 = 32;
+/// The kind of an answer that a message follows.
+pub const SUCCESS: u8 = 0;
+/// The kind of an answer whose headers hold an error.
+pub const FAILURE: u8 = 1;
+/// The kind of an answer that is too large for a batch.
+pub const TOO_LARGE: u8 = 2;
 /// Maximum size of a request, a head or a read response. A stalled call would hold the same amount of memory on its own
 /// stream.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 10;
+pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of unanswered calls on one stream.
-pub(crate) const CALLS_MAX: usize = 1024;
+pub const CALLS_MAX: usize = 1024;
 /// Maximum number of headers in a call. HTTP/2 counts 32 extra bytes per header towards its size limit, so no client
 /// can send more.
 const HEADERS_MAX: usize = MESSAGE_BYTES_MAX / 32;
@@ -68,13 +73,13 @@ static USUAL: [HeaderName; 14] = [
 ];
 
 /// Returns the request kind, if calls to this method can be batched.
-pub(crate) fn kind_of(method: Method, is_read: bool) -> Option<u8> {
+pub fn kind_of(method: Method, is_read: bool) -> Option<u8> {
     let (index, _) = (0..).zip(METHODS).find(|(_, known)| *known == method)?;
     Some(if is_read { index | READ } else { index })
 }
 
 /// Appends a head with its gRPC prefix. Leaves out the headers that are the same in every call.
-pub(crate) fn put_head(out: &mut Vec<u8>, id: u32, kind: u8, headers: &HeaderMap) {
+pub fn put_head(out: &mut Vec<u8>, id: u32, kind: u8, headers: &HeaderMap) {
     let begin = out.len();
     grpc::put_prefix(out, 0);
     out.put_u32(id);
@@ -92,7 +97,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, id: u32, kind: u8, headers: &HeaderMap
 }
 
 /// Returns the ID, kind and headers, or `None` if the head is malformed.
-pub(crate) fn parse_head(head: &Bytes) -> Option<(u32, u8, HeaderMap)> {
+pub fn parse_head(head: &Bytes) -> Option<(u32, u8, HeaderMap)> {
     let mut rest = &head[..];
     let id = rest.try_get_u32().ok()?;
     let kind = rest.try_get_u8().ok()?;

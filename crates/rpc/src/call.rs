@@ -14,30 +14,39 @@ use crate::headers;
 use crate::methods::Method;
 use crate::status::{Code, Fault};
 
-pub(crate) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-pub(crate) const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-pub(crate) const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+/// The header with the client's deadline.
+pub const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// The header by which a client requires a leader.
+pub const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+/// The header with the version of etcd's client library.
+pub const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// A future that resolves to a response.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+pub type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// A call's request body. It may already have been read in order to route the call to a cell.
-pub(crate) enum Input {
+pub enum Input {
+    /// Nothing has been read yet.
     Unread(Body),
+    /// The request's message has been read, and may have been decoded.
     Read(Bytes, Decoded),
 }
 
 /// A request that was decoded during routing, so that this node's own replica doesn't have to decode it again.
-pub(crate) enum Decoded {
+pub enum Decoded {
+    /// The request hasn't been decoded.
     Nothing,
+    /// The request of `KV.Range`.
     Range(pb::RangeRequest),
+    /// The request of `KV.Put`.
     Put(pb::PutRequest),
+    /// The request of `KV.Txn`.
     Txn(pb::TxnRequest),
 }
 
 impl Decoded {
     /// Decodes the request if its method is one of the three most common ones.
-    pub(crate) fn of(method: Method, message: &Bytes) -> Result<Self, Fault> {
+    pub fn of(method: Method, message: &Bytes) -> Result<Self, Fault> {
         Ok(match method {
             Method::Range => Self::Range(decode(message.clone())?),
             Method::Put => Self::Put(decode(message.clone())?),
@@ -47,7 +56,8 @@ impl Decoded {
     }
 }
 
-pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Fault> {
+/// Decodes a request, or fails as etcd does on a malformed one.
+pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Fault> {
     M::decode(message).map_err(|error| Fault::malformed(&error))
 }
 
@@ -64,7 +74,7 @@ fn decode_txn(message: Bytes) -> Result<pb::TxnRequest, Fault> {
 }
 
 /// Builds a request with exactly these headers.
-pub(crate) fn post(path: &'static str, headers: HeaderMap, body: Body) -> Request<Body> {
+pub fn post(path: &'static str, headers: HeaderMap, body: Body) -> Request<Body> {
     let mut request = Request::new(body);
     *request.method_mut() = http::Method::POST;
     *request.version_mut() = http::Version::HTTP_2;
@@ -74,35 +84,37 @@ pub(crate) fn post(path: &'static str, headers: HeaderMap, body: Body) -> Reques
 }
 
 /// Builds a gRPC request without any client headers.
-pub(crate) fn call_of(path: &'static str, body: Body) -> Request<Body> {
+pub fn call_of(path: &'static str, body: Body) -> Request<Body> {
     let mut headers = HeaderMap::from_iter([(header::TE, HeaderValue::from_static("trailers"))]);
     mark_as_grpc(&mut headers);
     post(path, headers, body)
 }
 
 /// Adds the gRPC prefix to an encoded message.
-pub(crate) fn with_prefix(message: &[u8]) -> Bytes {
+pub fn with_prefix(message: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
     grpc::put_prefix(&mut out, message.len());
     out.extend_from_slice(message);
     out.freeze()
 }
 
-pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+/// Whether the content type is gRPC's.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-pub(crate) fn mark_as_grpc(headers: &mut HeaderMap) {
+/// Sets gRPC's content type.
+pub fn mark_as_grpc(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
 /// Whether the client would rather get an error than wait without a leader.
-pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
+pub fn requires_leader(headers: &HeaderMap) -> bool {
     headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true")
 }
 
 /// Builds a trailers-only error response.
-pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
+pub fn refusal(fault: &Fault) -> Response<Body> {
     let (code, text) = fault.status();
     let mut response = Response::new(Body::empty());
     *response.headers_mut() = grpc::trailers(code as i32, text);
@@ -111,13 +123,13 @@ pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
 }
 
 /// Builds the response to a request that has gRPC's content type, but isn't a POST.
-pub(crate) fn not_post(head: &Parts) -> Response<Body> {
+pub fn not_post(head: &Parts) -> Response<Body> {
     let text = format!("Received a HEADERS frame with :method {:?} which should be POST", head.method.as_str());
     http_refusal(StatusCode::METHOD_NOT_ALLOWED, text)
 }
 
 /// Builds the response to a request whose timeout header was rejected by [`timeout`].
-pub(crate) fn malformed_timeout(reason: &str) -> Response<Body> {
+pub fn malformed_timeout(reason: &str) -> Response<Body> {
     http_refusal(StatusCode::BAD_REQUEST, format!("malformed grpc-timeout: transport: {reason}"))
 }
 
@@ -129,7 +141,7 @@ fn http_refusal(status: StatusCode, text: String) -> Response<Body> {
 }
 
 /// Parses `grpc-timeout`: up to eight digits and a unit. The error messages match grpc-go's.
-pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
+pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
     let Some(value) = headers::find(headers, &TIMEOUT) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match text.len() {

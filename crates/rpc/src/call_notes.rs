@@ -10,47 +10,55 @@ use bytes::Bytes;
 use http::HeaderName;
 
 /// The gRPC path. Its request is a [`CallNote`], and its response a [`Noted`].
-pub(crate) const PATH: &str = "/tailwater.notes.v1.Notes/Call";
+pub const PATH: &str = "/tailwater.notes.v1.Notes/Call";
 /// On the answer to a node's health check: the replica handles notes.
-pub(crate) const TAKES_NOTES: HeaderName = HeaderName::from_static("tailwater-takes-call-notes");
+pub const TAKES_NOTES: HeaderName = HeaderName::from_static("tailwater-takes-call-notes");
 /// A note may exceed the limit for a client's message by this much.
-pub(crate) const ADDED_BYTES_MAX: usize = 64 << 10;
+pub const ADDED_BYTES_MAX: usize = 64 << 10;
 /// A note has this much of a response, which is enough for its header.
-pub(crate) const RESPONSE_START_BYTES: usize = 64;
+pub const RESPONSE_START_BYTES: usize = 64;
 
+/// Tells a replica that a call begins or has ended at a gateway.
 #[derive(Clone, prost::Message)]
-pub(crate) struct CallNote {
+pub struct CallNote {
     /// The path of the client's call.
     #[prost(string, tag = "1")]
-    pub(crate) method: String,
+    pub method: String,
+    /// The client's request, encoded.
     #[prost(bytes = "bytes", tag = "2")]
-    pub(crate) request: Bytes,
+    pub request: Bytes,
     /// Absent if the call is about to begin.
     #[prost(message, optional, tag = "3")]
-    pub(crate) end: Option<CallEnd>,
+    pub end: Option<CallEnd>,
 }
 
+/// How a call has ended.
 #[derive(Clone, prost::Message)]
-pub(crate) struct CallEnd {
+pub struct CallEnd {
     /// From the answer to the first note, because the token may have expired since.
     #[prost(string, tag = "1")]
-    pub(crate) user: String,
-    /// The gRPC status and its message.
+    pub user: String,
+    /// The gRPC status code.
     #[prost(int32, tag = "2")]
-    pub(crate) code: i32,
+    pub code: i32,
+    /// The status message.
     #[prost(string, tag = "3")]
-    pub(crate) text: String,
+    pub text: String,
+    /// The first bytes of the response.
     #[prost(bytes = "bytes", tag = "4")]
-    pub(crate) response_start: Bytes,
+    pub response_start: Bytes,
+    /// The size of the whole response.
     #[prost(uint64, tag = "5")]
-    pub(crate) response_bytes: u64,
+    pub response_bytes: u64,
+    /// How long the call took.
     #[prost(uint64, tag = "6")]
-    pub(crate) took_micros: u64,
+    pub took_micros: u64,
 }
 
+/// The replica's answer to a note.
 #[derive(Clone, prost::Message)]
-pub(crate) struct Noted {
+pub struct Noted {
     /// The user who makes the call. Empty if there is none.
     #[prost(string, tag = "1")]
-    pub(crate) user: String,
+    pub user: String,
 }

@@ -10,7 +10,7 @@ use crate::status::{Code, Fault};
 ///
 /// # Errors
 /// Fails if the key is empty (`EmptyKey`), or if the sort order or target is unknown (`InvalidSortOption`).
-pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
+pub fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
     if request.key.is_empty() {
         return Err(Fault::EmptyKey);
     }
@@ -27,7 +27,7 @@ pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
 /// # Errors
 /// Fails if [`range`] does. Also fails, with etcd's errors, if the request has a custom sort order or a revision
 /// filter.
-pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
+pub fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
     range(request)?;
     let is_default = match pb::range_request::SortOrder::try_from(request.sort_order) {
         Ok(pb::range_request::SortOrder::None) => true,
@@ -50,7 +50,7 @@ pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
 /// # Errors
 /// Fails if the key is empty (`EmptyKey`), if a value is given with `ignore_value` (`ValueProvided`), or if a lease is
 /// given with `ignore_lease` (`LeaseProvided`).
-pub(crate) fn put(request: &pb::PutRequest) -> Result<(), Fault> {
+pub fn put(request: &pb::PutRequest) -> Result<(), Fault> {
     if request.key.is_empty() {
         return Err(Fault::EmptyKey);
     }
@@ -67,7 +67,7 @@ pub(crate) fn put(request: &pb::PutRequest) -> Result<(), Fault> {
 ///
 /// # Errors
 /// Fails with `EmptyKey` if the key is empty.
-pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault> {
+pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault> {
     if request.key.is_empty() { Err(Fault::EmptyKey) } else { Ok(()) }
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault
 /// # Errors
 /// Fails if the txn is too large (`TooManyOps`), a key is empty (`EmptyKey`), an operation fails its own check, an
 /// operation has no request (`KeyNotFound`), or a key is written twice (`DuplicateKey`).
-pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
+pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
     txn_parts(request, ops_max)?;
     for branch in [&request.success, &request.failure] {
         // A single operation can't conflict with anything, unless it is a txn.

@@ -4,7 +4,7 @@ use axum::body::Body;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
 /// Returns a redirect to the canonical path, or `None` if the path is already canonical.
-pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response<Body>> {
+pub fn redirect(method: &Method, uri: &Uri) -> Option<Response<Body>> {
     let path = clean(uri.path()).filter(|_| *method != Method::CONNECT)?;
     let place = uri.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
     // The text comes from a request line, so it is a valid header value.

@@ -1,9 +1,12 @@
 //! Controls which web pages may talk to the server: `--cors` and `--host-whitelist`.
 
+mod guard;
 mod pages;
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
+
+pub use guard::refuse_page;
 
 /// Request extension that marks a request as received over TLS.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +32,7 @@ impl AccessControl {
     }
 
     /// Whether the request's host name is allowed.
-    pub(crate) fn admits(&self, headers: &HeaderMap, uri: &Uri) -> bool {
+    pub fn admits(&self, headers: &HeaderMap, uri: &Uri) -> bool {
         let host = hostname(authority(headers, uri));
         self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == "*" || allowed == host)
     }

@@ -7,7 +7,7 @@ use prost_reflect::DescriptorPool;
 use prost_reflect::prost_types::FileDescriptorSet;
 
 /// Loaded on first use, which most nodes never reach, and kept from then on.
-pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let mut files = FileDescriptorSet::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
     // Comments and line numbers would take most of the pool's memory.
     for file in &mut files.file {

@@ -17,20 +17,22 @@ use crate::identity::{PROXIED, PeerIdentity};
 use crate::routing_header::ROUTING_HEADER;
 
 /// The common name of the client's certificate, in base64.
-pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
+pub const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
 /// The HMAC of [`CLIENT`], in base64.
-pub(crate) const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-client-signature");
+pub const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-client-signature");
 
 /// Signs and verifies names for one replica.
-pub(crate) struct NameKey {
-    pub(crate) secret: ForwardingSecret,
+pub struct NameKey {
+    /// The secret that the key is made from.
+    pub secret: ForwardingSecret,
     key: hmac::Key,
     /// Sent as the value of [`PROXIED`], to prove that a node has sent the call. It doesn't identify a user.
-    pub(crate) proof: HeaderValue,
+    pub proof: HeaderValue,
 }
 
 impl NameKey {
-    pub(crate) fn new(secret: &ForwardingSecret) -> Option<Self> {
+    /// Derives the key. Returns `None` if the secret is empty.
+    pub fn new(secret: &ForwardingSecret) -> Option<Self> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
         // The proof can't be reused as a name's signature: its input contains a space, and base64-encoded names never
         // do.
@@ -49,7 +51,7 @@ impl NameKey {
     }
 
     /// Signs the name that [`name_client`] added to the headers.
-    pub(crate) fn sign(&self, headers: &mut HeaderMap) {
+    pub fn sign(&self, headers: &mut HeaderMap) {
         if needs_signature(headers) {
             let signature = BASE64.encode(hmac::sign(&self.key, headers[CLIENT].as_bytes()));
             headers.insert(SIGNATURE, HeaderValue::try_from(signature).expect("base64 is a header's value"));
@@ -64,13 +66,13 @@ impl NameKey {
 }
 
 /// Whether a call carries a client name, but no routing header to prove that a node set it.
-pub(crate) fn needs_signature(headers: &HeaderMap) -> bool {
+pub fn needs_signature(headers: &HeaderMap) -> bool {
     headers::has(headers, &CLIENT) && !headers::has(headers, &ROUTING_HEADER)
 }
 
 /// Writes the common name of the client's certificate into a call's headers, replacing any value supplied by the
 /// client. Every call must go through this before it is forwarded.
-pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
+pub fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
     headers::take(headers, &SIGNATURE);
     match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
         Some(Ok(name)) => headers.insert(CLIENT, name),

@@ -6,21 +6,20 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 use tailwater_model::KeyRange;
-use tailwater_service::methods::maintenance;
 use tailwater_state::check_limits;
 
+use crate::methods::Method;
+use crate::position::Place;
 use crate::status::Fault;
 use crate::{call, checks};
 
 pub use crate::batch::fuzzing::batches;
 pub use crate::json::fuzzing::{json_answer, json_request, json_values, methods};
-pub use crate::route::fuzzing::{edited_frames, place, reads, watch_head};
-pub use tailwater_service::auth::fuzzing::{claims, token};
 
 /// The default value of `--max-txn-ops`.
 const OPS_MAX: usize = 128;
 
-/// Feeds the input to the parsers for header values, versions, query strings and method paths.
+/// Feeds the input to the parsers for header values and method paths.
 #[must_use]
 pub fn header(data: &[u8]) -> bool {
     let mut known = false;
@@ -29,9 +28,7 @@ pub fn header(data: &[u8]) -> bool {
         known |= call::timeout(&HeaderMap::from_iter([(http::HeaderName::from_static("grpc-timeout"), value)])).is_ok();
     }
     if let Ok(text) = std::str::from_utf8(data) {
-        known |= maintenance::major_minor(text).is_some();
-        known |= tailwater_service::probe::Query::parse(text) != tailwater_service::probe::Query::default();
-        known |= crate::methods::Method::find(text).is_ok();
+        known |= Method::find(text).is_ok();
     }
     known
 }
@@ -102,4 +99,14 @@ fn compared(ops: &[pb::RequestOp]) -> Option<Written> {
         }
     }
     Some((puts, deletes))
+}
+
+/// Parses a `Place` (a history ID and a position) from a header value.
+///
+/// # Panics
+/// If formatting the result and parsing it again gives a different `Place`.
+fn place(value: &HeaderValue) -> bool {
+    let Some(found) = Place::parse(value) else { return false };
+    assert_eq!(Place::parse(&found.to_header()), Some(found));
+    true
 }

@@ -7,13 +7,13 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 /// Like [`HeaderMap::get`], but uses a linear search. A call has only a few headers, and lacks most of the dozen that
 /// we look for, so comparing names is cheaper than hashing.
 #[inline]
-pub(crate) fn find<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+pub fn find<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
     if has(headers, name) { headers.iter().find(|(known, _)| *known == name).map(|(_, value)| value) } else { None }
 }
 
 /// Like [`HeaderMap::contains_key`]. See [`find`].
 #[inline]
-pub(crate) fn has(headers: &HeaderMap, name: &HeaderName) -> bool {
+pub fn has(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.keys().any(|known| known == name)
 }
 

@@ -9,8 +9,9 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use crate::headers;
 
 /// The header that marks calls from etcd's JSON gateway.
-pub(crate) const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
-pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
+pub const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
+/// The header with the client's token.
+pub const TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// The identity of a connection's client. Attached to each request as an extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,12 +24,12 @@ pub struct PeerIdentity {
 /// Returns the user that the connection's certificate names. The certificate is ignored for calls that came through a
 /// JSON gateway or another node, because it belongs to that proxy.
 #[inline]
-pub(crate) fn certificate_name(head: &Parts) -> Option<Arc<str>> {
+pub fn certificate_name(head: &Parts) -> Option<Arc<str>> {
     let name = head.extensions.get::<PeerIdentity>()?.common_name.as_ref()?;
     (!headers::has(&head.headers, &PROXIED)).then(|| name.clone())
 }
 
 /// Returns the value of the header that carries the token.
-pub(crate) fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
+pub fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers::find(headers, &TOKEN).or_else(|| headers::find(headers, &AUTHORIZATION))
 }

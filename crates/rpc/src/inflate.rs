@@ -19,12 +19,12 @@ const ACCEPTED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("grpc-accept-encoding"), HeaderValue::from_static("identity,gzip"));
 
 /// Whether the request specifies an encoding, even if that is `identity`.
-pub(crate) fn names_encoding(headers: &HeaderMap) -> bool {
+pub fn names_encoding(headers: &HeaderMap) -> bool {
     crate::headers::has(headers, &ENCODING)
 }
 
 /// Advertises the supported encodings to the client.
-pub(crate) fn tell(headers: &mut HeaderMap) {
+pub fn tell(headers: &mut HeaderMap) {
     headers.insert(ACCEPTED.0, ACCEPTED.1);
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn tell(headers: &mut HeaderMap) {
 ///
 /// # Errors
 /// Fails if the request uses an unsupported encoding.
-pub(crate) fn inflated(mut request: Request<Body>, message_bytes_max: usize) -> Result<Request<Body>, Fault> {
+pub fn inflated(mut request: Request<Body>, message_bytes_max: usize) -> Result<Request<Body>, Fault> {
     let Some(encoding) = request.headers_mut().remove(ENCODING) else { return Ok(request) };
     match encoding.as_bytes() {
         b"" | b"identity" => Ok(request),

@@ -1,7 +1,7 @@
 //! The JSON gateway. Like etcd's grpc-gateway, it serves every gRPC method as `POST /v3/…` with JSON messages.
 //!
 //! Each request is translated into a gRPC call with the caller's token and served like any other. Messages are
-//! converted using their descriptors. Responses are written only as fast as the client reads them ([`answer`]). Streams
+//! converted using their descriptors. Responses are written only as fast as the client reads them (`answer.rs`). Streams
 //! have one JSON value per line in both directions. As in etcd, a certificate's common name never authenticates the
 //! call.
 
@@ -41,13 +41,13 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 const JSON_PER_BYTE: usize = 2;
 
 /// Whether a path belongs to the JSON gateway.
-pub(crate) fn is_json(path: &str) -> bool {
+pub fn is_json(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
 /// Serves a JSON request. `call` makes the gRPC call, whose messages are limited to `message_bytes_max` bytes. The
 /// response text is charged to `memory`.
-pub(crate) async fn serve(
+pub async fn serve(
     request: Request<Body>,
     message_bytes_max: usize,
     memory: impl FnOnce() -> TextMemory,

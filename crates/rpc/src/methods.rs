@@ -1,23 +1,27 @@
 //! Every method of the services that etcd registers, plus our own methods for `tailwater move`, cells and tenants.
 //!
-//! To add a method, add a row for it. The compiler then makes you define its [`properties`], the code that serves it,
+//! To add a method, add a row for it. The compiler then makes you define its properties, the code that serves it,
 //! and the cell that it is routed to.
 
 mod properties;
 
-pub(crate) use properties::{Access, Audited, HeaderAt};
+pub(crate) use properties::HeaderAt;
+pub use properties::{Access, Audited};
 
 /// A method's streaming mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// One request gets one response.
     Unary,
+    /// One request gets a stream of responses.
     ServerStream,
+    /// Both sides send a stream.
     BidiStream,
 }
 
 impl Kind {
     /// The label value that grpc-go's metrics use.
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Unary => "unary",
             Self::ServerStream => "server_stream",
@@ -30,21 +34,23 @@ macro_rules! methods {
     ($($name:ident => $path:literal, $kind:ident;)*) => {
         /// A gRPC method. Its numeric value is its index in [`Method::ALL`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Method {
-            $($name,)*
+        pub enum Method {
+            $(#[doc = concat!("`", $path, "`")] $name,)*
         }
 
         impl Method {
-            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
+            /// Every method.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The path, in the form "/package.Service/Method".
-            pub(crate) const fn path(self) -> &'static str {
+            pub const fn path(self) -> &'static str {
                 match self {
                     $(Self::$name => $path,)*
                 }
             }
 
-            pub(crate) fn kind(self) -> Kind {
+            /// The method's streaming mode.
+            pub fn kind(self) -> Kind {
                 match self {
                     $(Self::$name => Kind::$kind,)*
                 }
@@ -124,7 +130,7 @@ methods! {
 
 impl Method {
     /// Returns the method at `path`, or grpc-go's error message for an unknown service or method.
-    pub(crate) fn find(path: &str) -> Result<Self, String> {
+    pub fn find(path: &str) -> Result<Self, String> {
         if let Some(method) = Self::at(path) {
             return Ok(method);
         }
@@ -143,15 +149,18 @@ impl Method {
         Self::ALL.iter().copied().filter(|method| method.is_of_etcd())
     }
 
-    pub(crate) fn is_of_etcd(self) -> bool {
+    /// Whether etcd has this method too.
+    pub fn is_of_etcd(self) -> bool {
         !self.service().starts_with("tailwater.")
     }
 
-    pub(crate) fn service(self) -> &'static str {
+    /// The name of the method's service, with its package.
+    pub fn service(self) -> &'static str {
         self.path()[1..].split('/').next().unwrap_or_default()
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    /// The method's name within its service.
+    pub fn name(self) -> &'static str {
         self.path().rsplit('/').next().unwrap_or_default()
     }
 }

@@ -8,14 +8,17 @@ use crate::headers::formatted;
 /// hex. Releases up to 0.3.0 ignore it.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("tailwater-node");
 
-pub(crate) fn ask(headers: &mut HeaderMap) {
+/// Makes a health check ask who answers.
+pub fn ask(headers: &mut HeaderMap) {
     headers.insert(NODE, HeaderValue::from_static("who"));
 }
 
-pub(crate) fn tell(headers: &mut HeaderMap, id: u64) {
+/// Writes this node's ID into a response.
+pub fn tell(headers: &mut HeaderMap, id: u64) {
     headers.insert(NODE, formatted(format_args!("{id:x}")));
 }
 
-pub(crate) fn told(headers: &HeaderMap) -> Option<u64> {
+/// Returns the ID of the node that has answered, if it gave one.
+pub fn told(headers: &HeaderMap) -> Option<u64> {
     u64::from_str_radix(headers.get(NODE)?.to_str().ok()?, 16).ok()
 }

@@ -16,7 +16,7 @@ pub struct OpenWatches {
 }
 
 /// Keeps a stream in [`OpenWatches`] until it is dropped.
-pub(crate) struct Entered {
+pub struct Entered {
     _check: Arc<Check>,
 }
 
@@ -34,7 +34,7 @@ impl OpenWatches {
 
     /// Adds a stream. The argument of `can_resume` says whether watchers with `progress_notify` would get a last progress
     /// notification.
-    pub(crate) fn enter(&self, can_resume: impl Fn(bool) -> bool + Send + Sync + 'static) -> Entered {
+    pub fn enter(&self, can_resume: impl Fn(bool) -> bool + Send + Sync + 'static) -> Entered {
         let gets_last_progress = !self.is_json;
         let check: Arc<Check> = Arc::new(move || can_resume(gets_last_progress));
         let mut checks = self.checks.lock();

@@ -16,18 +16,23 @@ use crate::headers;
 /// holds the [`ShownCertificate`] in base64, and an optional last one the
 /// [`TokenUse`](crate::token_use::TokenUse). Nodes of every release replace all values of this header, so a client
 /// can't forge any.
-pub(crate) const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
+pub const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
 
+/// Where a call comes from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
+pub struct Origin {
     /// The client's socket address.
-    pub(crate) peer: SocketAddr,
-    pub(crate) via: Via,
+    pub peer: SocketAddr,
+    /// How the call has reached this node.
+    pub via: Via,
 }
 
+/// How a call has reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Via {
+pub enum Via {
+    /// The client is connected to this node.
     Direct,
+    /// A node has passed the client's call on.
     Forwarded,
     /// A node makes the call on its own behalf.
     Node,
@@ -37,10 +42,11 @@ pub(crate) enum Via {
 /// the audit log. JSON calls have it, because browsers send certificates automatically. So do the later steps of a
 /// waiting call, which name their user as a certificate would. It is empty there if the client has shown none.
 #[derive(Clone)]
-pub(crate) struct ShownCertificate(pub(crate) Arc<str>);
+pub struct ShownCertificate(pub Arc<str>);
 
 impl ShownCertificate {
-    pub(crate) fn of(head: &Parts, origin: Origin) -> Option<Self> {
+    /// Returns the name that this node has noted, or that a forwarding node has passed on.
+    pub fn of(head: &Parts, origin: Origin) -> Option<Self> {
         let forwarded = || {
             let text = head.headers.get_all(REMOTE).iter().nth(1).filter(|_| origin.via == Via::Forwarded)?;
             Some(Self(String::from_utf8(BASE64.decode(text).ok()?).ok()?.into()))
@@ -49,7 +55,7 @@ impl ShownCertificate {
     }
 
     /// Adds the name, if there is one, to headers already processed by [`name_peer`].
-    pub(crate) fn pass_on(head: &mut Parts) {
+    pub fn pass_on(head: &mut Parts) {
         if let Some(Self(name)) = head.extensions.get() {
             let text = HeaderValue::try_from(BASE64.encode(&**name)).expect("base64 is a header's value");
             head.headers.append(REMOTE, text);
@@ -65,7 +71,7 @@ impl Default for Origin {
 
 impl Origin {
     /// Reads headers that are known to come from a node.
-    pub(crate) fn named(headers: &HeaderMap) -> Self {
+    pub fn named(headers: &HeaderMap) -> Self {
         let Some(text) = headers::find(headers, &REMOTE) else { return Self { via: Via::Node, ..Self::default() } };
         let mut bytes = [0; 18];
         BASE64.decode_slice(text, &mut bytes).ok();
@@ -73,17 +79,19 @@ impl Origin {
         Self { peer: (Ipv6Addr::from(ip), u16::from_be_bytes([high, low])).into(), via: Via::Forwarded }
     }
 
-    pub(crate) fn ip(self) -> IpAddr {
+    /// Returns the client's IP address, in its canonical form.
+    pub fn ip(self) -> IpAddr {
         self.peer.ip().to_canonical()
     }
 
     /// Returns the fair-queuing flow for logins with this name from this address.
-    pub(crate) fn login_flow(self, name: &str) -> Flow {
+    pub fn login_flow(self, name: &str) -> Flow {
         Flow::new(name.as_bytes(), self.folded_ip())
     }
 
+    /// Returns a 32-bit hash of the client's IP address.
     #[expect(clippy::cast_possible_truncation, reason = "it is a hash")]
-    pub(crate) fn folded_ip(self) -> u32 {
+    pub fn folded_ip(self) -> u32 {
         match self.ip() {
             IpAddr::V4(ip) => ip.to_bits(),
             IpAddr::V6(ip) => [96, 64, 32, 0]
@@ -94,14 +102,14 @@ impl Origin {
 }
 
 /// Returns the client's address from a request's extensions.
-pub(crate) fn peer_of(extensions: &Extensions) -> SocketAddr {
+pub fn peer_of(extensions: &Extensions) -> SocketAddr {
     let on_behalf = extensions.get::<Origin>().map(|origin| origin.peer);
     on_behalf.or_else(|| extensions.get().copied()).unwrap_or(Origin::default().peer)
 }
 
 /// Writes the client's address into the headers, replacing any value supplied by the client. Every call must go through
 /// this before it is routed or forwarded.
-pub(crate) fn name_peer(headers: &mut HeaderMap, peer: SocketAddr) {
+pub fn name_peer(headers: &mut HeaderMap, peer: SocketAddr) {
     let ip = match peer.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,

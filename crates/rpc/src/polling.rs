@@ -15,7 +15,7 @@ const REQUESTS_MIN: u8 = 3;
 
 /// Tracks the timing of a stream's progress requests.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Polling {
+pub struct Polling {
     last: Option<Instant>,
     /// The number of requests in quick succession. Once it reaches `REQUESTS_MIN`, it is never reset. Otherwise the
     /// first consistent reads after each pause would be slow until polling was detected again.
@@ -24,7 +24,7 @@ pub(crate) struct Polling {
 
 impl Polling {
     /// Records a progress request from the client. Returns whether the client is polling.
-    pub(crate) fn on_request(&mut self, now: Instant) -> bool {
+    pub fn on_request(&mut self, now: Instant) -> bool {
         if self.in_a_row < REQUESTS_MIN {
             let is_close = self.last.replace(now).is_some_and(|last| now <= last + INTERVAL_MAX);
             self.in_a_row = if is_close { self.in_a_row + 1 } else { 1 };

@@ -13,26 +13,28 @@ use tailwater_model::{Cursor, HistoryId, Position, Term};
 use crate::headers::formatted;
 
 /// Request header: the minimum position for the response. A replica ignores positions from another history.
-pub(crate) const POSITION_MIN: HeaderName = HeaderName::from_static("tailwater-position-min");
+pub const POSITION_MIN: HeaderName = HeaderName::from_static("tailwater-position-min");
 /// Response header: the position that the response reflects. Sent if the request had [`POSITION_MIN`].
-pub(crate) const POSITION: HeaderName = HeaderName::from_static("tailwater-position");
+pub const POSITION: HeaderName = HeaderName::from_static("tailwater-position");
 /// Header that carries [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a
 /// request.
 pub(crate) const TERM: HeaderName = HeaderName::from_static("tailwater-position-term");
 /// Request header: another replica could take the call, so one that makes no progress towards [`POSITION_MIN`] should
 /// refuse it.
-pub(crate) const MAY_REFUSE: HeaderName = HeaderName::from_static("tailwater-may-refuse");
+pub const MAY_REFUSE: HeaderName = HeaderName::from_static("tailwater-may-refuse");
 /// Response header: repeats the requested position if a rollback has discarded it.
 const GIVEN_UP: HeaderName = HeaderName::from_static("tailwater-position-given-up");
 
 /// A position within a history. Headers encode it as "history/position", both in decimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) history: HistoryId,
-    pub(crate) position: Position,
+pub struct Place {
+    /// The history in which the position counts.
+    pub history: HistoryId,
+    /// The position in that history.
+    pub position: Position,
     /// The newest term that the responding node had seen, or 0 if unknown. The entry at `position` is from this term or
     /// an earlier one.
-    pub(crate) term: Term,
+    pub term: Term,
 }
 
 impl Place {
@@ -43,7 +45,7 @@ impl Place {
     }
 
     /// Adds this position to the response to a `request` that has `asked` for a minimum. `here` is the replica's cursor.
-    pub(crate) fn tell(self, answer: &mut HeaderMap, asked: Self, request: &HeaderMap, here: Cursor) {
+    pub fn tell(self, answer: &mut HeaderMap, asked: Self, request: &HeaderMap, here: Cursor) {
         answer.insert(POSITION, self.to_header());
         // Only send the remaining headers if the request has a term. Gateways from earlier releases don't recognize
         // them, and would pass them on to clients.
@@ -56,12 +58,12 @@ impl Place {
     }
 
     /// Whether a rollback has discarded this position, so that a replica at `here` can never reach it.
-    pub(crate) fn is_given_up(self, here: Cursor) -> bool {
+    pub fn is_given_up(self, here: Cursor) -> bool {
         self.history == here.history && self.position > here.position && self.term > Term(0) && self.term < here.term
     }
 
     /// Parses a header value. Returns `None` if it is malformed.
-    pub(crate) fn parse(value: &HeaderValue) -> Option<Self> {
+    pub fn parse(value: &HeaderValue) -> Option<Self> {
         let (history, position) = value.to_str().ok()?.split_once('/')?;
         let history = HistoryId(history.parse().ok()?);
         let position = Position(position.parse().ok()?);
@@ -69,7 +71,7 @@ impl Place {
     }
 
     /// Formats the history ID and position as a header value.
-    pub(crate) fn to_header(self) -> HeaderValue {
+    pub fn to_header(self) -> HeaderValue {
         formatted(format_args!("{}/{}", self.history.0, self.position.0))
     }
 }
@@ -80,24 +82,25 @@ fn term_in(headers: &HeaderMap) -> Option<Term> {
 
 /// The highest position served so far, with its history ID and term.
 #[derive(Debug, Default)]
-pub(crate) struct Answered {
+pub struct Answered {
     place: Mutex<Place>,
 }
 
 impl Answered {
-    pub(crate) fn place(&self) -> Place {
+    /// Returns the highest position served so far.
+    pub fn place(&self) -> Place {
         *self.place.lock()
     }
 
     /// Sets a request's headers to require a minimum position from the replica.
-    pub(crate) fn ask(&self, headers: &mut HeaderMap) {
+    pub fn ask(&self, headers: &mut HeaderMap) {
         let place = self.place();
         headers.insert(POSITION_MIN, place.to_header());
         headers.insert(TERM, formatted(format_args!("{}", place.term.0)));
     }
 
     /// Removes the position headers from a response, then records and returns the position that they reported.
-    pub(crate) fn remember(&self, headers: &mut HeaderMap) -> Option<Place> {
+    pub fn remember(&self, headers: &mut HeaderMap) -> Option<Place> {
         let term = term_in(headers).unwrap_or_default();
         headers.remove(TERM);
         let given_up = crate::headers::take(headers, &GIVEN_UP).as_ref().and_then(Place::parse);
@@ -114,7 +117,7 @@ impl Answered {
     }
 
     /// Records that a response reflected the position `shown`.
-    pub(crate) fn shown(&self, shown: Place) {
+    pub fn shown(&self, shown: Place) {
         let mut place = self.place.lock();
         // A restore starts a new history, whose positions are unrelated to the old ones.
         if place.history != shown.history || place.position < shown.position {

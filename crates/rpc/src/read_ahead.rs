@@ -23,7 +23,7 @@ const WATCHERS_MIN: usize = 1024;
 const CANCEL_BYTES_MAX: usize = 18;
 
 /// The request body of a watch stream.
-pub(crate) struct ReadAhead {
+pub struct ReadAhead {
     source: Source,
     watchers: usize,
 }
@@ -49,12 +49,13 @@ struct Readers {
 }
 
 impl ReadAhead {
-    pub(crate) fn new(body: Body) -> Self {
+    /// Wraps a body that has no watchers yet.
+    pub fn new(body: Body) -> Self {
         Self { source: Source::Direct(body, WhenWoken::default()), watchers: 0 }
     }
 
     /// Makes room for the cancel requests of this many watchers.
-    pub(crate) fn set_watchers(&mut self, watchers: usize) {
+    pub fn set_watchers(&mut self, watchers: usize) {
         if std::mem::replace(&mut self.watchers, watchers) != watchers
             && let Source::Buffered(buffer, readers, _) = &self.source
         {

@@ -19,20 +19,24 @@ use crate::headers;
 /// The ID's six numbers in the order of their fields, big endian and in base64.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("tailwater-request-id");
 /// On the answer to a node's health check: the replica handles request IDs. 0.4.0 says `true`.
-pub(crate) const TAKES_IDS: HeaderName = HeaderName::from_static("tailwater-takes-request-ids");
+pub const TAKES_IDS: HeaderName = HeaderName::from_static("tailwater-takes-request-ids");
 /// The value of [`TAKES_IDS`] for [`TakesIds::Everywhere`].
-pub(crate) const EVERYWHERE: &str = "everywhere";
+pub const EVERYWHERE: &str = "everywhere";
 /// On a write outside a batch, these say what to do with its ID. Their value is the proof that a node has set them,
 /// because an older gateway passes on any header of a client.
-pub(crate) const TO_PROPOSE: HeaderName = HeaderName::from_static("tailwater-propose");
-pub(crate) const TO_SETTLE: HeaderName = HeaderName::from_static("tailwater-settle");
+pub const TO_PROPOSE: HeaderName = HeaderName::from_static("tailwater-propose");
+/// Like [`TO_PROPOSE`], but the replica only finds out what became of the ID.
+pub const TO_SETTLE: HeaderName = HeaderName::from_static("tailwater-settle");
 
 /// Where a replica accepts request IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TakesIds {
+pub enum TakesIds {
+    /// The replica accepts none.
     #[default]
     Nowhere,
+    /// The replica accepts them only in batches.
     InBatches,
+    /// The replica accepts them on any write.
     Everywhere,
 }
 
@@ -42,7 +46,7 @@ struct Framed;
 
 impl TakesIds {
     /// Reads the answer to a health check.
-    pub(crate) fn told(headers: &HeaderMap) -> Self {
+    pub fn told(headers: &HeaderMap) -> Self {
         match headers.get(TAKES_IDS) {
             None => Self::Nowhere,
             Some(value) if value == EVERYWHERE => Self::Everywhere,
@@ -52,7 +56,7 @@ impl TakesIds {
 }
 
 /// Frames the message of a write that has an ID, and travels outside a batch.
-pub(crate) fn frame(message: &[u8]) -> Bytes {
+pub fn frame(message: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + 1 + message.len());
     grpc::put_prefix(&mut out, 1 + message.len());
     out.put_u8(0);
@@ -81,11 +85,12 @@ pub(crate) fn accept(head: &mut Parts, key: Option<&NameKey>) -> bool {
 }
 
 /// Returns the client's own message of any call.
-pub(crate) fn unframe(head: &Parts, message: Bytes) -> Bytes {
+pub fn unframe(head: &Parts, message: Bytes) -> Bytes {
     if head.extensions.get::<Framed>().is_some() && message.starts_with(&[0]) { message.slice(1..) } else { message }
 }
 
-pub(crate) fn put(headers: &mut HeaderMap, id: RequestId) {
+/// Writes a request ID into a call's headers.
+pub fn put(headers: &mut HeaderMap, id: RequestId) {
     let numbers = [id.sender, id.number, id.leader, id.term, id.history, id.position].map(u64::to_be_bytes);
     let mut text = [0; 64];
     BASE64.encode_slice(numbers.as_flattened(), &mut text).expect("it fits");

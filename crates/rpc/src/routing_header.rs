@@ -16,26 +16,28 @@ use crate::headers::formatted;
 ///
 /// The plus shows that the sender supports moves between cells. Releases up to 0.2.0 don't send it, and read it as the
 /// floor's sign.
-pub(crate) const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater-cell");
+pub const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater-cell");
 /// Response header: a revision that is at least as high as the one in the response.
-pub(crate) const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
+pub const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
 
 /// Response header: the number of cells in the replica's table when it responded, plus the steps of all moves.
 pub(crate) const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
 
-/// The value of [`CELLS`]. It is stored as a response extension, so that it isn't sent to clients.
+/// The value of `tailwater-cells`. It is stored as a response extension, so that it isn't sent to clients.
 #[derive(Clone, Copy)]
-pub(crate) struct TableChanges(pub(crate) usize);
+pub struct TableChanges(pub usize);
 
 /// Creates the routing headers for one table.
-pub(crate) struct RoutingHeaders(String);
+pub struct RoutingHeaders(String);
 
 impl RoutingHeaders {
-    pub(crate) fn new(table: &CellTable) -> Self {
+    /// Encodes the table's secret once, for all calls.
+    pub fn new(table: &CellTable) -> Self {
         Self(BASE64.encode(&table.message().secret))
     }
 
-    pub(crate) fn make(&self, floor: Revision) -> HeaderValue {
+    /// Returns the header of a call with this revision floor.
+    pub fn make(&self, floor: Revision) -> HeaderValue {
         formatted(format_args!("{}/+{floor}", self.0))
     }
 }
@@ -62,14 +64,14 @@ pub(crate) fn knows_moves(headers: &HeaderMap) -> bool {
     headers.get(ROUTING_HEADER).is_some_and(|value| value.as_bytes().contains(&b'+'))
 }
 
-/// Reports a revision and the value of [`CELLS`] to the routing node.
-pub(crate) fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
+/// Reports a revision and the value of `tailwater-cells` to the routing node.
+pub fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
     headers.insert(REVISION, formatted(format_args!("{revision}")));
     headers.insert(CELLS, formatted(format_args!("{cells}")));
 }
 
-/// Removes and returns the revision and [`CELLS`] from a replica's response headers. A missing value is returned as 0.
-pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, TableChanges) {
+/// Removes and returns the revision and `tailwater-cells` from a replica's response headers. A missing value is returned as 0.
+pub fn take_told(headers: &mut HeaderMap) -> (i64, TableChanges) {
     let mut take = |name| headers.remove(name).and_then(|told| told.to_str().ok()?.parse::<i64>().ok()).unwrap_or(0);
     (take(REVISION), TableChanges(usize::try_from(take(CELLS)).unwrap_or(0)))
 }
@@ -77,11 +79,10 @@ pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, TableChanges) {
 #[cfg(test)]
 mod tests {
     use tailwater_api::cells::{Cell, Table};
-    use tailwater_service::auth::Credentials;
 
     use super::*;
     use crate::forwarded::{CLIENT, name_client};
-    use crate::identity::PROXIED;
+    use crate::identity::{PROXIED, certificate_name};
 
     fn table(secret: &'static str) -> CellTable {
         CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into(), ..Table::default() })
@@ -102,12 +103,12 @@ mod tests {
         for (secret, shown) in [("secret", "secreT"), ("secret", "secre"), ("secret", ""), ("", "")] {
             let mut head = call(shown, Some("root"));
             assert_eq!(accept(&table(secret), &mut head), None, "{shown:?}");
-            assert_eq!(Credentials::of(&head).common_name(), None);
+            assert_eq!(certificate_name(&head).as_deref(), None);
         }
         for client in [Some("zoë\n"), None] {
             let mut head = call("secret", client);
             assert_eq!(accept(&table("secret"), &mut head), Some(70));
-            assert_eq!(Credentials::of(&head).common_name(), client);
+            assert_eq!(certificate_name(&head).as_deref(), client);
         }
     }
 

@@ -13,13 +13,13 @@
 //! The proof, the signatures and the table's secret are sent to client ports, and can be replayed. Only TLS keeps them
 //! from someone who reads that traffic.
 //!
-//! [`Sender::read`] checks every claim once. `entry/way.rs` then refuses the call if a claim that matters is unproven.
-//! A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all headers that begin
-//! with `tailwater-`, so its clients never count as nodes.
+//! [`Sender::read`] checks every claim once. `gateway/src/entry/way.rs` then refuses the call if a claim that matters
+//! is unproven. A call in a batch is checked like any other, so anyone may open a batch. The JSON API drops all headers
+//! that begin with `tailwater-`, so its clients never count as nodes.
 //!
 //! A client can't choose its user either. That is the user of its token, which must be valid. Without a token, it is
 //! the common name of its verified certificate, but only with `--client-cert-auth`, and never in the JSON API.
-//! The later steps of a [waiting call](tailwater_service::caller) name the user who began it in the same way.
+//! The later steps of a waiting call, such as a lock, name the user who began it in the same way.
 //!
 //! A gateway has neither secret for its own port, so it believes no claim at all.
 //!
@@ -27,7 +27,8 @@
 //!
 //! * [`name_sender`] replaces the client's address, name and routing header. It also does so before a node passes a
 //!   call on to itself, as with several cells. That call is then [`Via::Forwarded`], which the services trust.
-//! * `route/watch.rs` decodes each watch request and builds a new one, which drops the marks that need a node.
+//! * `gateway/src/route/watch.rs` decodes each watch request and builds a new one, which drops the marks that need a
+//!   node.
 //! * A client's `tailwater-propose` or `tailwater-settle` may travel on. It lacks the proof, so the replica refuses it.
 //!
 //! # Request headers that need a secret
@@ -68,7 +69,7 @@
 //! | `tailwater-member`, `tailwater-own-urls`, `tailwater-snapshot`, `tailwater-without-cell`, `tailwater-ignore-certificate` | options of our commands, which need the same rights as the call without them |
 //!
 //! # Response headers
-//! A node believes them because it has checked who answers on the connection, in `route/identify.rs`.
+//! A node believes them because it has checked who answers on the connection, in `gateway/src/route/identify.rs`.
 //!
 //! | header | what it says |
 //! |---|---|
@@ -91,29 +92,36 @@ use crate::node_header::NODE;
 use crate::origin::{Origin, REMOTE, ShownCertificate, Via, name_peer};
 use crate::position::{MAY_REFUSE, POSITION_MIN, Place};
 use crate::routing_header::{self, ROUTING_HEADER};
+use crate::status::{Code, Fault};
 use crate::{headers, request_id};
+
+/// The routing node passes this error on to its client, which may then try another endpoint.
+const OLDER_ROUTER: &str =
+    "tailwater: keys have moved between cells, which this endpoint's release doesn't support; upgrade it";
 
 /// What a node knows about the sender of a call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sender {
-    pub(crate) kind: Kind,
+pub struct Sender {
+    /// Whether a client or a node has sent the call.
+    pub kind: Kind,
     /// The client's address. It is the connection's, unless a node has named another one.
-    pub(crate) origin: Origin,
+    pub origin: Origin,
     /// The position that the sender's clients have seen.
-    pub(crate) position: Option<Place>,
+    pub position: Option<Place>,
     /// Whether the sender would rather try another replica than wait for this one.
-    pub(crate) may_refuse: bool,
+    pub may_refuse: bool,
     /// Whether the sender asks which node answers.
-    pub(crate) asks_who: bool,
+    pub asks_who: bool,
     /// A write's request ID. A proven one is in the call's extensions, as a [`Step`].
-    pub(crate) step: Claim,
+    pub step: Claim,
     /// A signed user name. A proven one has replaced the connection's certificate in the call's extensions.
-    pub(crate) name: Claim,
+    pub name: Claim,
     pub(crate) routing: Claim<Routing>,
 }
 
+/// The kinds of sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// The call isn't marked as forwarded.
     Client,
     /// The call is marked as forwarded, but lacks the proof. It is from an earlier release, from a node that hasn't yet
@@ -125,16 +133,20 @@ pub(crate) enum Kind {
 
 /// Something that only a node may say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim<T = ()> {
+pub enum Claim<T = ()> {
+    /// The call doesn't say it.
     Absent,
+    /// The call says it, but lacks the proof.
     Unproven,
+    /// The call says it, and has the proof.
     Proven(T),
 }
 
 /// The content of a valid routing header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Routing {
-    pub(crate) floor: i64,
+pub struct Routing {
+    /// The revision to which the cell must raise its own before it serves the call.
+    pub floor: i64,
     /// Whether the sender's release supports moves between cells.
     pub(crate) knows_moves: bool,
 }
@@ -142,7 +154,7 @@ pub(crate) struct Routing {
 impl Sender {
     /// Reads a call that has arrived from `peer`, and checks its claims with this node's `key` and `table`. Without
     /// them, no claim is proven.
-    pub(crate) fn read(head: &mut Parts, peer: SocketAddr, key: Option<&NameKey>, table: Option<&CellTable>) -> Self {
+    pub fn read(head: &mut Parts, peer: SocketAddr, key: Option<&NameKey>, table: Option<&CellTable>) -> Self {
         let mut sender = Self::unproven(&head.headers, peer);
         // This comes first, because believing a name removes the proof.
         if sender.kind == Kind::Unproven && key.is_some_and(|key| key.is_from_node(&head.headers)) {
@@ -156,7 +168,7 @@ impl Sender {
     }
 
     /// Reads only the headers that anyone may send.
-    pub(crate) fn unproven(headers: &HeaderMap, peer: SocketAddr) -> Self {
+    pub fn unproven(headers: &HeaderMap, peer: SocketAddr) -> Self {
         let is_forwarded = is_forwarded(headers);
         Self {
             kind: if is_forwarded { Kind::Unproven } else { Kind::Client },
@@ -171,7 +183,7 @@ impl Sender {
     }
 
     /// Reads a call that this process passes on to itself. [`name_sender`] has replaced the client's claims.
-    pub(crate) fn in_process(headers: &HeaderMap) -> Self {
+    pub fn in_process(headers: &HeaderMap) -> Self {
         let origin = Origin::named(headers);
         let sender = Self::unproven(headers, origin.peer);
         Self { kind: if sender.is_forwarded() { Kind::Node } else { Kind::Client }, origin, ..sender }
@@ -179,21 +191,36 @@ impl Sender {
 
     /// Like [`Sender::in_process`], for a call that a forwarder has prepared for any replica. The user's name needs no
     /// signature, but the routing header may be from another table than this node's.
-    pub(crate) fn own_forwarder(head: &mut Parts, table: Option<&CellTable>) -> Self {
+    pub fn own_forwarder(head: &mut Parts, table: Option<&CellTable>) -> Self {
         believe_name(head);
         Self { routing: check_routing(head, table), ..Self::in_process(&head.headers) }
     }
 
     /// Whether the call is marked as forwarded, with or without the proof.
-    pub(crate) fn is_forwarded(&self) -> bool {
+    pub fn is_forwarded(&self) -> bool {
         self.kind != Kind::Client
     }
 
     /// Returns the content of the routing header, if the call has a valid one.
-    pub(crate) fn routed(&self) -> Option<Routing> {
+    pub fn routed(&self) -> Option<Routing> {
         match self.routing {
             Claim::Proven(routing) => Some(routing),
             Claim::Absent | Claim::Unproven => None,
+        }
+    }
+
+    /// Fails if the call has a routing header that a node with this `table` must not act on.
+    pub fn admit_routing(&self, table: Option<&CellTable>) -> Result<(), Fault> {
+        let unavailable = |reason: &str| Fault::Other(Code::Unavailable, reason.to_owned());
+        match self.routing {
+            Claim::Unproven => {
+                let detached = table.and_then(|table| table.message().detached().refusal());
+                Err(detached.map_or_else(Fault::other_cell, unavailable))
+            }
+            Claim::Proven(routing) if !routing.knows_moves && table.is_some_and(CellTable::has_moves) => {
+                Err(unavailable(OLDER_ROUTER))
+            }
+            Claim::Proven(_) | Claim::Absent => Ok(()),
         }
     }
 }
@@ -239,7 +266,7 @@ fn check_routing(head: &mut Parts, table: Option<&CellTable>) -> Claim<Routing> 
 
 /// Writes the client's address and certificate into its headers, replacing whatever the client claims there. Every
 /// client's call goes through this before it is passed on, to another node or within this process.
-pub(crate) fn name_sender(head: &mut Parts, peer: SocketAddr) {
+pub fn name_sender(head: &mut Parts, peer: SocketAddr) {
     let user = certificate_name(head);
     name_peer(&mut head.headers, peer);
     ShownCertificate::pass_on(head);

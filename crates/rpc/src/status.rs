@@ -45,7 +45,7 @@ impl Code {
 impl Code {
     /// Converts a numeric code from the wire.
     #[must_use]
-    pub(crate) fn from_number(number: i32) -> Self {
+    pub fn from_number(number: i32) -> Self {
         match number {
             0 => Self::Ok,
             1 => Self::Canceled,
@@ -70,7 +70,7 @@ impl Code {
 
 /// Returns the name of a code received over the wire.
 #[must_use]
-pub(crate) fn code_name(code: i32) -> &'static str {
+pub fn code_name(code: i32) -> &'static str {
     match code {
         0 => "OK",
         1 => "Canceled",
@@ -247,12 +247,12 @@ faults! {
 
 impl Fault {
     /// The error for a request with an action that the protocol doesn't define.
-    pub(crate) fn unknown_action() -> Self {
+    pub fn unknown_action() -> Self {
         Self::Other(Code::Unknown, "etcdserver: unknown method".to_owned())
     }
 
     /// The key of an election's candidate or leader is gone.
-    pub(crate) fn not_elected() -> Self {
+    pub fn not_elected() -> Self {
         Self::Other(Code::Unknown, "election: not leader".to_owned())
     }
 
@@ -263,7 +263,7 @@ impl Fault {
     }
 
     /// Returns the etcd error that has this text.
-    pub(crate) fn with_text(text: &str) -> Option<Self> {
+    pub fn with_text(text: &str) -> Option<Self> {
         Self::all().into_iter().find(|known| known.status().1 == text)
     }
 
@@ -291,22 +291,22 @@ impl Fault {
     }
 
     /// The error for a call that asked a cell for another cell's data. The call had no effect.
-    pub(crate) fn other_cell() -> Self {
+    pub fn other_cell() -> Self {
         Self::Other(Code::Unavailable, errors::OTHER_CELL.to_owned())
     }
 
     /// The error of a replica that makes no progress towards the position that a gateway has asked for.
-    pub(crate) fn behind() -> Self {
+    pub fn behind() -> Self {
         Self::Other(Code::Unavailable, "tailwater: this replica is behind the gateway".to_owned())
     }
 
     /// The error of a member that doesn't wait for its own disk.
-    pub(crate) fn disk_stalls() -> Self {
+    pub fn disk_stalls() -> Self {
         Self::Other(Code::Unavailable, "tailwater: this member's disk has stalled".to_owned())
     }
 
     /// The answer to a gateway whose write has had no effect under its request ID.
-    pub(crate) fn no_effect() -> Self {
+    pub fn no_effect() -> Self {
         Self::Other(Code::Unavailable, "tailwater: the leader changed, and the write had no effect".to_owned())
     }
 

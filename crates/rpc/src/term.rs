@@ -27,18 +27,18 @@ const VARINT_BYTES_MAX: usize = 10;
 
 /// The highest term that an endpoint has reported. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HighestTerm(Arc<AtomicU64>);
+pub struct HighestTerm(Arc<AtomicU64>);
 
 impl HighestTerm {
     /// Records a term, and returns the highest so far.
-    pub(crate) fn raise(&self, term: u64) -> u64 {
+    pub fn raise(&self, term: u64) -> u64 {
         // All threads share this value, so only write it when it increases.
         let highest = self.0.load(Ordering::Relaxed);
         if term > highest { self.0.fetch_max(term, Ordering::Relaxed).max(term) } else { highest }
     }
 
     /// Raises the term in each message of a response.
-    pub(crate) fn apply(&self, method: Method, response: Response<Body>) -> Response<Body> {
+    pub fn apply(&self, method: Method, response: Response<Body>) -> Response<Body> {
         let is_nested = match method.header_at() {
             _ if response.body().is_end_stream() => return response,
             HeaderAt::Nowhere => return response,

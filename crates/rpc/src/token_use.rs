@@ -17,29 +17,29 @@ use crate::identity::token_of;
 use crate::origin::REMOTE;
 
 /// Every simple token begins with this.
-pub(crate) const SIMPLE_PREFIX: &str = "tw1.";
+pub const SIMPLE_PREFIX: &str = "tw1.";
 /// A token is forgotten once between one and two times this many others were used after it.
 const GENERATION_MAX: usize = 1 << 15;
 
 /// The uses of a token at one address, until now. In a call, this is the last value of [`REMOTE`]: `use:SPAN:PAUSE`.
 /// Releases up to 0.5.0 ignore it, because it isn't base64.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct TokenUse {
+pub struct TokenUse {
     /// The time since the first use. It is `u64::MAX` if the node has itself accepted the token.
     #[prost(uint64, tag = "1")]
-    pub(crate) span_ms: u64,
+    pub span_ms: u64,
     /// The longest time without a use, since the first use or since the node last accepted the token.
     #[prost(uint64, tag = "2")]
-    pub(crate) pause_ms: u64,
+    pub pause_ms: u64,
 }
 
 /// Identifies a simple token by the end of its signature, which only its holder knows.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct TokenKey([u8; 16]);
+pub struct TokenKey([u8; 16]);
 
 /// The uses of simple tokens at this node.
 #[derive(Default)]
-pub(crate) struct TokenUses(Mutex<Generations>);
+pub struct TokenUses(Mutex<Generations>);
 
 #[derive(Default)]
 struct Generations {
@@ -57,7 +57,7 @@ struct Uses {
 
 impl TokenUse {
     /// Reads headers that are known to come from a node.
-    pub(crate) fn told(headers: &HeaderMap) -> Option<Self> {
+    pub fn told(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get_all(REMOTE).iter().next_back()?.to_str().ok()?;
         let (span, pause) = text.strip_prefix("use:")?.split_once(':')?;
         Some(Self { span_ms: span.parse().ok()?, pause_ms: pause.parse().ok()? })
@@ -66,11 +66,12 @@ impl TokenUse {
 
 impl TokenKey {
     /// Returns `None` unless the call has a simple token.
-    pub(crate) fn of_call(headers: &HeaderMap) -> Option<Self> {
+    pub fn of_call(headers: &HeaderMap) -> Option<Self> {
         Self::of(token_of(headers)?.as_bytes())
     }
 
-    pub(crate) fn of(token: &[u8]) -> Option<Self> {
+    /// Returns `None` unless the token is a simple one.
+    pub fn of(token: &[u8]) -> Option<Self> {
         let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
         token.strip_prefix(SIMPLE_PREFIX.as_bytes())?.last_chunk().copied().map(Self)
     }
@@ -78,7 +79,7 @@ impl TokenKey {
 
 impl TokenUses {
     /// Records a client's call or request that this node forwards, without knowing whether its token is valid.
-    pub(crate) fn on_forwarded(&self, headers: &HeaderMap) {
+    pub fn on_forwarded(&self, headers: &HeaderMap) {
         let Some(key) = TokenKey::of_call(headers) else { return };
         let mut generations = self.0.lock();
         let now = Instant::now();
@@ -87,11 +88,12 @@ impl TokenUses {
     }
 
     /// Records that this node has found the token valid.
-    pub(crate) fn on_accepted(&self, key: TokenKey) {
+    pub fn on_accepted(&self, key: TokenKey) {
         self.0.lock().insert(key, Uses { first: None, last: Instant::now(), longest_pause: Duration::ZERO });
     }
 
-    pub(crate) fn get(&self, key: TokenKey) -> Option<TokenUse> {
+    /// Returns the recent uses of a token at this node, if there were any.
+    pub fn get(&self, key: TokenKey) -> Option<TokenUse> {
         let (uses, now) = (self.0.lock().get(key)?, Instant::now());
         let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
         let span_ms = uses.first.map_or(u64::MAX, |first| millis(now - first));
@@ -99,7 +101,7 @@ impl TokenUses {
     }
 
     /// Adds the token's uses to a client's call that is about to be sent.
-    pub(crate) fn tell(&self, headers: &mut HeaderMap) {
+    pub fn tell(&self, headers: &mut HeaderMap) {
         if let Some(TokenUse { span_ms, pause_ms }) = TokenKey::of_call(headers).and_then(|key| self.get(key))
             && headers::has(headers, &REMOTE)
         {

@@ -12,18 +12,19 @@ use crate::headers;
 use crate::status::Code;
 
 /// Response header: marks a call as refused because the node is not ready.
-pub(crate) const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
+pub const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
 /// The value of [`UNREADY`] if the node only refuses calls that must be audited.
-pub(crate) const FOR_AUDIT: &str = "audit";
+pub const FOR_AUDIT: &str = "audit";
 /// The value of [`UNREADY`] for [`Verdict::Behind`].
-pub(crate) const BEHIND: &str = "behind";
+pub const BEHIND: &str = "behind";
 /// The value of [`UNREADY`] for [`Verdict::NoEffect`].
-pub(crate) const NO_EFFECT: &str = "no-effect";
+pub const NO_EFFECT: &str = "no-effect";
 /// Response header, for other nodes: this fanout's calls don't reach the leader.
-pub(crate) const NO_ROUTE: HeaderName = HeaderName::from_static("tailwater-no-route");
+pub const NO_ROUTE: HeaderName = HeaderName::from_static("tailwater-no-route");
 
+/// What a forwarding node makes of a replica's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// The answer for the client: a success, or an error that any node would give.
     Final,
     /// The node doesn't support the method. The call had no effect.
@@ -50,7 +51,8 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn of<B>(response: &Response<B>) -> Self {
+    /// Judges a response by its status and headers.
+    pub fn of<B>(response: &Response<B>) -> Self {
         let status = response.status();
         let all = response.headers();
         if !headers::has(all, &tailwater_api::grpc::STATUS) {

@@ -7,7 +7,7 @@ use super::Method::{self, *};
 
 /// The callers that a method accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     /// Any client.
     Anybody,
     /// Clients that have logged in. The method itself then checks the permissions that depend on the request.
@@ -20,12 +20,16 @@ pub(crate) enum Access {
 
 /// How a method is classified in the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audited {
+pub enum Audited {
+    /// The call counts as an administrative task.
     AsAdmin,
     /// An empty request is only a query, and counts as a read.
     AsAdminUnlessEmpty,
+    /// The call counts as a write.
     AsWrite,
+    /// The call counts as a read.
     AsRead,
+    /// The call is never audited.
     Never,
 }
 
@@ -41,7 +45,7 @@ pub(crate) enum HeaderAt {
 
 impl Method {
     /// The permissions that the method requires before its request is read.
-    pub(crate) fn access(self) -> Access {
+    pub fn access(self) -> Access {
         match self {
             Range | RangeStream | Put | DeleteRange | Txn | Watch | Usage => Access::Own,
             // Each request on the stream is checked.
@@ -66,7 +70,7 @@ impl Method {
     }
 
     /// How the method is audited.
-    pub(crate) fn audited(self) -> Audited {
+    pub fn audited(self) -> Audited {
         match self {
             Put | Txn | DeleteRange | LeaseGrant | LeaseRevoke | Campaign | Proclaim | Resign | Lock | Unlock => {
                 Audited::AsWrite
@@ -86,7 +90,7 @@ impl Method {
 
     /// Whether a call is safe to resend even if it might already have been served. For a txn, that depends on the
     /// request.
-    pub(crate) fn is_repeatable(self) -> bool {
+    pub fn is_repeatable(self) -> bool {
         match self {
             Range | RangeStream | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKv | Snapshot
             | AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList | Leader | Observe | Consult
@@ -100,7 +104,7 @@ impl Method {
     }
 
     /// Whether the method is called so often that `top` only samples its small calls.
-    pub(crate) fn is_frequent(self) -> bool {
+    pub fn is_frequent(self) -> bool {
         match self {
             Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
             | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => true,
@@ -114,7 +118,7 @@ impl Method {
     }
 
     /// Whether a fanout that holds only some keys forwards calls to this method when they ask for other keys.
-    pub(crate) fn is_routed_by_keys(self) -> bool {
+    pub fn is_routed_by_keys(self) -> bool {
         match self {
             Range | RangeStream | Txn | Watch => true,
             Put | DeleteRange | Compact | LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases
@@ -128,23 +132,23 @@ impl Method {
     }
 
     /// Whether the method belongs to the Lock or Election service, and so only calls other methods.
-    pub(crate) fn uses_queue(self) -> bool {
+    pub fn uses_queue(self) -> bool {
         matches!(self, Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock)
     }
 
     /// Whether the answer is about the node that gets the call, so that a member never forwards it.
-    pub(crate) fn is_about_the_node(self) -> bool {
+    pub fn is_about_the_node(self) -> bool {
         self.is_served_unready() || matches!(self, Defragment | Hash | HashKv | MoveLeader)
     }
 
     /// Whether a call that has failed while it waited for this node's state is known to have had no effect.
-    pub(crate) fn waits_only_before_effects(self) -> bool {
+    pub fn waits_only_before_effects(self) -> bool {
         self.is_repeatable() || matches!(self, Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
     }
 
     /// Whether a gateway prefers to send all calls to this method directly to the leader. The leader has to answer them
     /// anyway, and an older fanout would refuse them.
-    pub(crate) fn is_for_leader(self) -> bool {
+    pub fn is_for_leader(self) -> bool {
         match self {
             Top | Usage | Quotas | Report => true,
             Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
@@ -159,7 +163,7 @@ impl Method {
 
     /// Whether a learner serves the method. Learners only serve range requests that are serializable. Unlike in etcd,
     /// they defragment, because their disks hold deleted values like any other.
-    pub(crate) fn is_served_by_learners(self) -> bool {
+    pub fn is_served_by_learners(self) -> bool {
         match self {
             Range | Status | Snapshot | Defragment | HealthCheck | HealthWatch => true,
             RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive
@@ -173,7 +177,7 @@ impl Method {
     }
 
     /// Whether a node serves the method before it is ready. Such methods report the node's status, not its data.
-    pub(crate) fn is_served_unready(self) -> bool {
+    pub fn is_served_unready(self) -> bool {
         match self {
             Status | HealthCheck | HealthWatch => true,
             Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
@@ -188,7 +192,7 @@ impl Method {
 
     /// Whether a detached cell serves the method. An operator needs these methods to save the cell's data and to repair
     /// it.
-    pub(crate) fn is_served_detached(self) -> bool {
+    pub fn is_served_detached(self) -> bool {
         match self {
             MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote | Alarm | Status | Defragment
             | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthStatus | Authenticate | HealthCheck

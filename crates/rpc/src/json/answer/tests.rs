@@ -12,9 +12,8 @@ use http_body_util::StreamBody;
 use prost::Message;
 use tailwater_api::{etcdserverpb as pb, grpc, mvccpb};
 use tailwater_fanout::TextMemory;
-use tailwater_service::answer::framed;
 
-use crate::call::Answering;
+use crate::call::{Answering, with_prefix};
 use crate::json::serve;
 
 type Frames = Result<Frame<Bytes>, Infallible>;
@@ -28,7 +27,7 @@ async fn served(path: &str, frames: impl Stream<Item = Frames> + Send + 'static)
 
 /// Splits a message into frames of `piece_bytes`, followed by trailers with `code`.
 fn cut<M: Message>(message: &M, piece_bytes: usize, code: i32) -> impl Iterator<Item = Frames> + use<M> {
-    let message = framed(message);
+    let message = with_prefix(&message.encode_to_vec());
     let pieces = (0..message.len()).step_by(piece_bytes).map(move |at| {
         let piece = message.slice(at..message.len().min(at + piece_bytes));
         Ok(Frame::data(piece))
