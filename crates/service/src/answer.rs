@@ -2,10 +2,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -15,16 +12,17 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use tailwater_api::grpc;
-use tokio::time::Sleep;
 use tailwater_rpc::call::mark_as_grpc;
 use tailwater_rpc::status::{Code, Fault};
 
 use crate::answer::range::{CHUNK_BYTES, RangeChunks};
-use crate::server::tenants::Observation;
 use crate::answer::write_lists::WriteLists;
 
+pub mod range;
+pub(crate) mod write_lists;
+
 /// Yields the framed messages of a response, in chunks of any size.
-pub(crate) trait Chunks: Send {
+pub trait Chunks: Send {
     /// Polls for the next chunk, or `None` at the end. Only polled when the transport has room.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
 
@@ -33,7 +31,7 @@ pub(crate) trait Chunks: Send {
 }
 
 /// The source of a response's chunks.
-pub(crate) enum Answer {
+pub enum Answer {
     /// One encoded message with its prefix.
     Message(Bytes),
     /// Like `Message`, but the message holds a reservation of list memory.
@@ -79,7 +77,7 @@ impl Answer {
     }
 
     /// The start of an unsent message, without its prefix. Empty for a stream.
-    pub(crate) fn start(&self) -> Bytes {
+    pub fn start(&self) -> Bytes {
         match self {
             Self::Message(message) | Self::Counted(message) => message.slice(grpc::PREFIX_BYTES..),
             Self::Range(list) => list.start(),
@@ -89,7 +87,7 @@ impl Answer {
     }
 
     /// Polls for the next chunk, or for the final status.
-    pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, (i32, String)>> {
+    pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, (i32, String)>> {
         let end = match self {
             Self::Message(_) => {
                 let Self::Message(bytes) = std::mem::replace(self, Self::Done) else { unreachable!("matched above") };
@@ -124,7 +122,7 @@ impl Answer {
 
 /// # Errors
 /// Fails if the message exceeds gRPC's send limit, which is the same as in etcd.
-pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
+pub fn check_len(len: usize) -> Result<(), Fault> {
     let len_max = i32::MAX as usize;
     if len > len_max {
         let text = format!("grpc: trying to send message larger than max ({len} vs. {len_max})");
@@ -134,7 +132,7 @@ pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
 }
 
 /// Encodes a message with its gRPC prefix.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+pub fn framed(message: &impl Message) -> Bytes {
     framed_with_len(message, message.encoded_len())
 }
 
@@ -159,7 +157,7 @@ fn put_framed(out: &mut Vec<u8>, message: &impl Message, len: usize) {
 }
 
 /// Builds a response from framed messages. The first error ends it.
-pub(crate) fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'static) -> Response<Body> {
+pub fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'static) -> Response<Body> {
     let frames = stream::unfold(Some(messages.boxed()), |messages| async {
         let mut messages = messages?;
         let (frame, messages) = match messages.next().await {
@@ -172,55 +170,6 @@ pub(crate) fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Sen
     let mut response = Response::new(Body::new(StreamBody::new(frames.fuse())));
     mark_as_grpc(response.headers_mut());
     response
-}
-
-/// The response body of one call. If it is dropped before the trailers are sent, the call counts as cancelled.
-pub(crate) struct CallBody {
-    answer: Answer,
-    /// The client's deadline. Used for streams.
-    deadline: Option<Pin<Box<Sleep>>>,
-    /// The observation ends when the trailers are sent.
-    observation: Box<Observation>,
-}
-
-impl CallBody {
-    /// Creates a body that ends with `DeadlineExceeded` after `limit`.
-    pub(crate) fn new(answer: Answer, limit: Option<Duration>, observation: Box<Observation>) -> Self {
-        let deadline = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        Self { answer, deadline, observation }
-    }
-
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, (i32, String)>> {
-        if let Some(deadline) = &mut self.deadline
-            && deadline.as_mut().poll(cx).is_ready()
-        {
-            self.answer = Answer::Done;
-            let (code, text) = Fault::DeadlineExceeded.status();
-            return Poll::Ready(Err((code as i32, text.to_owned())));
-        }
-        self.answer.poll_chunk(cx)
-    }
-}
-
-impl http_body::Body for CallBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.observation.is_ended() {
-            return Poll::Ready(None);
-        }
-        Poll::Ready(Some(Ok(match ready!(self.poll_chunk(cx)) {
-            Ok(chunk) => {
-                self.observation.sent(&chunk);
-                Frame::data(chunk)
-            }
-            Err((code, text)) => {
-                self.observation.end((code != 0).then(|| Fault::Other(Code::from_number(code), text.clone())));
-                Frame::trailers(grpc::trailers(code, &text))
-            }
-        })))
-    }
 }
 
 #[cfg(test)]

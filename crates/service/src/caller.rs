@@ -1,4 +1,4 @@
-//! Calls that a node makes on a client's behalf. Elections, locks and the JSON API are built on them.
+//! Calls that a node makes on a client's behalf. Elections and locks are built on them.
 //!
 //! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
 //! forwarded in the same way.
@@ -11,7 +11,6 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::{HeaderMap, Request, header, request};
 use prost::Message;
-use tailwater_state::ROOT;
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::call::{Answering, TIMEOUT, call_of, requires_leader, with_prefix};
 use tailwater_rpc::identity::{PROXIED, PeerIdentity, TOKEN, certificate_name};
@@ -20,13 +19,12 @@ use tailwater_rpc::origin::ShownCertificate;
 use tailwater_rpc::position::POSITION_MIN;
 use tailwater_rpc::routing_header;
 use tailwater_rpc::status::Fault;
-
-use crate::server::ApiServer;
+use tailwater_state::ROOT;
 
 /// The node that makes the calls.
-pub(crate) trait Node: Send + Sync {
+pub trait Node: Send + Sync {
     /// Serves a call as if the client had sent it.
-    fn answer(&self, call: Request<Body>) -> Answering;
+    fn answer(self: Arc<Self>, call: Request<Body>) -> Answering;
 
     /// Whether this node is stopping.
     fn is_draining(&self) -> bool;
@@ -39,7 +37,7 @@ pub(crate) trait Node: Send + Sync {
 
 /// Makes calls on behalf of a client.
 #[derive(Clone)]
-pub(crate) struct Caller {
+pub struct Caller {
     node: Arc<dyn Node>,
     headers: HeaderMap,
     extensions: http::Extensions,
@@ -51,7 +49,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Creates a caller for the client that sent the given request, whose credentials are those of `user`.
-    pub(crate) fn of(node: Arc<dyn Node>, head: &request::Parts, user: &str) -> Self {
+    pub fn of(node: Arc<dyn Node>, head: &request::Parts, user: &str) -> Self {
         let mut headers = head.headers.clone();
         // These headers describe the original call, not its client.
         for name in [header::CONTENT_LENGTH, TIMEOUT, POSITION_MIN, routing_header::ROUTING_HEADER] {
@@ -114,21 +112,6 @@ impl Caller {
         let mut call = call_of(method.path(), with_prefix(&request.encode_to_vec()).into());
         call.headers_mut().extend(self.headers.clone());
         *call.extensions_mut() = self.extensions.clone();
-        Answers::of(self.node.answer(call).await)
+        Answers::of(self.node.clone().answer(call).await)
     }
-}
-
-impl Node for ApiServer {
-    fn answer(&self, call: Request<Body>) -> Answering {
-        answer(self.clone(), call)
-    }
-
-    fn is_draining(&self) -> bool {
-        self.is_draining()
-    }
-}
-
-/// Serves a call. The future is boxed because calls can recurse.
-pub(crate) fn answer(server: ApiServer, call: Request<Body>) -> Answering {
-    Box::pin(async move { server.serve(call).await })
 }

@@ -8,6 +8,10 @@ use tailwater_rpc::cors::AccessControl;
 
 use crate::auth::AuthConfig;
 
+mod current;
+
+pub use current::CurrentConfig;
+
 /// The API server's configuration.
 #[derive(Clone, Debug)]
 pub struct ApiServerConfig {
@@ -68,11 +72,13 @@ pub(crate) fn storage_version(reported_version: &str) -> String {
 pub struct MessageLimit(Arc<AtomicUsize>);
 
 impl MessageLimit {
-    pub(crate) fn new(bytes: usize) -> Self {
+    /// Creates a limit that isn't shared yet.
+    pub fn new(bytes: usize) -> Self {
         Self(Arc::new(bytes.into()))
     }
 
-    pub(crate) fn get(&self) -> usize {
+    /// Returns the current limit, in bytes.
+    pub fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
@@ -84,20 +90,23 @@ impl MessageLimit {
 
 /// The members' election timeout. Clones share it, as those of [`MessageLimit`] do.
 #[derive(Clone, Debug)]
-pub(crate) struct ElectionTimeout(Arc<AtomicU64>);
+pub struct ElectionTimeout(Arc<AtomicU64>);
 
 impl ElectionTimeout {
-    pub(crate) fn new(timeout: Duration) -> Self {
+    /// Creates a timeout that isn't shared yet.
+    pub fn new(timeout: Duration) -> Self {
         let shared = Self(Arc::default());
         shared.set(timeout);
         shared
     }
 
-    pub(crate) fn get(&self) -> Duration {
+    /// Returns the current timeout.
+    pub fn get(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set(&self, timeout: Duration) {
+    /// Changes the timeout for all clones.
+    pub fn set(&self, timeout: Duration) {
         self.0.store(timeout.as_millis().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 }

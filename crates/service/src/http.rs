@@ -1,96 +1,42 @@
 //! Health, version and metrics over plain HTTP, on the client port and on `--listen-metrics-urls`.
 
-use std::time::Duration;
-
 use axum::body::Body;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Limited};
+use futures_util::future::BoxFuture;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use metrics::{counter, gauge};
 use serde::Serialize;
 use tailwater_fanout::RangeQuery;
-use tailwater_model::{AlarmKind, KeyRange};
+use tailwater_model::{Alarm, AlarmKind, KeyRange};
+use tailwater_rpc::clean_path;
+use tailwater_rpc::cors::OverTls;
+use tailwater_rpc::plain::{not_found, plain, response};
+use tailwater_rpc::status::Fault;
 use tailwater_state::Auth;
-use tailwater_rpc::identity::PeerIdentity;
-use tailwater_rpc::status::{Code, Fault};
-use tailwater_rpc::{call, clean_path, json};
-use tailwater_rpc::cors::{AccessControl, OverTls};
 
-use crate::config::storage_version;
-use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};
 use crate::auth::Credentials;
-use crate::caller;
+use crate::config::storage_version;
+use crate::metrics::{
+    ALARMS, HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, tell_cluster_version, tell_whether_ready,
+};
 use crate::probe::{Check, Kind, Probe, ProbeFailure};
 use crate::server::ApiServer;
 
-/// Limits for draining an unused request body.
-const DRAINED_BYTES_MAX: usize = 64 << 10;
-const DRAINED_WAIT: Duration = Duration::from_secs(1);
-/// A JSON client sends this header to indicate that it doesn't expect certificate authentication.
-const IGNORE_CERTIFICATE: HeaderName = HeaderName::from_static("tailwater-ignore-certificate");
-pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-impl AccessControl {
-    /// Applies the rules that all non-gRPC requests on a client port must follow: allowed hosts, CORS headers
-    /// and canonical paths. `serve` handles the requests that pass.
-    pub async fn guard<F: Future<Output = Response<Body>>>(
-        &self,
-        request: Request<Body>,
-        serve: impl FnOnce(Request<Body>) -> F,
-    ) -> Response<Body> {
-        // With TLS, the certificate proves the server's name, so DNS rebinding isn't possible.
-        if request.extensions().get::<OverTls>().is_none()
-            && let Some(refused) = self.refuse_host(request.headers(), request.uri())
-        {
-            return behind_body(request, refused).await;
-        }
-        let asked = request.headers().clone();
-        let mut response = if request.method() == Method::OPTIONS {
-            Response::new(Body::empty())
-        } else if let Some(elsewhere) = clean_path::redirect(request.method(), request.uri()) {
-            behind_body(request, elsewhere).await
-        } else {
-            serve(request).await
-        };
-        self.mark(&asked, response.headers_mut());
-        response
-    }
-}
-
-/// Answers a request that fails [`AccessControl::admits_page`].
-pub async fn refuse_page(request: Request<Body>) -> Response<Body> {
-    let text = "tailwater: this request may come from another site's page; open the page over HTTPS or by the node's \
-                IP address, or add the page's origin to --cors";
-    if call::is_grpc(request.headers()) && request.version() == http::Version::HTTP_2 {
-        return call::refusal(&Fault::Other(Code::PermissionDenied, text.to_owned()));
-    }
-    behind_body(request, plain(StatusCode::FORBIDDEN, format!("{text}\n"))).await
-}
-
-/// Serves a client request that is not gRPC.
-pub(crate) async fn serve(server: &ApiServer, request: Request<Body>) -> Response<Body> {
-    if let Some(refused) = refuse_named(server, &request) {
-        return behind_body(request, refused).await;
-    }
-    server.config().access.guard(request, |request| serve_path(server, request)).await
-}
-
-async fn serve_path(server: &ApiServer, request: Request<Body>) -> Response<Body> {
-    let method = request.method().clone();
-    let uri = request.uri().clone();
-    if server.config().json_gateway && json::is_json(uri.path()) {
-        let call = server.clone();
-        let bytes_max = server.config().message_bytes_max();
-        let memory = || server.fanout().text_memory();
-        json::serve(request, bytes_max, memory, |request| caller::answer(call, request)).await
-    } else if uri.path() == "/version" {
-        only_get(&method).unwrap_or_else(|| version(server))
-    } else {
-        serve_metrics(server, &method, &uri).await
-    }
-}
-
 impl ApiServer {
+    /// Serves the version, the metrics and the health checks on a client port.
+    pub fn serve_plain(&self, method: Method, uri: Uri) -> BoxFuture<'_, Response<Body>> {
+        if uri.path() == "/version" {
+            return Box::pin(std::future::ready(only_get(&method).unwrap_or_else(|| version(self))));
+        }
+        self.serve_metrics(method, uri)
+    }
+
+    /// Serves the metrics and the health checks, which are all that `--listen-metrics-urls` offers.
+    pub fn serve_metrics(&self, method: Method, uri: Uri) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move { report(self, &method, &uri).await })
+    }
+
     /// Whether anyone who can reach the client port can currently read every key: auth is disabled and this node is
     /// ready.
     #[must_use]
@@ -118,34 +64,7 @@ impl ApiServer {
     }
 }
 
-/// Drains the request body, up to a time and size limit, and then returns `answer`. Some clients, including curl,
-/// report an error if a stream ends while they are still sending.
-async fn behind_body(request: Request<Body>, answer: Response<Body>) -> Response<Body> {
-    let drain = Limited::new(request.into_body(), DRAINED_BYTES_MAX).collect();
-    // The outcome doesn't matter.
-    let _ = tokio::time::timeout(DRAINED_WAIT, drain).await;
-    answer
-}
-
-/// Rejects a JSON request whose client certificate names a user, as etcd does. The JSON API only authenticates by
-/// token, even with [`IGNORE_CERTIFICATE`], because browsers send certificates automatically.
-fn refuse_named(server: &ApiServer, request: &Request<Body>) -> Option<Response<Body>> {
-    let peer = request.extensions().get::<PeerIdentity>()?;
-    peer.common_name.as_ref().filter(|_| !request.headers().contains_key(IGNORE_CERTIFICATE))?;
-    if !server.config().json_gateway || !json::is_json(request.uri().path()) || !server.auth().rules.is_enabled() {
-        return None;
-    }
-    let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = StatusCode::BAD_REQUEST;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Some(response)
-}
-
-/// Serves metrics and health checks. These are also available on `--listen-metrics-urls`.
-pub(crate) async fn serve_metrics(server: &ApiServer, method: &Method, uri: &Uri) -> Response<Body> {
+async fn report(server: &ApiServer, method: &Method, uri: &Uri) -> Response<Body> {
     if let Some(elsewhere) = clean_path::redirect(method, uri) {
         return elsewhere;
     }
@@ -212,7 +131,7 @@ async fn read_one(server: &ApiServer, serializable: bool) -> Result<(), Fault> {
 }
 
 /// Builds a query that returns one arbitrary key without its value or, with `count_only`, just the number of keys.
-pub(crate) fn one_key(count_only: bool) -> RangeQuery {
+fn one_key(count_only: bool) -> RangeQuery {
     RangeQuery {
         range: KeyRange::all(),
         revision: None,
@@ -221,15 +140,6 @@ pub(crate) fn one_key(count_only: bool) -> RangeQuery {
         count_only,
         keys_only: true,
         revision_bounds: (0, 0, 0, 0),
-    }
-}
-
-/// Registers the health check counters, so that they are exported from startup.
-pub(crate) fn register_checks() {
-    for kind in [Kind::Live, Kind::Ready] {
-        for (check, status) in kind.checks().iter().flat_map(|check| [(check, "success"), (check, "error")]) {
-            counter!(HEALTHCHECKS, "type" => kind.name(), "name" => check.name(), "status" => status).increment(0);
-        }
     }
 }
 
@@ -300,19 +210,36 @@ pub fn version_without_store(version: &str) -> String {
     serde_json::to_string(&version).expect("two strings are JSON")
 }
 
-pub(super) fn not_found() -> Response<Body> {
-    plain(StatusCode::NOT_FOUND, "404 page not found\n".into())
-}
-
-pub(super) fn plain(status: StatusCode, body: String) -> Response<Body> {
-    let mut response = response(status, TEXT, body);
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
-}
-
-pub(super) fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+/// Updates the gauges that are sampled on demand. Called before the metrics are rendered.
+#[expect(clippy::cast_precision_loss, reason = "gauges are floating point; 2^53 is beyond what they show")]
+fn refresh_gauges(server: &ApiServer) {
+    let status = server.write_plane().status();
+    let snapshot = server.fanout().snapshot();
+    let config = server.config();
+    let flag = |is_set: bool| f64::from(u8::from(is_set));
+    tell_whether_ready(server.unfit().is_none() && *server.serving().borrow());
+    gauge!("etcd_server_has_leader").set(flag(status.leader.0 != 0));
+    gauge!("etcd_server_is_leader").set(flag(status.leader.0 == config.member_id));
+    gauge!("etcd_server_is_learner").set(flag(status.is_learner));
+    gauge!("etcd_server_proposals_committed_total").set(status.committed as f64);
+    gauge!("etcd_server_proposals_applied_total").set(status.applied.0 as f64);
+    gauge!("etcd_server_quota_backend_bytes").set(server.quota_bytes() as f64);
+    gauge!("etcd_mvcc_db_total_size_in_bytes").set(status.disk_bytes as f64);
+    gauge!("etcd_mvcc_db_total_size_in_use_in_bytes").set(status.disk_bytes_in_use as f64);
+    gauge!("etcd_debugging_mvcc_current_revision").set(snapshot.cursor.revision.0 as f64);
+    gauge!("etcd_debugging_mvcc_compact_revision").set(snapshot.compacted.0 as f64);
+    gauge!("etcd_server_version", "server_version" => config.reported_version()).set(1.0);
+    gauge!("etcd_server_id", "server_id" => format!("{:x}", config.member_id)).set(1.0);
+    gauge!("etcd_debugging_auth_revision").set(snapshot.auth.revision as f64);
+    if let Ok(keys) = server.fanout().range_here(one_key(true)) {
+        gauge!("etcd_debugging_mvcc_keys_total").set(keys.count as f64);
+    }
+    for member in &snapshot.members {
+        for (kind, name) in [(AlarmKind::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, "CORRUPT")] {
+            let is_raised = snapshot.alarms.contains(&Alarm { member: member.id, kind });
+            let id = format!("{:x}", member.id.0);
+            gauge!(ALARMS, "server_id" => id, "alarm_type" => name).set(flag(is_raised));
+        }
+    }
+    tell_cluster_version(&snapshot.cluster_version);
 }

@@ -1,10 +1,12 @@
 //! Serves a call on this node: checks its metadata, runs its method, and builds the response.
+//!
+//! This file has the dispatcher. Most modules below implement one of etcd's services.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use tailwater_api::mirror::MoveResponse;
@@ -12,37 +14,51 @@ use tailwater_api::{etcdserverpb as pb, grpc};
 use tailwater_model::MemberId;
 use tailwater_plane as plane;
 use tailwater_rpc::call::{self, CLIENT_VERSION, Decoded, Input, decode, mark_as_grpc, refusal};
-use tailwater_rpc::{headers, request_id};
 use tailwater_rpc::marks::KNOWS_FORWARDER;
 use tailwater_rpc::methods::{Kind, Method};
 use tailwater_rpc::origin::{Origin, ShownCertificate, Via};
 use tailwater_rpc::sender::Sender;
 use tailwater_rpc::status::Fault;
 use tailwater_rpc::verdict::{BEHIND, FOR_AUDIT, NO_EFFECT, NO_ROUTE, UNREADY};
+use tailwater_rpc::{headers, request_id, routing_header};
 
-use crate::server::ApiServer;
-use crate::methods::admin::HealthWatch;
-use crate::auth::Credentials;
 use crate::answer::Answer;
-use crate::methods::call_body::CallBody;
+use crate::auth::Credentials;
 use crate::caller::Caller;
+use crate::methods::call_body::CallBody;
 use crate::methods::lease::KeepAliveCall;
 use crate::methods::member_tasks::named_member;
+use crate::methods::watch::WatchCall;
 use crate::queue;
-use crate::snapshot::{Asked, SnapshotCall};
+use crate::server::ApiServer;
 use crate::server::stall::{Interrupted, for_stream};
 use crate::server::tenants::{Observation, Traced};
-use crate::methods::watch::WatchCall;
+use crate::snapshot::{Asked, SnapshotCall};
+
+mod admin;
+mod auth;
+mod call_body;
+mod cells;
+mod kv;
+mod lease;
+pub(crate) mod maintenance;
+mod member_tasks;
+mod members;
+mod range;
+mod range_stream;
+mod snapshot;
+mod txn;
+mod watch;
+mod write_lists;
+
+pub use admin::{HealthWatch, health_of};
+pub use member_tasks::maintain;
+pub use range::Plan;
+pub use watch::decode_create;
 
 impl ApiServer {
     /// Serves a call using the local fanout and the write plane. The sender's claims have already been checked.
-    pub(crate) async fn call_here(
-        &self,
-        sender: &Sender,
-        method: Method,
-        head: &Parts,
-        input: Input,
-    ) -> Response<Body> {
+    pub async fn call_here(&self, sender: &Sender, method: Method, head: &Parts, input: Input) -> Response<Body> {
         let limit = match call::timeout(&head.headers) {
             Ok(limit) => limit,
             Err(reason) => return call::malformed_timeout(&reason),
@@ -59,10 +75,10 @@ impl ApiServer {
             (Ok(()), ..) if is_for_another => Err(Fault::disk_stalls()),
             (Ok(()), Some(reason), _) => Err(self.unready_fault(reason, method, sender, &head.headers)),
             (Ok(()), None, Some(limit)) if method.kind() == Kind::Unary => {
-                let answer = self.answer(sender, method, head, input, &mut observation);
+                let answer = self.run_method(sender, method, head, input, &mut observation);
                 tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
             }
-            (Ok(()), None, _) => self.answer(sender, method, head, input, &mut observation).await,
+            (Ok(()), None, _) => self.run_method(sender, method, head, input, &mut observation).await,
         };
         let mut response = match answer {
             Ok(answer) => {
@@ -109,8 +125,32 @@ impl ApiServer {
         response
     }
 
+    /// Serves a call with a valid routing header. The node that has routed it learns this cell's revision and table.
+    pub async fn call_routed(&self, sender: &Sender, method: Method, head: &Parts, body: Body) -> Response<Body> {
+        if let Some(routing) = sender.routed() {
+            self.seen().raise(routing.floor);
+        }
+        let mut response = self.call_here(sender, method, head, Input::Unread(body)).await;
+        routing_header::tell(response.headers_mut(), self.current_header().revision, self.table_changes());
+        response
+    }
+
+    /// Serves a call that this process's forwarder has chosen this node for.
+    pub async fn serve_own_forwarder(&self, method: Method, mut head: Parts, body: Body) -> Response<Body> {
+        let (sender, checked) = {
+            let snapshot = self.fanout().peek();
+            let sender = Sender::own_forwarder(&mut head, snapshot.cells.as_deref());
+            (sender, sender.admit_routing(snapshot.cells.as_deref()))
+        };
+        match checked {
+            Err(fault) => refusal(&fault),
+            Ok(()) if sender.routed().is_some() => self.call_routed(&sender, method, &head, body).await,
+            Ok(()) => self.call_here(&sender, method, &head, Input::Unread(body)).await,
+        }
+    }
+
     /// Checks the call's metadata, then runs the method.
-    async fn answer(
+    async fn run_method(
         &self,
         sender: &Sender,
         method: Method,
@@ -178,8 +218,20 @@ impl ApiServer {
             Decoded::Txn(txn) => self.txn(by, txn).await?,
             // Less common methods are boxed, because every call allocates and copies a future that is large enough for
             // any method.
-            Decoded::Nothing => Box::pin(self.dispatch(sender, method, head, by, message.clone())).await?,
+            Decoded::Nothing => self.dispatch_boxed(sender, method, head, by, message.clone()).await?,
         })
+    }
+
+    /// An `async fn` is compiled in the crate that awaits it. This function keeps the less common methods in this one.
+    fn dispatch_boxed<'a>(
+        &'a self,
+        sender: &'a Sender,
+        method: Method,
+        head: &'a Parts,
+        by: &'a Credentials,
+        message: Bytes,
+    ) -> BoxFuture<'a, Result<Answer, Fault>> {
+        Box::pin(self.dispatch(sender, method, head, by, message))
     }
 
     /// Runs one of the less common methods.
@@ -192,7 +244,7 @@ impl ApiServer {
         by: &Credentials,
         message: Bytes,
     ) -> Result<Answer, Fault> {
-        let client = || Caller::of(Arc::new(self.clone()), &on_behalf(head, by.origin), &self.user_of(by));
+        let client = || self.own_node().map(|node| Caller::of(node, &on_behalf(head, by.origin), &self.user_of(by)));
         let member = || named_member(&head.headers);
         Ok(match method {
             Method::Range | Method::Put | Method::Txn | Method::Watch | Method::LeaseKeepAlive => {
@@ -250,7 +302,7 @@ impl ApiServer {
             | Method::Observe
             | Method::Resign
             | Method::Lock
-            | Method::Unlock => queue::serve(&client(), method, message, queue::as_client).await?,
+            | Method::Unlock => queue::serve(&client()?, method, message, queue::as_client).await?,
             Method::HealthCheck => Answer::message(&self.health_check(&decode(message)?)?)?,
             Method::HealthWatch => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),
             Method::Move => {

@@ -6,11 +6,10 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
 use tailwater_api::grpc;
-use tailwater_model::{Alarm, AlarmKind};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::code_name;
 
-use crate::server::ApiServer;
+use crate::probe::Kind;
 
 /// Calls started. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const STARTED: &str = "grpc_server_started_total";
@@ -37,14 +36,6 @@ pub(crate) const HEALTHCHECKS: &str = "etcd_server_healthchecks_total";
 /// Proposals that failed because there was no leader, or because of a timeout or shutdown. Rejected commands aren't
 /// counted.
 pub(crate) const PROPOSALS_FAILED: &str = "etcd_server_proposals_failed_total";
-/// 1 if a cell responds to this node and has a leader, otherwise 0. Only exported in multi-cell clusters. Label: cell.
-pub(crate) const CELL_UP: &str = "tailwater_cell_up";
-/// The revision that a cell last reported to this node. Label: cell.
-pub(crate) const CELL_REVISION: &str = "tailwater_cell_revision";
-/// Calls handled by a gateway. Label: outcome (forwarded, refused).
-pub(crate) const FORWARDED: &str = "tailwater_gateway_calls_total";
-/// Replicas known to a gateway. Label: state (known, ready).
-pub(crate) const REPLICAS: &str = "tailwater_gateway_replicas";
 /// Time until the first byte of a range response is ready, in seconds. Label: success.
 pub(crate) const RANGE_SECONDS: &str = "etcd_server_range_duration_seconds";
 /// Call duration in seconds, with `--metrics=extensive`. Labels: grpc_type, grpc_service, grpc_method.
@@ -64,7 +55,7 @@ pub(crate) const DEFRAG_INFLIGHT: &str = "etcd_disk_defrag_inflight";
 /// Time taken to send a whole snapshot to a client, in seconds.
 pub(crate) const SNAPSHOT_SECONDS: &str = "etcd_disk_backend_snapshot_duration_seconds";
 /// Whether each alarm is raised, 0 or 1. Labels: server_id, alarm_type.
-const ALARMS: &str = "etcd_debugging_server_alarms";
+pub(crate) const ALARMS: &str = "etcd_debugging_server_alarms";
 /// All gRPC status codes.
 const CODES: std::ops::RangeInclusive<i32> = 0..=16;
 /// Whether this process is ready, 0 or 1. Like `/readyz`, but without performing a read.
@@ -99,6 +90,7 @@ struct MethodCounters {
 impl Calls {
     /// Registers the metrics. `is_extensive` enables call durations, and `has_store` enables the store's metrics.
     pub(crate) fn new(is_extensive: bool, has_store: bool) -> Self {
+        register_checks();
         let methods = Method::ALL.iter().map(|&method| {
             // Export every code's counter starting at zero, as etcd does. If a counter only appeared with its first
             // failure, its rate would miss that failure.
@@ -268,43 +260,9 @@ pub fn tell_whether_ready(is_ready: bool) {
     gauge!(READY).set(f64::from(u8::from(is_ready)));
 }
 
-/// Updates the gauges that are sampled on demand. Called before the metrics are rendered.
-#[expect(clippy::cast_precision_loss, reason = "gauges are floating point; 2^53 is beyond what they show")]
-pub(crate) fn refresh_gauges(server: &ApiServer) {
-    let status = server.write_plane().status();
-    let snapshot = server.fanout().snapshot();
-    let config = server.config();
-    let flag = |is_set: bool| f64::from(u8::from(is_set));
-    tell_whether_ready(server.unfit().is_none() && *server.serving().borrow());
-    gauge!("etcd_server_has_leader").set(flag(status.leader.0 != 0));
-    gauge!("etcd_server_is_leader").set(flag(status.leader.0 == config.member_id));
-    gauge!("etcd_server_is_learner").set(flag(status.is_learner));
-    gauge!("etcd_server_proposals_committed_total").set(status.committed as f64);
-    gauge!("etcd_server_proposals_applied_total").set(status.applied.0 as f64);
-    gauge!("etcd_server_quota_backend_bytes").set(server.quota_bytes() as f64);
-    gauge!("etcd_mvcc_db_total_size_in_bytes").set(status.disk_bytes as f64);
-    gauge!("etcd_mvcc_db_total_size_in_use_in_bytes").set(status.disk_bytes_in_use as f64);
-    gauge!("etcd_debugging_mvcc_current_revision").set(snapshot.cursor.revision.0 as f64);
-    gauge!("etcd_debugging_mvcc_compact_revision").set(snapshot.compacted.0 as f64);
-    gauge!("etcd_server_version", "server_version" => config.reported_version()).set(1.0);
-    gauge!("etcd_server_id", "server_id" => format!("{:x}", config.member_id)).set(1.0);
-    gauge!("etcd_debugging_auth_revision").set(snapshot.auth.revision as f64);
-    if let Ok(keys) = server.fanout().range_here(crate::http::one_key(true)) {
-        gauge!("etcd_debugging_mvcc_keys_total").set(keys.count as f64);
-    }
-    for member in &snapshot.members {
-        for (kind, name) in [(AlarmKind::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, "CORRUPT")] {
-            let is_raised = snapshot.alarms.contains(&Alarm { member: member.id, kind });
-            let id = format!("{:x}", member.id.0);
-            gauge!(ALARMS, "server_id" => id, "alarm_type" => name).set(flag(is_raised));
-        }
-    }
-    tell_cluster_version(&snapshot.cluster_version);
-}
-
 /// Sets the cluster version gauge. As in etcd, the label omits the patch number. The previous version's gauge is set to
 /// 0.
-fn tell_cluster_version(version: &str) {
+pub(crate) fn tell_cluster_version(version: &str) {
     static TOLD: Mutex<String> = Mutex::new(String::new());
     let label = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
     let mut told = TOLD.lock();
@@ -316,6 +274,15 @@ fn tell_cluster_version(version: &str) {
     if !label.is_empty() {
         show(label, 1.0);
         label.clone_into(&mut told);
+    }
+}
+
+/// Registers the health check counters, so that they are exported from startup.
+fn register_checks() {
+    for kind in [Kind::Live, Kind::Ready] {
+        for (check, status) in kind.checks().iter().flat_map(|check| [(check, "success"), (check, "error")]) {
+            counter!(HEALTHCHECKS, "type" => kind.name(), "name" => check.name(), "status" => status).increment(0);
+        }
     }
 }
 

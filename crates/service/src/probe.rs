@@ -5,8 +5,7 @@ use axum::body::Body;
 use http::{Response, StatusCode, Uri};
 use serde::Serialize;
 use tailwater_model::AlarmKind;
-
-use super::http::{TEXT, not_found, plain, response};
+use tailwater_rpc::plain::{TEXT, not_found, plain, response};
 
 const LIVE_CHECKS: &[Check] = &[Check::SerializableRead];
 const READY_CHECKS: &[Check] =
@@ -25,15 +24,15 @@ pub enum ProbeFailure {
 
 /// One request for a probe.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Probe {
-    pub(super) kind: Kind,
+pub(crate) struct Probe {
+    pub(crate) kind: Kind,
     /// The check that the path names, as in `/readyz/linearizable_read`.
-    pub(super) only: Option<Check>,
-    pub(super) query: Query,
+    pub(crate) only: Option<Check>,
+    pub(crate) query: Query,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Health,
     Live,
     Ready,
@@ -41,7 +40,7 @@ pub(super) enum Kind {
 
 /// One of etcd's named checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(crate) enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -52,7 +51,7 @@ pub(super) enum Check {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Query {
     excluded: Vec<String>,
-    pub(super) serializable: bool,
+    pub(crate) serializable: bool,
     verbose: bool,
 }
 
@@ -73,7 +72,7 @@ pub fn answer_probe(uri: &Uri, failures: impl FnOnce() -> Vec<ProbeFailure>) -> 
 
 impl Probe {
     /// Returns `None` if the path is not that of a probe.
-    pub(super) fn parse(path: &str, query: &str) -> Option<Self> {
+    pub(crate) fn parse(path: &str, query: &str) -> Option<Self> {
         let path = path.strip_prefix('/')?;
         let (name, check) = path.split_once('/').map_or((path, None), |(name, check)| (name, Some(check)));
         let kind = [Kind::Health, Kind::Live, Kind::Ready].into_iter().find(|kind| kind.name() == name)?;
@@ -85,7 +84,7 @@ impl Probe {
     }
 
     /// Returns the named checks that the request asks for.
-    pub(super) fn checks(&self) -> Vec<Check> {
+    pub(crate) fn checks(&self) -> Vec<Check> {
         self.kind.checks().iter().copied().filter(|check| self.includes(*check)).collect()
     }
 
@@ -94,7 +93,7 @@ impl Probe {
     }
 
     /// Returns the reason of the first failure that fails this probe.
-    pub(super) fn first_reason(&self, failures: impl IntoIterator<Item = ProbeFailure>) -> Option<String> {
+    pub(crate) fn first_reason(&self, failures: impl IntoIterator<Item = ProbeFailure>) -> Option<String> {
         failures.into_iter().find(|failure| self.counts(failure)).map(ProbeFailure::reason)
     }
 
@@ -110,7 +109,7 @@ impl Probe {
     }
 
     /// Builds the response from the outcomes of the checks that have run, and any other reason to fail.
-    pub(super) fn answer(&self, outcomes: &[(Check, Result<(), String>)], reason: Option<String>) -> Response<Body> {
+    pub(crate) fn answer(&self, outcomes: &[(Check, Result<(), String>)], reason: Option<String>) -> Response<Body> {
         let is_well = reason.is_none() && outcomes.iter().all(|(_, outcome)| outcome.is_ok());
         let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         if self.kind == Kind::Health {
@@ -141,7 +140,7 @@ impl ProbeFailure {
 }
 
 impl Kind {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Health => "health",
             Self::Live => "livez",
@@ -149,7 +148,7 @@ impl Kind {
         }
     }
 
-    pub(super) fn checks(self) -> &'static [Check] {
+    pub(crate) fn checks(self) -> &'static [Check] {
         match self {
             Self::Health => &[],
             Self::Live => LIVE_CHECKS,
@@ -159,7 +158,7 @@ impl Kind {
 }
 
 impl Check {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
             Self::SerializableRead => "serializable_read",

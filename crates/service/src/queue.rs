@@ -13,9 +13,10 @@ use tailwater_rpc::status::{Code, Fault};
 
 use crate::answer::Answer;
 use crate::caller::Caller;
-use crate::queue::{election, lock};
 
 mod clean_up;
+mod election;
+mod lock;
 mod outage;
 mod waiter;
 mod watching;
@@ -27,7 +28,7 @@ pub(crate) use watching::{Watching, is_interrupted};
 const SESSION_TTL: i64 = 60;
 
 /// Runs a method that [uses a queue](Method::uses_queue). `convert` gets the errors of the calls that it makes.
-pub(crate) async fn serve(
+pub async fn serve(
     caller: &Caller,
     method: Method,
     message: Bytes,
@@ -133,7 +134,7 @@ impl Queue {
 }
 
 /// Converts an error as etcd's in-process client does, which loses the gRPC code.
-pub(crate) fn as_client(fault: Fault) -> Fault {
+pub fn as_client(fault: Fault) -> Fault {
     Fault::Other(Code::Unknown, fault.status().1.to_owned())
 }
 

@@ -1,20 +1,19 @@
 //! State shared by all calls: the write plane, the read plane and the minimum position for reads.
+//!
+//! The modules below add the steps that many methods take: checking rights, waiting for a position, sending a write to
+//! the leader, and counting a call for its tenant.
 
-use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, Guard};
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use tailwater_api::{etcdserverpb as pb, wire};
-use tailwater_api::write::Caller;
-use tailwater_api::write::command::Command;
+use tailwater_api::etcdserverpb as pb;
 use tailwater_eventlog::EventLog;
 use tailwater_fanout::{Fanout, SocketShare};
-use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
-use tokio::sync::watch;
+use tailwater_model::{Cursor, ForwardingSecret, Position, Revision};
 use tailwater_rpc::forwarded::NameKey;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::position::Place;
@@ -22,24 +21,31 @@ use tailwater_rpc::sender::Sender;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_rpc::term::HighestTerm;
 use tailwater_rpc::token_use::TokenUses;
+use tokio::sync::watch;
 
-use crate::config::ApiServerConfig;
+use crate::auth::{AuthView, Passwords, Tokens};
+use crate::caller::Node;
+use crate::config::{ApiServerConfig, CurrentConfig};
 use crate::metrics::Calls;
-use crate::route::{Forwarder, WeakCells};
-use crate::auth::{AuthView, Credentials, Passwords, Tokens, is_stale};
 use crate::server::cell::{Closing, Seen};
-use crate::config::current::CurrentConfig;
-use crate::snapshot::Snapshots;
 use crate::server::stall::Stall;
 use crate::server::tenants::Tenants;
+use crate::snapshot::Snapshots;
 use crate::unready::Unready;
 use answered::Answered;
 pub use members::{Asking, ListedTier, ListedUrls, Members, NoMembers};
-use tailwater_plane::{Plane, Proposal, ProposeError, Reply, Request, Response, flow_of};
-use tailwater_state::{Answer, Applied, ApplyError, check_limits};
+use tailwater_plane::{Plane, ProposeError, Request, Response};
 
 mod answered;
+mod authorize;
+mod catch_up;
+pub mod cell;
+mod leaderless;
 mod members;
+mod request_ids;
+pub mod stall;
+pub mod tenants;
+pub(crate) mod writes;
 
 /// Serves the etcd API on top of the write and read planes. Clones share their state, none of which survives a restart.
 ///
@@ -57,11 +63,9 @@ struct Shared {
     storage: Option<EventLog>,
     snapshots: Option<Snapshots>,
     members: Box<dyn Members>,
-    name_key: OnceLock<NameKey>,
-    /// Forwards requests for keys that the local fanout doesn't hold.
-    forwarder: OnceLock<Forwarder>,
-    /// Routes calls once the cluster has several cells.
-    cells: OnceLock<WeakCells>,
+    name_key: Option<NameKey>,
+    own_node: Weak<dyn OwnNode>,
+    token_uses: Arc<TokenUses>,
     seen: Arc<Seen>,
     highest_term: HighestTerm,
     closing: Closing,
@@ -82,24 +86,40 @@ struct Shared {
     render_metrics: Box<dyn Fn() -> String + Send + Sync>,
 }
 
+/// What an [`ApiServer`] is made of.
+pub struct ServerParts {
+    /// The way to the leader.
+    pub write_plane: Arc<dyn Plane>,
+    /// Serves lists and watches.
+    pub fanout: Fanout,
+    /// The store, if this process is a member.
+    pub storage: Option<EventLog>,
+    /// Does what this node can't do itself.
+    pub members: Box<dyn Members>,
+    /// The settings at the start.
+    pub config: ApiServerConfig,
+    /// Other nodes sign user names with this. If it is empty, no name is accepted.
+    pub forwarding_secret: ForwardingSecret,
+    /// Returns the body of `/metrics`.
+    pub render_metrics: Box<dyn Fn() -> String + Send + Sync>,
+}
+
+/// The node that owns an [`ApiServer`]. Unlike the server, it can reach other replicas and cells.
+pub trait OwnNode: Node {
+    /// Fails unless this node can route calls to the cell `name`.
+    fn check_routes_to<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Fault>>;
+}
+
 impl ApiServer {
-    /// Creates an API server over the two planes. `storage` is set if this process is a member. `render_metrics`
-    /// returns the body of `/metrics`.
+    /// Creates the API server of `own_node`. It shares `token_uses` with that node's forwarders.
     ///
     /// # Panics
     /// If the auth settings are invalid. [`crate::auth::AuthConfig::validate`] reports why.
     #[must_use]
-    pub fn new(
-        write_plane: Arc<dyn Plane>,
-        fanout: Fanout,
-        storage: Option<EventLog>,
-        members: Box<dyn Members>,
-        config: ApiServerConfig,
-        render_metrics: Box<dyn Fn() -> String + Send + Sync>,
-    ) -> Self {
+    pub fn new(parts: ServerParts, own_node: Weak<dyn OwnNode>, token_uses: Arc<TokenUses>) -> Self {
+        let ServerParts { write_plane, fanout, storage, members, config, forwarding_secret, render_metrics } = parts;
         let (serving, _) = watch::channel(true);
         let calls = Calls::new(config.extensive_metrics, storage.is_some());
-        crate::http::register_checks();
         Self {
             shared: Arc::new(Shared {
                 write_plane,
@@ -107,9 +127,9 @@ impl ApiServer {
                 snapshots: storage.clone().map(Snapshots::new),
                 storage,
                 members,
-                name_key: OnceLock::new(),
-                forwarder: OnceLock::new(),
-                cells: OnceLock::new(),
+                name_key: NameKey::new(&forwarding_secret),
+                own_node,
+                token_uses,
                 seen: Arc::default(),
                 highest_term: HighestTerm::default(),
                 closing: Closing::default(),
@@ -129,7 +149,8 @@ impl ApiServer {
         }
     }
 
-    pub(crate) fn members(&self) -> &dyn Members {
+    /// Returns the way to the members.
+    pub fn members(&self) -> &dyn Members {
         &*self.shared.members
     }
 
@@ -169,7 +190,8 @@ impl ApiServer {
         self.shared.serving.send_replace(reason.is_none() && !self.is_draining());
     }
 
-    pub(crate) fn is_draining(&self) -> bool {
+    /// Whether this node is stopping.
+    pub fn is_draining(&self) -> bool {
         self.shared.draining.load(Ordering::SeqCst)
     }
 
@@ -180,7 +202,7 @@ impl ApiServer {
     }
 
     /// Returns the reason for rejecting calls, or `None` if the node is ready.
-    pub(crate) fn unready(&self) -> Option<&'static str> {
+    pub fn unready(&self) -> Option<&'static str> {
         self.shared.unready.reason()
     }
 
@@ -221,7 +243,8 @@ impl ApiServer {
         &self.shared.auth
     }
 
-    pub(crate) fn write_plane(&self) -> &dyn Plane {
+    /// Returns the way to the leader.
+    pub fn write_plane(&self) -> &dyn Plane {
         &*self.shared.write_plane
     }
 
@@ -233,7 +256,8 @@ impl ApiServer {
         self.write_plane().ask_leader(request).await?.try_into()
     }
 
-    pub(crate) fn fanout(&self) -> &Fanout {
+    /// Returns the fanout that serves this node's reads.
+    pub fn fanout(&self) -> &Fanout {
         &self.shared.fanout
     }
 
@@ -306,7 +330,7 @@ impl ApiServer {
     /// node had before asking should never be higher. If it is, either the members' disks were rolled back or this
     /// node's log has diverged from theirs. The node then has writes that the leader lacks, and may lack some of the
     /// leader's.
-    pub(super) async fn confirmed(&self) -> Result<Position, Fault> {
+    pub(crate) async fn confirmed(&self) -> Result<Position, Fault> {
         let shown = self.fanout().peek().cursor.position;
         let confirmed = self.shared.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);
         if let Err(ProposeError::Timeout | ProposeError::NoLeader) = confirmed {
@@ -335,41 +359,29 @@ impl ApiServer {
         Err(Fault::Other(Code::Unavailable, text.to_owned()))
     }
 
-    /// Sets the forwarder that sends reads and watches to other replicas if the local fanout doesn't hold their keys.
-    ///
-    /// # Panics
-    /// If called more than once.
-    pub fn forward_with(&self, forwarder: Forwarder) {
-        forwarder.prefer(self.clone());
-        assert!(self.shared.forwarder.set(forwarder).is_ok(), "the forwarder is already set");
+    /// Returns the key that checks what other nodes claim, if this node has a secret.
+    pub fn name_key(&self) -> Option<&NameKey> {
+        self.shared.name_key.as_ref()
     }
 
-    /// Accepts user names that other nodes have signed with `secret`. Only the first secret to be set takes effect.
-    pub fn accept_forwarded_names(&self, secret: &ForwardingSecret) {
-        if let Some(key) = NameKey::new(secret) {
-            self.shared.name_key.get_or_init(|| key);
-        }
+    /// Fails once the node has dropped this server.
+    pub(crate) fn own_node(&self) -> Result<Arc<dyn OwnNode>, Fault> {
+        self.shared.own_node.upgrade().ok_or(Fault::Stopped)
     }
 
-    pub(crate) fn name_key(&self) -> Option<&NameKey> {
-        self.shared.name_key.get()
-    }
-
-    pub(crate) fn cells(&self) -> &OnceLock<WeakCells> {
-        &self.shared.cells
-    }
-
-    pub(crate) fn seen(&self) -> &Arc<Seen> {
+    /// Returns the highest revision that this node has seen in any cell.
+    pub fn seen(&self) -> &Arc<Seen> {
         &self.shared.seen
     }
 
     /// The term for response headers. It is at least the term of this node's own cell.
-    pub(crate) fn highest_term(&self) -> &HighestTerm {
+    pub fn highest_term(&self) -> &HighestTerm {
         self.shared.highest_term.raise(self.fanout().peek().term.0);
         &self.shared.highest_term
     }
 
-    pub(crate) fn stall(&self) -> &Stall {
+    /// Returns the state of this member's stall, which the entry keeps up to date.
+    pub fn stall(&self) -> &Stall {
         &self.shared.stall
     }
 
@@ -377,13 +389,9 @@ impl ApiServer {
         &self.shared.closing
     }
 
-    pub(crate) fn forwarder(&self) -> Option<&Forwarder> {
-        self.shared.forwarder.get()
-    }
-
     /// Returns the record that this node shares with its forwarders.
-    pub(crate) fn token_uses(&self) -> &Arc<TokenUses> {
-        self.forwarder().map_or(&self.config().token_uses, Forwarder::token_uses)
+    pub fn token_uses(&self) -> &Arc<TokenUses> {
+        &self.shared.token_uses
     }
 
     /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
@@ -410,7 +418,7 @@ impl ApiServer {
     }
 
     /// Records that a client of this node has got another node's answer, which reflects `place`.
-    pub(crate) fn remember_place(&self, place: Place) {
+    pub fn remember_place(&self, place: Place) {
         let snapshot = self.fanout().peek();
         if snapshot.cursor.history == place.history {
             self.shared.answered.shown(snapshot.past, place.position);
@@ -418,7 +426,7 @@ impl ApiServer {
     }
 
     /// Returns the highest position that any response from this node has reflected, with its history ID and term.
-    pub(crate) fn place(&self) -> Place {
+    pub fn place(&self) -> Place {
         let snapshot = self.fanout().peek();
         let Cursor { history, term, .. } = snapshot.cursor;
         Place { history, position: self.shared.answered.position(snapshot.past), term }
@@ -445,134 +453,6 @@ impl ApiServer {
     /// Whether everything up to `position` is visible on this node.
     pub(crate) fn is_visible(&self, position: Position) -> bool {
         self.fanout().visible().map_or(Position(0), |(_, visible)| visible) >= position
-    }
-
-    /// Proposes a client's command and waits until it is applied. `request_bytes` is the size of the client's request.
-    pub(crate) async fn propose(
-        &self,
-        credentials: &Credentials,
-        request_bytes: usize,
-        command: Command,
-    ) -> Result<Answer, Fault> {
-        if self.raft_bytes(request_bytes) > self.shared.config.request_bytes_max() {
-            return Err(Fault::RequestTooLarge);
-        }
-        check_limits(&command)?;
-        let (caller, view) = self.authorize_command(credentials, &command).await?;
-        let (history_number, leases, was_alone) = {
-            // The resulting position belongs to the log history in which the command was proposed.
-            let snapshot = self.fanout().peek();
-            (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
-        };
-        let answer = if !view.rules.is_enabled() && leases.is_empty() {
-            self.settle_proposal(
-                &credentials.stages,
-                history_number,
-                self.propose_for(credentials, caller, &command).await,
-            )
-            .await
-        } else {
-            Box::pin(self.propose_with_retry(credentials, caller, &command, (history_number, leases))).await
-        };
-        if was_alone && answer.as_ref().is_err_and(|fault| *fault == ApplyError::LeaseNotFound.into()) {
-            Box::pin(self.check_alone()).await?;
-        }
-        match answer {
-            Err(Fault::NoLeader) if credentials.step.is_some() => Err(Fault::no_effect()),
-            answer => answer,
-        }
-    }
-
-    /// Proposes a command that may be refused for a temporary reason: this node may not have seen a change to users or
-    /// roles yet, or the cell may not have learned of one of the home cell's `leases`. The command then has no effect,
-    /// and is retried.
-    async fn propose_with_retry(
-        &self,
-        credentials: &Credentials,
-        mut caller: Caller,
-        command: &Command,
-        (history_number, leases): (u64, Vec<i64>),
-    ) -> Result<Answer, Fault> {
-        let mut proposed = self.propose_for(credentials, caller.clone(), command).await;
-        if proposed.as_ref().is_err_and(is_stale) {
-            self.settle(false).await?;
-            (caller, _) = self.authorize_command(credentials, command).await?;
-            proposed = self.propose_for(credentials, caller.clone(), command).await;
-        }
-        if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
-            self.hear_home(leases).await?;
-            proposed = self.propose_for(credentials, caller, command).await;
-        }
-        self.settle_proposal(&credentials.stages, history_number, proposed).await
-    }
-
-    fn propose_for<'a>(&'a self, by: &'a Credentials, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
-        let proposal = Proposal {
-            command: Cow::Borrowed(command),
-            flow: flow_of(command, by.flow(&caller.user)),
-            stages: Some(&by.stages),
-            caller: Some(caller),
-            floor: self.seen().get(),
-        };
-        // The write plane is the transport's `Router`. The call has a step if a gateway has given it a request ID.
-        match &by.step {
-            Some(step) => Box::pin(self.take_step(**step, proposal)),
-            None => self.shared.write_plane.propose(proposal),
-        }
-    }
-
-    /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
-    /// the client's permissions.
-    pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
-        let history_number = self.fanout().peek().past;
-        self.settle_proposal(
-            &Stages::default(),
-            history_number,
-            self.shared.write_plane.propose(Proposal::internal(command)).await,
-        )
-        .await
-    }
-
-    /// Returns the result of a proposal once its effect is visible on this node.
-    async fn settle_proposal(
-        &self,
-        stages: &Stages,
-        history_number: u64,
-        proposed: Result<Applied, ProposeError>,
-    ) -> Result<Answer, Fault> {
-        if let Err(error) = &proposed
-            && !matches!(error, ProposeError::Refused(_) | ProposeError::TooLarge)
-        {
-            self.shared.calls.proposal_failed();
-        }
-        let applied = proposed?;
-        stages.mark(Stage::Applied, Instant::now());
-        self.follow_up(stages, applied.position).await;
-        self.shared.answered.shown(history_number, applied.position);
-        Ok(applied.answer)
-    }
-
-    /// Waits until a write is visible on this node. A remote leader responds before the write arrives here. If the
-    /// client got its response that early, later reads on this node would have to wait for the write, or even for an
-    /// election if the leader died. So the write's response is delayed instead, as in etcd, where a member responds
-    /// after applying. If the leader is gone and the wait fails, the error is ignored, because the write has taken
-    /// effect.
-    async fn follow_up(&self, stages: &Stages, position: Position) {
-        if self.write_plane().status().applied < position {
-            match self.reach(position).await {
-                Ok(()) => stages.mark(Stage::Visible, Instant::now()),
-                Err(fault) => {
-                    tracing::debug!(reason = fault.status().1, "answered a write before it was visible on this node")
-                }
-            }
-        }
-    }
-
-    /// Returns the size of the raft request that etcd would build: the client's request as a field, plus a header whose
-    /// ID starts with the low 16 bits of the member ID.
-    fn raft_bytes(&self, request_bytes: usize) -> usize {
-        let id_bytes = 1 + wire::varint_len(self.shared.config.member_id << 48 | 1 << 40);
-        wire::bytes_field_len(1, request_bytes) + wire::bytes_field_len(100, id_bytes)
     }
 }
 

@@ -15,26 +15,25 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
 use tailwater_model::{Background, CellTable, EventKind};
+use tailwater_rpc::status::{Code, Fault};
 use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
 use tailwater_text::progress::Progress;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
-use tailwater_rpc::status::{Code, Fault};
 
-use crate::metrics::SNAPSHOT_SECONDS;
 use crate::answer::{Chunks, framed};
+use crate::metrics::SNAPSHOT_SECONDS;
 
 mod asked;
 mod facts;
-mod memory;
+pub(crate) mod memory;
 mod merged;
 mod moved;
 mod restore;
 
-pub use asked::unconfirmed;
-pub(crate) use asked::{Asked, refused};
+pub use asked::{Asked, refused, unconfirmed};
 use facts::{check_names, facts};
-pub(crate) use merged::merge;
+pub use merged::merge;
 use moved::Omitted;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 use tailwater_state::StoredState;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use parking_lot::RwLock;
-use tokio::time::Instant;
 use tailwater_rpc::call::requires_leader;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::sender::Sender;
 use tailwater_rpc::status::{Code, Fault};
+use tokio::time::Instant;
 
 /// The grace period, in election timeouts. The error makes Kubernetes list again, so this outlasts a quick restart of
 /// all members, and the time in which the node sends its clients to a ready neighbor.
@@ -21,21 +21,22 @@ const GRACE_TIMEOUTS: u32 = 12;
 
 /// Why a node refuses calls, and since when it has done so for any reason.
 #[derive(Default)]
-pub(crate) struct Unready(RwLock<Option<(&'static str, Instant)>>);
+pub struct Unready(RwLock<Option<(&'static str, Instant)>>);
 
 impl Unready {
     /// `None` ends the refusals.
-    pub(crate) fn set(&self, reason: Option<&'static str>) {
+    pub fn set(&self, reason: Option<&'static str>) {
         let mut state = self.0.write();
         *state = reason.map(|reason| (reason, state.map_or_else(Instant::now, |(_, since)| since)));
     }
 
-    pub(crate) fn reason(&self) -> Option<&'static str> {
+    /// Returns why calls are refused, or `None` if they are served.
+    pub fn reason(&self) -> Option<&'static str> {
         self.0.read().map(|(reason, _)| reason)
     }
 
     /// Returns the error for a call that is refused for `reason`.
-    pub(crate) fn fault(
+    pub fn fault(
         &self,
         reason: &str,
         method: Method,
@@ -54,16 +55,16 @@ impl Unready {
 }
 
 /// Whether a watch gets "no leader" from a node that has been unable to serve it for `time`.
-pub(crate) fn must_tell(sent: &HeaderMap, time: Duration, election_timeout: Duration) -> bool {
+pub fn must_tell(sent: &HeaderMap, time: Duration, election_timeout: Duration) -> bool {
     requires_leader(sent) && time >= election_timeout * GRACE_TIMEOUTS
 }
 
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
-    use tokio::time::sleep;
     use tailwater_rpc::call::HAS_LEADER;
     use tailwater_rpc::position::POSITION_MIN;
+    use tokio::time::sleep;
 
     use super::*;
 

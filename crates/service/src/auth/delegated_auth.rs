@@ -11,16 +11,15 @@ use parking_lot::Mutex;
 use tailwater_model::fair::Flow;
 use tailwater_model::{AuthFacts, Position};
 use tailwater_plane::Plane;
+use tailwater_rpc::status::{Code, Fault};
 use tailwater_state::{Auth, Authenticated, Shown};
 use tokio::time::Instant;
-use tailwater_rpc::status::{Code, Fault};
 
 use super::delegated_jwts::Validity;
 use super::jwt::JwtTokens;
-use super::service::{LOGINS_MAX, choose_secret};
+use super::secret::{LOGINS_MAX, choose_secret};
 use super::token::wall_ms;
-use super::{AuthConfig, Credentials, Passwords, TokenClock, Tokens, simple};
-use crate::server::ApiServer;
+use super::{AuthConfig, Passwords, TokenClock, simple};
 
 /// Polling interval while waiting for the auth state to reach a position.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -150,36 +149,6 @@ impl AuthDelegate {
             None => Auth::from_facts(&facts),
         };
         last.insert((facts, Arc::new(rules))).1.clone()
-    }
-}
-
-impl ApiServer {
-    /// Asks another node to identify a client, using a state at least as recent as this node's.
-    pub(super) async fn ask_elsewhere(&self, tokens: &Tokens, shown: Shown) -> Result<Option<Authenticated>, Fault> {
-        let unserved = || Fault::Other(Code::Unavailable, "tailwater: no known node can check logins".into());
-        match tokens {
-            Tokens::Delegated(jwts) => (jwts.forwarder)(shown).await,
-            _ => self.members().check_login(shown).ok_or_else(unserved)?.await,
-        }
-    }
-
-    /// Asks another node to verify the client's token, unless this node can verify it or has a cached result. Later
-    /// checks use the cache.
-    ///
-    /// # Errors
-    /// Fails if no node is available to verify the token.
-    pub(crate) async fn learn(&self, credentials: &Credentials) -> Result<(), Fault> {
-        let Some(token) = &credentials.token else { return Ok(()) };
-        let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
-        // The answer only holds for the kind of token and the keys that were current when it was asked for.
-        let tokens = Arc::clone(&self.tokens());
-        if let Tokens::Delegated(jwts) = &*tokens {
-            return Box::pin(jwts.verify(token, wall_ms() / 1000)).await;
-        }
-        if let Some(authenticated) = Box::pin(self.ask_elsewhere(&tokens, Shown::Token(token))).await? {
-            tokens.learn(&authenticated);
-        }
-        Ok(())
     }
 }
 

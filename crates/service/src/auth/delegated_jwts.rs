@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _};
 use parking_lot::Mutex;
 use tailwater_api::write::Caller;
+use tailwater_rpc::status::Fault;
 use tailwater_state::{Authenticated, LoginMark, Shown};
 use tokio::time::{Instant, timeout};
-use tailwater_rpc::status::Fault;
 
 use super::LoginForwarder;
 use super::jwt::{Claimed, JwtTokens};
@@ -31,7 +31,7 @@ const EXPIRED_PATIENCE: Duration = Duration::from_secs(1);
 pub struct DelegatedJwts {
     /// Identifies the keys of the running members.
     pub(super) key_ids: BTreeSet<u64>,
-    pub(super) forwarder: LoginForwarder,
+    pub(crate) forwarder: LoginForwarder,
     /// By the SHA-256 of the whole token.
     verified: Mutex<HashMap<[u8; 32], Verified>>,
     /// Whether each refused token was current by this node's clock. One that has since become so is verified again.
@@ -54,7 +54,8 @@ pub(super) struct Validity {
 }
 
 impl DelegatedJwts {
-    /// `key_ids` holds the [`crate::auth::AuthConfig::jwt_key_id`] of each running member, and `forwarder` reaches one of them.
+    /// `key_ids` holds the [`crate::auth::AuthConfig::jwt_key_id`] of each running member, and `forwarder` reaches one
+    /// of them.
     #[must_use]
     pub fn new(key_ids: BTreeSet<u64>, forwarder: LoginForwarder) -> Self {
         Self { key_ids, forwarder, verified: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) }
@@ -87,7 +88,7 @@ impl DelegatedJwts {
     ///
     /// # Errors
     /// Fails if no member answers, unless the token has expired by this node's clock.
-    pub(super) async fn verify(&self, token: String, now_seconds: u64) -> Result<(), Fault> {
+    pub(crate) async fn verify(&self, token: String, now_seconds: u64) -> Result<(), Fault> {
         let digest = digest(&token);
         let is_current = Claimed::read(&token).is_some_and(|claimed| claimed.is_current(now_seconds));
         let asked = (self.forwarder)(Shown::Token(token));

@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::Mutex;
 use tailwater_model::fair::Flow;
-use tokio::time::Instant;
 use tailwater_rpc::status::{Code, Fault};
+use tokio::time::Instant;
 
 use super::refusals::Refusals;
 use crate::turns::Turns;

@@ -26,9 +26,9 @@ use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use parking_lot::Mutex;
+use tailwater_rpc::token_use::{SIMPLE_PREFIX as PREFIX, TokenUse};
 use tailwater_state::{Auth, Authenticated, LoginMark};
 use tokio::time::Instant;
-use tailwater_rpc::token_use::{SIMPLE_PREFIX as PREFIX, TokenUse};
 
 use super::TokenClock;
 use super::token::millis;

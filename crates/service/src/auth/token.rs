@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::HeaderValue;
 use tailwater_api::write::Caller;
-use tailwater_state::{Auth, Authenticated};
 use tailwater_rpc::status::Fault;
 use tailwater_rpc::token_use::TokenUse;
+use tailwater_state::{Auth, Authenticated};
 
 use super::DelegatedJwts;
 use super::jwt::JwtTokens;
@@ -123,7 +123,7 @@ impl Tokens {
 }
 
 /// The current Unix time, in milliseconds.
-pub(super) fn wall_ms() -> u64 {
+pub(crate) fn wall_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 

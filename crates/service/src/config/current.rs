@@ -5,24 +5,28 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tailwater_rpc::token_use::TokenUses;
 use tailwater_rpc::cors::AccessControl;
 
-use crate::config::{ElectionTimeout, MessageLimit, ApiServerConfig};
 use crate::auth::{DelegatedJwts, Passwords, Tokens, millis};
+use crate::config::{ApiServerConfig, ElectionTimeout, MessageLimit};
 
 /// The current values of a [`ApiServerConfig`]. Those that can change have no other copy, so none is out of date.
 pub struct CurrentConfig {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
+    /// The cluster ID of this node's cell.
+    pub cluster_id: u64,
+    /// The member ID in response headers.
+    pub member_id: u64,
     pub(crate) slow_request: Duration,
     pub(crate) quota_bytes: u64,
-    pub(crate) access: AccessControl,
-    pub(crate) json_gateway: bool,
-    pub(crate) message_limit: MessageLimit,
-    pub(crate) election_timeout: ElectionTimeout,
+    /// The allowed host names and origins for HTTP requests.
+    pub access: AccessControl,
+    /// Whether the API is also served as JSON.
+    pub json_gateway: bool,
+    /// The maximum size of a client's message, which this node's forwarders share.
+    pub message_limit: MessageLimit,
+    /// The members' election timeout, which this node's forwarders share.
+    pub election_timeout: ElectionTimeout,
     pub(crate) tokens: ArcSwap<Tokens>,
-    pub(crate) token_uses: Arc<TokenUses>,
     pub(crate) passwords: Passwords,
     request_bytes_max: AtomicUsize,
     txn_ops_max: AtomicUsize,
@@ -42,7 +46,6 @@ impl CurrentConfig {
             json_gateway: config.json_gateway,
             message_limit: MessageLimit::new(config.message_bytes_max()),
             tokens: ArcSwap::from_pointee(tokens_of(&config)),
-            token_uses: Arc::default(),
             passwords: config.auth.passwords(),
             request_bytes_max: config.request_bytes_max.into(),
             txn_ops_max: config.txn_ops_max.into(),
@@ -72,7 +75,8 @@ impl CurrentConfig {
         }
     }
 
-    pub(crate) fn message_bytes_max(&self) -> usize {
+    /// Returns the current maximum size of a client's message.
+    pub fn message_bytes_max(&self) -> usize {
         self.message_limit.get()
     }
 

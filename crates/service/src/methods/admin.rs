@@ -8,19 +8,19 @@ use futures_util::Stream;
 use futures_util::stream::BoxStream;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_api::health::{HealthCheckRequest, HealthCheckResponse};
 use tailwater_api::health::health_check_response::ServingStatus;
+use tailwater_api::health::{HealthCheckRequest, HealthCheckResponse};
 use tailwater_api::write::command::Command;
 use tailwater_model::{Alarm, AlarmKind, MemberId};
+use tailwater_rpc::status::{Code, Fault};
 use tailwater_state::Answer;
 use tokio_stream::wrappers::WatchStream;
-use tailwater_rpc::status::{Code, Fault};
 
-use crate::server::ApiServer;
-use crate::auth::Credentials;
 use crate::answer::{Chunks, framed};
+use crate::auth::Credentials;
 use crate::methods::kv::mismatched;
 use crate::methods::member_tasks::status_response;
+use crate::server::ApiServer;
 
 impl ApiServer {
     /// `Maintenance.Status`. Works even without a leader.
@@ -55,7 +55,7 @@ impl ApiServer {
         request: pb::AlarmRequest,
     ) -> Result<pb::AlarmResponse, Fault> {
         if request.action != pb::alarm_request::AlarmAction::Get as i32 {
-            return match self.propose(credentials, request.encoded_len(), Command::Alarm(request)).await? {
+            return match self.run_command(credentials, request.encoded_len(), Command::Alarm(request)).await? {
                 Answer::Alarm(mut response) => {
                     response.header = self.complete(response.header);
                     Ok(response)
@@ -81,7 +81,7 @@ impl ApiServer {
 }
 
 /// Answers a health check for a node in the given state.
-pub(crate) fn health_of(request: &HealthCheckRequest, is_serving: bool) -> Result<HealthCheckResponse, Fault> {
+pub fn health_of(request: &HealthCheckRequest, is_serving: bool) -> Result<HealthCheckResponse, Fault> {
     if !request.service.is_empty() {
         return Err(Fault::Other(Code::NotFound, "unknown service".into()));
     }
@@ -101,7 +101,7 @@ fn serving_status(is_serving: bool) -> HealthCheckResponse {
 }
 
 /// `grpc.health.v1.Health/Watch`: sends the current status and every change.
-pub(crate) struct HealthWatch {
+pub struct HealthWatch {
     states: BoxStream<'static, bool>,
     is_known: bool,
     is_sent: bool,
@@ -113,7 +113,7 @@ impl HealthWatch {
     }
 
     /// `states` yields whether the node serves: at once, and after each change.
-    pub(crate) fn of(states: BoxStream<'static, bool>, request: &HealthCheckRequest) -> Self {
+    pub fn of(states: BoxStream<'static, bool>, request: &HealthCheckRequest) -> Self {
         Self { states, is_known: request.service.is_empty(), is_sent: false }
     }
 }

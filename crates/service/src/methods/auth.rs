@@ -4,21 +4,14 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tailwater_api::{etcdserverpb as pb, write};
 use tailwater_api::write::command::Command;
-use tailwater_model::Position;
-use tailwater_plane::{Plane, Proposal, ProposeError};
-use tailwater_state::{Answer, Shown};
+use tailwater_api::{etcdserverpb as pb, write};
 use tailwater_rpc::status::Fault;
+use tailwater_state::{Answer, Shown};
 
-use super::{Credentials, Tokens};
-use crate::server::ApiServer;
+use crate::auth::{Credentials, LOGINS_MAX, Tokens, choose_secret, new_secret};
 use crate::methods::kv::mismatched;
-
-/// Size of the secret that signs tokens.
-const SECRET_BYTES: usize = 32;
-/// Maximum attempts per login. A login is retried if users or roles change while the password is being verified.
-pub(super) const LOGINS_MAX: usize = 8;
+use crate::server::ApiServer;
 
 impl ApiServer {
     /// `Auth.AuthStatus`: available to any client, as in etcd 3.7.
@@ -30,7 +23,7 @@ impl ApiServer {
         Ok(pb::AuthStatusResponse { header: Some(self.current_header()), enabled, auth_revision })
     }
 
-    /// `Auth.Authenticate`. Needs no raft entry: see [`super::simple`].
+    /// `Auth.Authenticate`. Needs no raft entry: see `auth/simple.rs`.
     pub(crate) async fn authenticate(
         &self,
         by: &Credentials,
@@ -85,7 +78,7 @@ impl ApiServer {
 
     /// `Auth.AuthEnable`.
     pub(crate) async fn auth_enable(&self, credentials: &Credentials) -> Result<pb::AuthEnableResponse, Fault> {
-        let command = Command::AuthEnable(write::AuthEnable { token_secret: secret() });
+        let command = Command::AuthEnable(write::AuthEnable { token_secret: new_secret() });
         let header = self.change_auth(credentials, 0, command).await?;
         Ok(pb::AuthEnableResponse { header })
     }
@@ -263,7 +256,7 @@ impl ApiServer {
         request_bytes: usize,
         command: Command,
     ) -> Result<Option<pb::ResponseHeader>, Fault> {
-        match self.propose(credentials, request_bytes, command).await? {
+        match self.run_command(credentials, request_bytes, command).await? {
             Answer::AuthChanged(revision) => {
                 // Once the client has the response, this node must check its calls against the new auth state.
                 self.settle(true).await?;
@@ -279,21 +272,4 @@ impl ApiServer {
         }
         Fault::AuthFailed
     }
-}
-
-/// Proposes a secret for signing tokens, and returns a position at which the auth state has a secret. A state that was
-/// restored with auth enabled has none, so the first login creates it.
-pub(super) async fn choose_secret(write_plane: &dyn Plane) -> Result<Position, Fault> {
-    let secret = write::AuthTokenSecret { token_secret: secret() };
-    Ok(write_plane.propose(Proposal::internal(Command::AuthTokenSecret(secret))).await?.position)
-}
-
-fn secret() -> bytes::Bytes {
-    rand::random::<[u8; SECRET_BYTES]>().to_vec().into()
-}
-
-/// Whether a write failed because its caller was authorized against an outdated auth state.
-pub(crate) fn is_stale(error: &ProposeError) -> bool {
-    use tailwater_state::{ApplyError, AuthError};
-    matches!(error, ProposeError::Refused(ApplyError::Auth(AuthError::OldRevision)))
 }

@@ -3,13 +3,13 @@
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_state::Answer as Applied;
 use tailwater_rpc::checks;
 use tailwater_rpc::status::Fault;
+use tailwater_state::Answer as Applied;
 
-use crate::server::ApiServer;
-use crate::auth::Credentials;
 use crate::answer::Answer;
+use crate::auth::Credentials;
+use crate::server::ApiServer;
 use crate::txn;
 
 impl ApiServer {
@@ -20,7 +20,7 @@ impl ApiServer {
         request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Fault> {
         checks::put(&request)?;
-        match self.propose(credentials, request.encoded_len(), Command::Put(request)).await? {
+        match self.run_command(credentials, request.encoded_len(), Command::Put(request)).await? {
             Applied::Put(mut response) => {
                 response.header = self.complete(response.header);
                 Ok(response)
@@ -42,7 +42,7 @@ impl ApiServer {
             return Box::pin(self.authorize_command(credentials, &command)).await.and(Err(refusal));
         }
         let lists = self.admit_lists(credentials, &command).await?;
-        match self.propose(credentials, request_bytes, command).await? {
+        match self.run_command(credentials, request_bytes, command).await? {
             Applied::DeleteRange(mut response) => {
                 response.header = self.complete(response.header);
                 Answer::with_lists(&response, lists)
@@ -63,7 +63,7 @@ impl ApiServer {
             return Box::pin(self.authorize_command(credentials, &command)).await.and(Err(refusal));
         }
         let lists = self.admit_lists(credentials, &command).await?;
-        match self.propose(credentials, request_bytes, command).await? {
+        match self.run_command(credentials, request_bytes, command).await? {
             Applied::Txn(mut response) => {
                 response.header = self.complete(response.header);
                 Answer::with_lists(&response, lists)
@@ -79,7 +79,7 @@ impl ApiServer {
         credentials: &Credentials,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Fault> {
-        match self.propose(credentials, request.encoded_len(), Command::Compact(request)).await? {
+        match self.run_command(credentials, request.encoded_len(), Command::Compact(request)).await? {
             Applied::Compact(mut response) => {
                 response.header = self.complete(response.header);
                 Ok(response)

@@ -15,15 +15,16 @@ use tailwater_api::write::command::Command;
 use tailwater_model::LeaseId;
 use tailwater_plane as plane;
 use tailwater_plane::LeaseInfo;
-use tailwater_state::{Answer, Auth, Right};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::Fault;
+use tailwater_state::{Answer, Auth, Right};
 
-use crate::server::ApiServer;
-use crate::auth::{Credentials, is_stale};
 use crate::answer::{Chunks, framed_all};
+use crate::auth::Credentials;
 use crate::methods::kv::mismatched;
+use crate::server::ApiServer;
 use crate::server::stall::for_stream;
+use crate::server::writes::is_stale;
 
 /// Maximum number of attempts to grant a lease with a random ID. Even two ID collisions in a row are practically
 /// impossible.
@@ -45,7 +46,7 @@ impl ApiServer {
             if !is_chosen {
                 request.id = rand::rng().random_range(1..=i64::MAX);
             }
-            match self.propose(credentials, request.encoded_len(), Command::LeaseGrant(request)).await {
+            match self.run_command(credentials, request.encoded_len(), Command::LeaseGrant(request)).await {
                 Err(Fault::LeaseExists) if !is_chosen && attempt < ID_ATTEMPTS_MAX => {}
                 Err(fault) => return Err(fault),
                 Ok(Answer::LeaseGrant(mut response)) => {
@@ -64,7 +65,7 @@ impl ApiServer {
         credentials: &Credentials,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, Fault> {
-        match self.propose(credentials, request.encoded_len(), Command::LeaseRevoke(request)).await? {
+        match self.run_command(credentials, request.encoded_len(), Command::LeaseRevoke(request)).await? {
             Answer::LeaseRevoke(mut response) => {
                 response.header = self.complete(response.header);
                 Ok(response)

@@ -12,13 +12,13 @@ use tailwater_eventlog::StoreHash;
 use tailwater_model::{AlarmKind, MemberId, Revision};
 use tailwater_plane as plane;
 use tailwater_plane::ProposeError;
-use tailwater_state::Answer;
 use tailwater_rpc::status::{Code, Fault};
+use tailwater_state::Answer;
 
-use crate::server::ApiServer;
 use crate::auth::Credentials;
 use crate::methods::kv::mismatched;
 use crate::methods::member_tasks::{defragment, hash_of, hash_response, revision_of};
+use crate::server::ApiServer;
 
 /// Polling interval while a mirrored etcd is being defragmented.
 const JOB_POLL: Duration = Duration::from_millis(50);
@@ -117,7 +117,7 @@ impl ApiServer {
             // Released versions reject this command from any client, even root. So check permissions here, and propose
             // the command as the system.
             self.require_root(by).await?;
-            match self.propose_as_system(Command::SetDowngrade(SetDowngrade { target_version: target })).await? {
+            match self.run_system_command(Command::SetDowngrade(SetDowngrade { target_version: target })).await? {
                 Answer::Done => {}
                 other => mismatched("downgrade", &other),
             }

@@ -17,7 +17,7 @@ use tailwater_model::{MemberId, Revision};
 use tailwater_plane::ConsensusStatus;
 use tailwater_rpc::status::{Code, Fault};
 
-use crate::config::{storage_version, ApiServerConfig};
+use crate::config::{ApiServerConfig, storage_version};
 use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::server::ApiServer;
 

@@ -3,19 +3,19 @@
 use std::net::Ipv6Addr;
 
 use prost::Message;
-use tailwater_api::{etcdserverpb as pb, tail, write};
 use tailwater_api::write::command::Command;
+use tailwater_api::{etcdserverpb as pb, tail, write};
 use tailwater_model::{Member, MemberId, Revision};
 use tailwater_plane as plane;
 use tailwater_plane::ProposeError;
-use tailwater_state::Answer;
-use tailwater_tls::socket_path;
 use tailwater_rpc::origin::Via;
 use tailwater_rpc::status::Fault;
+use tailwater_state::Answer;
+use tailwater_tls::socket_path;
 
-use crate::server::ApiServer;
 use crate::auth::Credentials;
 use crate::methods::kv::mismatched;
+use crate::server::ApiServer;
 
 impl ApiServer {
     /// `Cluster.MemberList`.
@@ -115,7 +115,7 @@ impl ApiServer {
         request_bytes: usize,
         command: Command,
     ) -> Result<Vec<pb::Member>, Fault> {
-        match self.propose(credentials, request_bytes, command).await? {
+        match self.run_command(credentials, request_bytes, command).await? {
             Answer::Members(changed) => Ok(members(&changed)),
             other => mismatched("members", &other),
         }

@@ -13,14 +13,14 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::Caller;
 use tailwater_fanout::{ListChunk, ListQuery, ListStream};
 use tailwater_model::{KeyRange, Keys, Revision};
-use tailwater_state::{Auth, AuthError, Right};
 use tailwater_rpc::checks;
 use tailwater_rpc::status::Fault;
+use tailwater_state::{Auth, AuthError, Right};
 
-use super::{RangeChunks, RangeMessage};
-use crate::server::ApiServer;
-use crate::auth::{AuthView, Credentials};
 use crate::answer::Chunks;
+use crate::answer::range::{RangeChunks, RangeMessage};
+use crate::auth::{AuthView, Credentials};
+use crate::server::ApiServer;
 
 impl ApiServer {
     /// `KV.RangeStream`.
@@ -97,13 +97,8 @@ pub(crate) struct RangeStreamCall {
 
 impl RangeStreamCall {
     fn begin(&self, chunk: ListChunk) -> Result<RangeChunks, Fault> {
-        let message = RangeMessage {
-            header: chunk.end.map(|end| self.server.header(end.header_revision)),
-            kvs: super::Kvs::new(chunk.events, self.keys_only),
-            more: chunk.end.is_some_and(|end| end.more),
-            count: chunk.end.map_or(0, |end| end.count),
-            permit: None,
-        };
+        let end = chunk.end.map(|end| (self.server.header(end.header_revision), end.more, end.count));
+        let message = RangeMessage::streamed(chunk.events, self.keys_only, end);
         message.into_wrapped_chunks()
     }
 }

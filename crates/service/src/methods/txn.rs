@@ -2,73 +2,21 @@
 
 use bytes::BytesMut;
 use prost::Message;
-use tailwater_api::compare::{Compared, holds};
-use tailwater_api::{etcdserverpb as pb, grpc, wire};
-use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::write::Caller;
+use tailwater_api::{etcdserverpb as pb, grpc, wire};
 use tailwater_fanout::RangeQuery;
-use tailwater_model::{Event, KeyRange, Keys, Revision, Stage};
-use tailwater_state::Auth;
+use tailwater_model::{KeyRange, Keys, Revision, Stage};
 use tailwater_rpc::status::Fault;
+use tailwater_state::Auth;
 
-use crate::server::ApiServer;
-use crate::auth::Credentials;
-use crate::answer::{Answer, check_len};
 use crate::answer::range::RangeMessage;
+use crate::answer::{Answer, check_len};
+use crate::auth::Credentials;
+use crate::server::ApiServer;
+use crate::txn::{check_revision, compared, holds_for, is_serializable, named_revision, ranges};
 
 /// Maximum number of attempts per txn. If the revision being read is compacted, the txn is retried at a newer revision.
 const ATTEMPTS_MAX: usize = 8;
-
-/// Whether every operation in both branches is a range request.
-pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
-    operations(request).all(|op| matches!(op.request, Some(pb::request_op::Request::RequestRange(_))))
-}
-
-/// Whether any branch of a txn, at any nesting depth, has a put or a delete.
-pub(crate) fn writes(txn: &pb::TxnRequest) -> bool {
-    use pb::request_op::Request;
-    operations(txn).any(|op| match &op.request {
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
-        Some(Request::RequestTxn(inner)) => writes(inner),
-        Some(Request::RequestRange(_)) | None => false,
-    })
-}
-
-/// Whether the txn can be served without confirmation from the leader. That is the case if all of its range requests
-/// are serializable, or if it has none.
-pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
-    ranges(operations(request)).all(|range| range.serializable)
-}
-
-/// Returns the highest revision requested by a range in any branch, or 0.
-pub(crate) fn named_revision(request: &pb::TxnRequest) -> i64 {
-    let named = operations(request).map(|op| match &op.request {
-        Some(pb::request_op::Request::RequestRange(range)) => range.revision,
-        Some(pb::request_op::Request::RequestTxn(inner)) => named_revision(inner),
-        _ => 0,
-    });
-    named.fold(0, i64::max)
-}
-
-/// Whether a comparison holds for all `keys` in its range.
-pub(crate) fn holds_for<'a>(compare: &pb::Compare, mut keys: impl ExactSizeIterator<Item = Compared<'a>>) -> bool {
-    if keys.len() == 0 {
-        // A missing key has no value to compare. Its numeric fields count as 0.
-        return compare.target != CompareTarget::Value as i32 && holds(compare, Compared::default());
-    }
-    keys.all(|key| holds(compare, key))
-}
-
-pub(crate) fn operations(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
-    request.success.iter().chain(&request.failure)
-}
-
-fn ranges<'a>(ops: impl Iterator<Item = &'a pb::RequestOp>) -> impl Iterator<Item = &'a pb::RangeRequest> {
-    ops.filter_map(|op| match &op.request {
-        Some(pb::request_op::Request::RequestRange(range)) => Some(range),
-        _ => None,
-    })
-}
 
 impl ApiServer {
     /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
@@ -146,31 +94,6 @@ impl ApiServer {
     }
 }
 
-/// Checks the revision of a range inside a txn, as etcd does. etcd's compacted revision is -1 before the first
-/// compaction.
-pub(crate) fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Result<(), Fault> {
-    let compacted = if compacted.0 == 0 { -1 } else { compacted.0 };
-    if asked > current.0 {
-        return Err(Fault::FutureRevision);
-    }
-    if asked != 0 && asked < compacted {
-        return Err(Fault::Compacted);
-    }
-    Ok(())
-}
-
-/// Extracts the fields that comparisons use from a key version.
-pub(super) fn compared(event: &Event) -> Compared<'_> {
-    let envelope = event.envelope();
-    Compared {
-        version: envelope.version,
-        create_revision: envelope.create_revision.0,
-        mod_revision: envelope.revision.0,
-        lease: envelope.lease.0,
-        value: event.value(),
-    }
-}
-
 /// Encodes a `TxnResponse{header = 1, succeeded = 2, responses = 3}` in which each response is a
 /// `ResponseOp{response_range = 1}`.
 fn encode(header: &pb::ResponseHeader, succeeded: bool, ranges: Vec<RangeMessage>) -> Result<Answer, Fault> {
@@ -224,17 +147,5 @@ mod tests {
             let encoded: Vec<u8> = pieces.flatten().collect();
             assert_eq!(encoded[grpc::PREFIX_BYTES..], expected.encode_to_vec());
         }
-    }
-
-    #[test]
-    fn revisions_are_checked_as_etcd_does_inside_a_txn() {
-        let check = |asked, compacted| check_revision(asked, Revision(10), Revision(compacted));
-        assert_eq!(check(0, 5), Ok(()));
-        assert_eq!(check(11, 0), Err(Fault::FutureRevision));
-        assert_eq!(check(-1, 0), Ok(()));
-        assert_eq!(check(-2, 0), Err(Fault::Compacted));
-        assert_eq!(check(-1, 5), Err(Fault::Compacted));
-        assert_eq!(check(4, 5), Err(Fault::Compacted));
-        assert_eq!(check(5, 5), Ok(()));
     }
 }

@@ -21,8 +21,6 @@ use tailwater_api::grpc::{FrameError, RequestStream};
 use tailwater_api::write::Caller;
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
 use tailwater_model::{KeyRange, Keys, Revision};
-use tailwater_state::{Auth, Right};
-use tokio::time::{Instant, Sleep};
 use tailwater_rpc::marks::{FIRST_SWAPPED, WatchMarks};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::open_watches::{Entered, OpenWatches};
@@ -31,10 +29,12 @@ use tailwater_rpc::polling::Polling;
 use tailwater_rpc::read_ahead::ReadAhead;
 use tailwater_rpc::sender::Sender;
 use tailwater_rpc::status::Fault;
+use tailwater_state::{Auth, Right};
+use tokio::time::{Instant, Sleep};
 
-use crate::server::ApiServer;
-use crate::auth::{AuthView, Credentials};
 use crate::answer::Chunks;
+use crate::auth::{AuthView, Credentials};
+use crate::server::ApiServer;
 use crate::server::stall::for_stream;
 use crate::server::tenants::WatchCount;
 
@@ -366,7 +366,7 @@ impl Chunks for WatchCall {
 }
 
 /// Converts a create request from its wire form. An empty key means the lowest possible key.
-pub(crate) fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
+pub fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
     let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
     let has = |kind: FilterType| request.filters.contains(&(kind as i32));
     CreateWatch {

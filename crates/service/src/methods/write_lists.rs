@@ -11,79 +11,24 @@
 //! fails. They skip the check, unless the keys in memory indicate that the comparison will fail and that the value may
 //! be large.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
-use tailwater_fanout::ListPermit;
-use tailwater_model::{Event, KeyRange, Revision};
+use tailwater_model::{Event, Revision};
 use tailwater_plane::route::Step;
-use tokio::sync::OwnedSemaphorePermit;
 use tailwater_rpc::status::{Code, Fault};
 
-use crate::server::ApiServer;
+use crate::answer::check_len;
+use crate::answer::write_lists::WriteLists;
 use crate::auth::Credentials;
-use crate::answer::{Answer, check_len};
-use crate::txn::{compared, holds_for, operations};
+use crate::server::ApiServer;
+use crate::txn::{compared, deleted, holds_for, list, operations, returns_list, values_max};
 
-/// The approximate size of a key's revisions, version and lease in a response.
-const KEY_EXTRA_BYTES: usize = 32;
 /// A single value up to this size needs no reservation.
 const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
-
-/// The memory reserved for the lists of one response. Released on drop.
-#[derive(Default)]
-pub(crate) struct WriteLists {
-    permits: Vec<Arc<ListPermit>>,
-    /// Total size in bytes of the single values and small lists that have no separate memory reservation.
-    loose_bytes: usize,
-    /// The keys that the txn has put so far, with the sizes of their values.
-    puts: BTreeMap<Bytes, usize>,
-    /// The permit held by a txn that returns one large value.
-    _turn: Option<OwnedSemaphorePermit>,
-}
-
-/// An encoded response together with its memory reservation.
-struct Counted {
-    answer: Bytes,
-    _lists: WriteLists,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.answer
-    }
-}
-
-impl WriteLists {
-    /// Attaches the reservation to `answer`, so that it is released once the response has been sent.
-    pub(crate) fn keep_for(self, answer: Bytes) -> Answer {
-        if self.bytes() == 0 {
-            Answer::Message(answer)
-        } else {
-            Answer::Counted(Bytes::from_owner(Counted { answer, _lists: self }))
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        self.permits.iter().map(|permit| permit.bytes()).sum()
-    }
-
-    /// Counts the earlier puts that `read` may return. Stops counting above `bytes_max`, which bounds the work.
-    fn count_own_puts(&mut self, read: &pb::RangeRequest, bytes_max: usize) {
-        let range = KeyRange::from_etcd(read.key.clone(), read.range_end.clone());
-        for (key, value_bytes) in self.puts.range(read.key.clone()..).take_while(|(key, _)| range.contains(key)) {
-            if self.loose_bytes > bytes_max {
-                return;
-            }
-            self.loose_bytes += key.len() + KEY_EXTRA_BYTES + if read.keys_only { 0 } else { *value_bytes };
-        }
-    }
-}
 
 impl ApiServer {
     /// Reserves memory for the lists in the response to `command`.
@@ -218,38 +163,4 @@ impl ApiServer {
         }
         check_len(lists.bytes())
     }
-}
-
-pub(crate) fn returns_list(request: &pb::DeleteRangeRequest) -> bool {
-    request.prev_kv && !request.range_end.is_empty()
-}
-
-/// Returns the maximum number of values in the txn's response, or `usize::MAX` if it may contain a list.
-pub(crate) fn values_max(request: &pb::TxnRequest) -> usize {
-    let of_op = |op: &pb::RequestOp| match &op.request {
-        Some(Request::RequestTxn(request)) => values_max(request),
-        Some(request) => list(request).map_or(0, |read| if read.range_end.is_empty() { 1 } else { usize::MAX }),
-        None => 0,
-    };
-    let of_branch = |ops: &[pb::RequestOp]| ops.iter().map(of_op).fold(0, usize::saturating_add);
-    of_branch(&request.success).max(of_branch(&request.failure))
-}
-
-/// Builds a range request that reads the values in the operation's response. Returns `None` if there are no such
-/// values.
-fn list(request: &Request) -> Option<pb::RangeRequest> {
-    match request {
-        Request::RequestRange(range) if !range.count_only => Some(range.clone()),
-        Request::RequestPut(put) if put.prev_kv => {
-            Some(pb::RangeRequest { key: put.key.clone(), ..Default::default() })
-        }
-        Request::RequestDeleteRange(request) => deleted(request),
-        _ => None,
-    }
-}
-
-/// Builds a range request for the keys that the delete removes. Returns `None` unless `prev_kv` is set.
-fn deleted(request: &pb::DeleteRangeRequest) -> Option<pb::RangeRequest> {
-    let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
-    prev_kv.then(|| pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })
 }

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
-use tokio::time::{Instant, sleep};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
+use tokio::time::{Instant, sleep};
 
 use crate::caller::Caller;
 

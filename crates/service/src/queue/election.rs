@@ -2,7 +2,10 @@
 //! leader and holds the value that the leader proclaimed.
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_api::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse};
+use tailwater_api::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
+};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, sleep};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
+use tokio::time::{Instant, sleep};
 
 use crate::caller::Caller;
 

@@ -7,15 +7,15 @@ use tailwater_api::tail::MaintainResponse;
 use tailwater_api::tail::maintain_request::Task;
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{MemberId, Revision};
-use tailwater_state::{Authenticated, Shown};
 use tailwater_rpc::status::Fault;
+use tailwater_state::{Authenticated, Shown};
 
 use crate::snapshot::SnapshotPieces;
 
 /// A member's future answer.
 pub type Asking<T> = BoxFuture<'static, Result<T, Fault>>;
 
-/// What an [`ApiServer`](crate::server::ApiServer) asks of the members, apart from the writes and barriers of its write plane.
+/// What an [`ApiServer`](super::ApiServer) asks of the members, apart from the writes and barriers of its write plane.
 ///
 /// A fanout has no store and no secrets, so it needs every method. A member implements only the first.
 pub trait Members: Send + Sync {
@@ -60,8 +60,10 @@ impl Members for NoMembers {
 
 /// What a node without a store shows in place of the members' client URLs.
 pub struct ListedUrls {
-    pub(crate) own: Vec<String>,
-    pub(crate) tier: Option<ListedTier>,
+    /// This node's own client URLs.
+    pub own: Vec<String>,
+    /// The nodes like this one, if it lists them.
+    pub tier: Option<ListedTier>,
 }
 
 /// What a node knows about the nodes like it, and about the members for which they stand.

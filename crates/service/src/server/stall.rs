@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
 use tailwater_rpc::status::Fault;
+use tokio::sync::Notify;
 
 use crate::server::ApiServer;
 
@@ -14,7 +14,7 @@ const WITHOUT_PROGRESS_MAX: Duration = Duration::from_millis(500);
 
 /// Whether a member forwards its clients' calls, because its disk has stalled.
 #[derive(Default)]
-pub(crate) struct Stall {
+pub struct Stall {
     is_on: AtomicBool,
     /// Whether the stall has lasted so long that the watches have moved too.
     is_long: AtomicBool,
@@ -23,31 +23,34 @@ pub(crate) struct Stall {
 
 /// A response extension with the request of a call that a stall has interrupted. The call had no effect.
 #[derive(Clone)]
-pub(crate) struct Interrupted(pub(crate) Bytes);
+pub struct Interrupted(pub Bytes);
 
 impl Stall {
-    pub(crate) fn is_on(&self) -> bool {
+    /// Whether calls are being forwarded.
+    pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn begin(&self) {
+    /// Starts a stall, which interrupts the calls that wait for the disk.
+    pub fn begin(&self) {
         self.is_on.store(true, Ordering::SeqCst);
         self.begun.notify_waiters();
     }
 
-    pub(crate) fn mark_as_long(&self) {
+    /// Also interrupts the open streams that wait for the disk.
+    pub fn mark_as_long(&self) {
         self.is_long.store(true, Ordering::SeqCst);
         self.begun.notify_waiters();
     }
 
     /// Returns whether the stall was long.
-    pub(crate) fn end(&self) -> bool {
+    pub fn end(&self) -> bool {
         self.is_on.store(false, Ordering::SeqCst);
         self.is_long.swap(false, Ordering::SeqCst)
     }
 
     /// Resolves once the current call should no longer wait for this member's state.
-    pub(super) async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         let gives_up = if FOR_STREAM.try_with(|()| ()).is_ok() { &self.is_long } else { &self.is_on };
         loop {
             let begun = self.begun.notified();
@@ -64,13 +67,13 @@ tokio::task_local! {
 }
 
 /// Runs a step of an open stream, which only a long stall interrupts. Unlike a single call, it can't be forwarded.
-pub(super) fn for_stream<F: Future>(step: F) -> impl Future<Output = F::Output> {
+pub(crate) fn for_stream<F: Future>(step: F) -> impl Future<Output = F::Output> {
     FOR_STREAM.scope((), step)
 }
 
 impl ApiServer {
     /// Resolves once this node's state has stood still for a while.
-    pub(super) async fn stands_still(&self) {
+    pub(crate) async fn stands_still(&self) {
         loop {
             let before = self.fanout().visible();
             tokio::time::sleep(WITHOUT_PROGRESS_MAX).await;
@@ -81,7 +84,7 @@ impl ApiServer {
     }
 
     /// Waits as a serializable read does, but only for writes that this node has already applied.
-    pub(super) async fn settle_without_disk(&self) -> Result<(), Fault> {
+    pub(crate) async fn settle_without_disk(&self) -> Result<(), Fault> {
         let answered = self.answered();
         if self.is_visible(answered) || self.write_plane().status().applied < answered {
             return Ok(());
@@ -90,7 +93,7 @@ impl ApiServer {
     }
 
     /// Waits as a serializable read does, for a call that reports on this node. Such a call is answered during a stall.
-    pub(super) async fn settle_for_report(&self) -> Result<(), Fault> {
+    pub(crate) async fn settle_for_report(&self) -> Result<(), Fault> {
         self.settle(true).await.or_else(|fault| if fault == Fault::disk_stalls() { Ok(()) } else { Err(fault) })
     }
 }

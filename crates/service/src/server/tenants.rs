@@ -12,7 +12,6 @@ mod observation;
 mod outcome;
 mod record;
 mod request_log;
-mod turns;
 mod watch_limits;
 mod watches;
 
@@ -27,19 +26,17 @@ use tailwater_model::KeyRange;
 use tailwater_plane as plane;
 use tailwater_state::Right;
 
-pub(crate) use self::audit::AuditNotes;
 pub use self::audit::{AUDIT_LOG_TARGET, AuditLevel, Auditor};
-pub(crate) use self::call_notes::{log_untaken_note, take_note};
+pub use self::call_notes::{log_untaken_note, take_note};
 pub(crate) use self::observation::Observation;
 pub use self::outcome::Effect;
 pub use self::record::{CallRecord, Operation, Traced};
-pub(crate) use self::turns::Turns;
 pub(crate) use self::watches::WatchCount;
 use tailwater_rpc::origin::Via;
 use tailwater_rpc::status::Fault;
 
-use crate::server::ApiServer;
 use crate::auth::Credentials;
+use crate::server::ApiServer;
 
 /// What a node tracks about its clients.
 #[derive(Default)]

@@ -3,12 +3,19 @@
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
+use tailwater_api::write::command::Command;
 use tailwater_eventlog::{EventLogConfig, LocalSource};
 use tailwater_fanout::FanoutConfig;
-use tailwater_model::{Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LiveChunk, Source, SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term};
-use tailwater_plane::ConsensusStatus;
+use tailwater_model::{
+    Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LiveChunk, Source,
+    SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term,
+};
+use tailwater_plane::{ConsensusStatus, Proposal, Reply};
+use tailwater_rpc::call::Answering;
 use tailwater_rpc::cors::AccessControl;
+use tailwater_state::Applied;
 
 use super::*;
 use crate::auth::AuthConfig;
@@ -43,7 +50,7 @@ impl Plane for Confirms {
     }
 }
 
-pub(crate) fn config() -> ApiServerConfig {
+fn config() -> ApiServerConfig {
     ApiServerConfig {
         cluster_id: 1,
         member_id: 1,
@@ -70,6 +77,38 @@ fn open_log(dir: &tempfile::TempDir) -> EventLog {
     Box::leak(Box::new(log)).clone()
 }
 
+/// These tests make no calls that enter the node again.
+enum NoNode {}
+
+impl Node for NoNode {
+    fn answer(self: Arc<Self>, _: http::Request<Body>) -> Answering {
+        match *self {}
+    }
+
+    fn is_draining(&self) -> bool {
+        match *self {}
+    }
+}
+
+impl OwnNode for NoNode {
+    fn check_routes_to<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), Fault>> {
+        match *self {}
+    }
+}
+
+fn server_over(write_plane: Arc<dyn Plane>, fanout: Fanout) -> ApiServer {
+    let parts = ServerParts {
+        write_plane,
+        fanout,
+        storage: None,
+        members: Box::new(NoMembers),
+        config: config(),
+        forwarding_secret: ForwardingSecret::default(),
+        render_metrics: Box::new(String::new),
+    };
+    ApiServer::new(parts, Weak::<NoNode>::new(), Arc::default())
+}
+
 /// Creates an API server with this write plane and a fanout at position 10. The directory must outlive the server.
 pub(crate) async fn server(plane: Arc<dyn Plane>) -> (ApiServer, tempfile::TempDir) {
     let (server, _, dir) = server_with_tail(plane).await;
@@ -78,16 +117,16 @@ pub(crate) async fn server(plane: Arc<dyn Plane>) -> (ApiServer, tempfile::TempD
 
 /// Like [`server`], with the tail that its fanout follows.
 pub(crate) async fn server_with_tail(plane: Arc<dyn Plane>) -> (ApiServer, Tail, tempfile::TempDir) {
-    let (fanout, tail, dir) = fanout_with_facts(Vec::new()).await;
-    (ApiServer::new(plane, fanout, None, Box::new(crate::server::NoMembers), config(), Box::new(String::new)), tail, dir)
+    let (fanout, tail, dir) = start_fanout().await;
+    (server_over(plane, fanout), tail, dir)
 }
 
 /// Starts a fanout at position 10. The directory must outlive it.
-pub(crate) async fn fanout_with_facts(facts: Vec<Fact>) -> (Fanout, Tail, tempfile::TempDir) {
+async fn start_fanout() -> (Fanout, Tail, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(&dir);
     let begin = Cursor { history: HistoryId(1), revision: Revision(1), position: Position(10), ..Cursor::default() };
-    let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, facts);
+    let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, Vec::new());
     let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail.clone())));
     fanout.ready().await;
     (fanout, tail, dir)
@@ -172,14 +211,7 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     let fanout = Fanout::start(FanoutConfig::default(), members.clone());
     fanout.ready().await;
     let confirmed = Arc::new(AtomicU64::new(255));
-    let server = ApiServer::new(
-        Arc::new(Confirms(confirmed.clone())),
-        fanout.clone(),
-        None,
-        Box::new(crate::server::NoMembers),
-        config(),
-        Box::new(String::new),
-    );
+    let server = server_over(Arc::new(Confirms(confirmed.clone())), fanout.clone());
     server.remember();
     assert_eq!(server.settle(false).await, Ok(()));
     let served = server.place();

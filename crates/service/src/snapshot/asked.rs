@@ -5,16 +5,12 @@
 
 use http::HeaderMap;
 use tailwater_api::grpc::SNAPSHOT;
-use tailwater_rpc::origin::Via;
 use tailwater_rpc::status::{Code, Fault};
-
-use super::{SnapshotPieces, memory};
-use crate::server::ApiServer;
-use crate::server::cell::detached;
 
 /// The state that a snapshot call requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub enum Asked {
+    /// A state with every write that was acknowledged before the call.
     Current,
     /// The store of the member that is furthest ahead.
     Stale,
@@ -25,7 +21,8 @@ pub(crate) enum Asked {
 }
 
 impl Asked {
-    pub(crate) fn of(headers: &HeaderMap) -> Result<Self, Fault> {
+    /// Reads the call's choice from its headers, and fails on an unknown one.
+    pub fn of(headers: &HeaderMap) -> Result<Self, Fault> {
         match headers.get(SNAPSHOT).map(http::HeaderValue::as_bytes) {
             None => Ok(Self::Current),
             Some(b"stale") => Ok(Self::Stale),
@@ -44,33 +41,6 @@ impl Asked {
     }
 }
 
-impl ApiServer {
-    /// `Maintenance.Snapshot`. Uses the local store if there is one, and a member's store otherwise.
-    pub(crate) async fn snapshot(&self, asked: Asked, via: Via) -> Result<SnapshotPieces, Fault> {
-        if asked != Asked::Detached && detached(&self.fanout().peek()).is_some() {
-            return Err(refused(
-                "this cell is detached, so it doesn't have the cluster's keys; to save the cell's own data, run \
-                 `tailwater snapshot save --detached`",
-            ));
-        }
-        match (self.snapshots(), asked) {
-            (Some(_), Asked::Memory) => Err(refused("--from-memory requires a fanout, but this node is a member")),
-            (None, Asked::Memory) => memory::open(self.fanout(), self.config().cluster_id),
-            (Some(snapshots), _) => {
-                // Another node chose this member for the client, so make sure that it has every acknowledged write.
-                if asked == Asked::Current && via != Via::Direct {
-                    self.settle(false).await.map_err(|fault| unconfirmed(fault.status().1))?;
-                }
-                snapshots.open(None)
-            }
-            (None, _) => {
-                let unserved = || Fault::unserved("etcdserverpb.Maintenance", "Snapshot");
-                self.members().snapshot(asked == Asked::Stale).ok_or_else(unserved)?.await
-            }
-        }
-    }
-}
-
 /// Returns the error for a snapshot that might lack acknowledged writes.
 #[must_use]
 pub fn unconfirmed(reason: &str) -> Fault {
@@ -81,6 +51,7 @@ pub fn unconfirmed(reason: &str) -> Fault {
     Fault::Other(Code::Unavailable, text)
 }
 
-pub(crate) fn refused(reason: &str) -> Fault {
+/// Returns the error for a snapshot that this node can't take.
+pub fn refused(reason: &str) -> Fault {
     Fault::Other(Code::FailedPrecondition, format!("tailwater: {reason}"))
 }

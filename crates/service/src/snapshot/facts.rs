@@ -4,9 +4,9 @@ use prost::Message as _;
 use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_eventlog::LogState;
 use tailwater_model::{AlarmKind, AuthFacts, Revision};
+use tailwater_rpc::status::{Code, Fault};
 use tailwater_snapshot::{Auth, ConfState, Facts, Lease, Member};
 use tailwater_state::{NAME_BYTES_MAX, StoredState};
-use tailwater_rpc::status::{Code, Fault};
 
 use super::STORAGE_VERSION;
 

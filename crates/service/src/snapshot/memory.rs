@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tailwater_api::cells::Table;
 use tailwater_fanout::Fanout;
 use tailwater_model::{Event, KeyRange, Revision, Source, SourceError};
-use tailwater_snapshot::{Facts, Lease, RowRevision, UNKNOWN_TTL, WriteError};
 use tailwater_rpc::status::Fault;
+use tailwater_snapshot::{Facts, Lease, RowRevision, UNKNOWN_TTL, WriteError};
 
 use super::asked::refused;
 use super::{Ended, Planned, Row, Rows, STORAGE_VERSION, SnapshotPieces, SnapshotThread, facts, unknown};
@@ -26,7 +26,7 @@ struct Memory {
 }
 
 /// Starts a snapshot of `fanout`, whose cell has the ID `cluster_id`.
-pub(super) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, Fault> {
+pub(crate) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, Fault> {
     let scope = fanout.scope().clone();
     let source = fanout.source();
     let state = fanout.snapshot();

@@ -14,9 +14,11 @@ use futures_util::future::try_join_all;
 use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_model::{CellTable, OpenMove, Slot, Slots};
-use tailwater_snapshot::{Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError};
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::status::{Code, Fault};
+use tailwater_snapshot::{
+    Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError,
+};
 
 use super::{Ended, Planned, Row, Rows, SnapshotPieces, SnapshotThread, unknown};
 
@@ -48,7 +50,7 @@ struct Head {
 ///
 /// # Errors
 /// Fails if a thread can't be spawned.
-pub(crate) fn merge<F: Future<Output = Result<Vec<Answers>, Fault>>>(
+pub fn merge<F: Future<Output = Result<Vec<Answers>, Fault>>>(
     table: Arc<CellTable>,
     slots: Slots,
     mut parts: Vec<Answers>,

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_model::{Envelope, EventKind, LeaseId};
+use tailwater_model::{Envelope, EventKind, LeaseId, Revision};
 
 use super::*;
 
@@ -115,16 +115,4 @@ fn a_large_value_is_sent_without_copying() {
     let mut chunks = RangeMessage::new(pb::ResponseHeader::default(), answer, false).into_chunks().unwrap();
     chunks.next_chunk().unwrap();
     assert_eq!(chunks.next_chunk().unwrap().as_ptr(), stored.bytes().as_ptr());
-}
-
-#[test]
-fn a_sort_target_without_an_order_sorts_after_the_limit() {
-    let mut request = pb::RangeRequest { limit: 3, sort_target: SortTarget::Mod as i32, ..Default::default() };
-    assert_eq!(Plan::of(&request), Plan { limit: 3, sort: None, sort_after: Some(SortBy::Mod) });
-    request.max_mod_revision = 9;
-    assert_eq!(Plan::of(&request), Plan { limit: 3, sort: Some((SortBy::Mod, false)), sort_after: None });
-    request.sort_order = SortOrder::Descend as i32;
-    assert_eq!(Plan::of(&request), Plan { limit: 3, sort: Some((SortBy::Mod, true)), sort_after: None });
-    let request = pb::RangeRequest { limit: -1, sort_order: SortOrder::Ascend as i32, ..Default::default() };
-    assert_eq!(Plan::of(&request), Plan { limit: 0, sort: None, sort_after: None });
 }

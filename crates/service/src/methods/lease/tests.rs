@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::Request;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tailwater_api::grpc::FrameDecoder;
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Response};
+use tailwater_rpc::call::{Input, call_of};
+use tailwater_rpc::methods::Method;
+use tailwater_rpc::origin::Origin;
+use tailwater_rpc::sender::Sender;
 use tailwater_state::Applied;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -62,12 +65,10 @@ struct Client {
 impl Client {
     async fn open(server: &ApiServer) -> Self {
         let (requests, receiver) = mpsc::channel(8);
-        let request = Request::post("/etcdserverpb.Lease/LeaseKeepAlive")
-            .version(http::Version::HTTP_2)
-            .header("content-type", "application/grpc")
-            .body(Body::from_stream(ReceiverStream::new(receiver)))
-            .unwrap();
-        let body = server.serve(request).await.into_body();
+        let method = Method::LeaseKeepAlive;
+        let (head, body) = call_of(method.path(), Body::from_stream(ReceiverStream::new(receiver))).into_parts();
+        let sender = Sender::unproven(&head.headers, Origin::default().peer);
+        let body = server.call_here(&sender, method, &head, Input::Unread(body)).await.into_body();
         Self { requests: Some(requests), body, answers: FrameDecoder::new(1 << 20) }
     }
 

@@ -18,9 +18,9 @@ use tailwater_rpc::sender::Sender;
 use tailwater_rpc::status::{Code, Fault};
 
 use super::{AUDIT_LOG_TARGET, CallRecord};
-use crate::server::ApiServer;
-use crate::auth::Credentials;
 use crate::answer::{framed, streaming};
+use crate::auth::Credentials;
+use crate::server::ApiServer;
 
 /// The call that a note is about.
 struct NotedCall<'a> {
@@ -33,7 +33,7 @@ struct NotedCall<'a> {
 }
 
 /// Serves one note from a proven node.
-pub(crate) async fn take_note(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Response<Body> {
+pub async fn take_note(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Response<Body> {
     match take(server, sender, head, body).await {
         Ok(user) => streaming(futures_util::stream::iter([Ok(framed(&Noted { user }))])),
         Err(fault) => refusal(&fault),
@@ -55,7 +55,7 @@ async fn take(server: &ApiServer, sender: Sender, head: Parts, body: Body) -> Re
 }
 
 /// Writes the line of a call to a gateway's ordinary log, because no replica has taken its last note.
-pub(crate) fn log_untaken_note(method: Method, by: &Credentials, remote: SocketAddr, request: &Bytes, end: &CallEnd) {
+pub fn log_untaken_note(method: Method, by: &Credentials, remote: SocketAddr, request: &Bytes, end: &CallEnd) {
     let call = ended(CallRecord::new(method, by, end.user.clone(), request.len()), method, request, end);
     let fields = serde_json::json!({
         "user": call.user,

@@ -13,14 +13,15 @@ use tailwater_api::tenants::Activity;
 use tailwater_fanout::{RangeAnswer, RangeQuery, ReadError};
 use tailwater_model::fair::Flow;
 use tailwater_model::readable;
+use tailwater_rpc::status::{Code, Fault};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tailwater_rpc::status::{Code, Fault};
 
-use super::{Turns, names};
-use crate::server::ApiServer;
-use crate::auth::Credentials;
+use super::names;
 use crate::answer::{Answer, Chunks};
+use crate::auth::Credentials;
+use crate::server::ApiServer;
+use crate::turns::Turns;
 
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A response that hasn't been read for this long may be aborted.

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use tailwater_api::tenants::Activity;
 use tailwater_model::fair::Flow;
 
-use crate::server::ApiServer;
 use crate::auth::Credentials;
+use crate::server::ApiServer;
 
 /// Longer names are truncated in `top` and in the request log.
 pub(super) const NAME_BYTES_MAX: usize = 256;

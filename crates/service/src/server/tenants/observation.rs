@@ -14,11 +14,11 @@ use tailwater_rpc::methods::{Kind, Method};
 use tailwater_rpc::origin::{Origin, ShownCertificate, Via};
 use tailwater_rpc::status::{Code, Fault};
 
-use super::{AuditLevel, AuditNotes, CallRecord, Traced};
-use crate::server::ApiServer;
-use crate::metrics::Meter;
-use crate::auth::Credentials;
+use super::{AuditLevel, CallRecord, Traced};
 use crate::answer::Answer;
+use crate::auth::{AuditNotes, Credentials};
+use crate::metrics::Meter;
+use crate::server::ApiServer;
 
 /// Requests and responses larger than this are always counted for `top`, not sampled. A long response is counted in
 /// steps of this size.
@@ -248,8 +248,8 @@ mod tests {
     use tailwater_rpc::identity::PeerIdentity;
 
     use super::*;
-    use crate::server::tests::{Confirms, server_with_tail};
     use crate::server::tenants::Auditor;
+    use crate::server::tests::{Confirms, server_with_tail};
 
     #[derive(Default)]
     struct Users(Mutex<Vec<String>>);

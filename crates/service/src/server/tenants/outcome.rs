@@ -95,7 +95,7 @@ impl CallRecord {
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use tailwater_api::etcdserverpb::self as pb;
+    use tailwater_api::etcdserverpb as pb;
     use tailwater_api::etcdserverpb::request_op::Request;
     use tailwater_model::KeyRange;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
-use tailwater_api::etcdserverpb::self as pb;
+use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::etcdserverpb::response_op::Response;
 use tailwater_model::{KeyRange, readable};

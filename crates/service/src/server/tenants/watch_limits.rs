@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, WeakShared};
 use parking_lot::Mutex;
-use tailwater_api::tenants::{NodeActivity, WatchLimits as Limits};
 use tailwater_api::tenants::leader_request::Request;
+use tailwater_api::tenants::{NodeActivity, WatchLimits as Limits};
 use tailwater_model::activity::REPORT_INTERVAL;
 use tailwater_state::machine::ANY_USER;
 use tokio::time::{Instant, timeout};
@@ -106,7 +106,7 @@ mod tests {
     use tailwater_api::tenants::LeaderResponse;
     use tailwater_api::write::command::Command;
     use tailwater_plane as plane;
-    use tailwater_plane::{ConsensusStatus, Reply, Plane, Proposal};
+    use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply};
     use tailwater_state::Applied;
 
     use super::*;

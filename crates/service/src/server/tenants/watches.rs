@@ -15,8 +15,8 @@ use tailwater_rpc::status::Fault;
 
 use super::names::row;
 use super::{AuditLevel, CallRecord};
-use crate::server::ApiServer;
 use crate::auth::Credentials;
+use crate::server::ApiServer;
 
 /// Watcher counts by client name and address. The entry with no address holds the name's total.
 type Counts = BTreeMap<(String, Option<IpAddr>), u64>;
