@@ -2,53 +2,98 @@
 //!
 //! 1. [`Sender`] reads who has sent it, and checks what its headers claim.
 //! 2. [`way`] decides who serves it: this node, a replica, or the cells that hold its keys.
-//! 3. The call takes that way. A plain put goes to `call_here` in `service/rpc.rs`. The crate's doc follows it from
+//! 3. The call takes that way. A plain put goes to [`ApiServer::call_here`]. The crate's doc follows it from
 //!    there to the raft log.
 //!
 //! The files of the first two steps list all that a client can't make a node believe. Later code takes these
 //! claims only from the [`Sender`] that they have checked.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::body::Body;
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
-use tailwater_fanout::TextMemory;
 use tailwater_rpc::call::{self, Answering, Input, refusal};
 use tailwater_rpc::call_notes::{self, TAKES_NOTES};
-use tailwater_rpc::cors::AccessControl;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::origin::peer_of;
 use tailwater_rpc::request_id::{self, TAKES_IDS};
 use tailwater_rpc::sender::{Sender, name_sender};
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_rpc::verdict::UNREADY;
-use tailwater_rpc::{inflate, json, node_header, routing_header};
-use tailwater_service::server::ApiServer;
+use tailwater_rpc::{inflate, node_header};
+use tailwater_service::caller::Node;
 use tailwater_service::server::stall::Interrupted;
 use tailwater_service::server::tenants::take_note;
+use tailwater_service::server::{ApiServer, OwnNode, ServerParts};
+use tailwater_tls::ClientTls;
 
-use crate::route::{Forwarder, LaterWrite, Routes, member_list, own_health};
+use crate::route::{Cells, Forwarder, LaterWrite, Routes, member_list, own_health};
 use way::{GatewayWay, Way};
 
+mod plain_http;
+mod stalled_member;
 mod way;
 
-impl ApiServer {
-    /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
-    /// HTTP.
-    pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
-        self.serve_from(peer_of(request.extensions()), request).await
+/// The way into a member or fanout. It owns the API server, and what passes calls on to other nodes. Clones share their
+/// state.
+#[derive(Clone)]
+pub struct Entry {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    server: ApiServer,
+    /// Set if this fanout holds only some prefixes.
+    forwarder: Option<Forwarder>,
+    cells: Cells,
+}
+
+impl Entry {
+    /// Creates the entry and its API server. A fanout that holds only some prefixes needs a `forwarder` for the other
+    /// keys. Without one, `tls` is used for the https: URLs of other nodes.
+    ///
+    /// # Panics
+    /// If the auth settings are invalid, or the forwarder belongs to another entry.
+    #[must_use]
+    pub fn new(parts: ServerParts, forwarder: Option<Forwarder>, tls: Option<ClientTls>) -> Self {
+        let shared = Arc::new_cyclic(|own_node: &Weak<Shared>| {
+            let token_uses = forwarder.as_ref().map(|forwarder| forwarder.token_uses().clone()).unwrap_or_default();
+            let server = ApiServer::new(parts, own_node.clone(), token_uses);
+            let cells = Cells::beside(&server, forwarder.clone(), tls);
+            Shared { server, forwarder, cells }
+        });
+        Self { shared }
     }
 
-    /// Like [`ApiServer::serve`], for a connection from `peer`.
-    pub async fn serve_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
+    /// Returns the server, which runs the calls that stay on this node.
+    #[must_use]
+    pub fn server(&self) -> &ApiServer {
+        &self.shared.server
+    }
+
+    /// Returns what routes the calls once the cluster has several cells. The node must [run](Cells::run) it.
+    #[must_use]
+    pub fn cells(&self) -> &Cells {
+        &self.shared.cells
+    }
+
+    /// Serves one request of the client at `peer`. An HTTP/2 request with gRPC's content type is a gRPC call. Anything
+    /// else is plain HTTP.
+    pub fn serve(self, peer: SocketAddr, request: Request<Body>) -> Answering {
+        boxed(|| async move { self.route(peer, request).await })
+    }
+
+    async fn route(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
+        let server = self.server();
         if !call::is_grpc(request.headers()) || request.version() != http::Version::HTTP_2 {
-            return Box::pin(tailwater_service::http::serve(self, request)).await;
+            return Box::pin(self.serve_http(request)).await;
         }
         if inflate::names_encoding(request.headers()) {
-            let serve = |request| self.serve_from(peer, request);
-            return Box::pin(inflating(request, self.config().message_bytes_max(), serve)).await;
+            let serve = |request| self.route(peer, request);
+            return Box::pin(inflating(request, server.config().message_bytes_max(), serve)).await;
         }
         let (mut head, mut body) = request.into_parts();
         let method = match method_of(&head) {
@@ -59,14 +104,14 @@ impl ApiServer {
         let sender = self.read_sender(&mut head, peer);
         let way = self.way_of(method, &sender);
 
-        let listed_urls = self.members().listed_urls().filter(|_| member_list::claim(method, &mut head.headers));
+        let listed_urls = server.members().listed_urls().filter(|_| member_list::claim(method, &mut head.headers));
         let write = match self.watch_router(&way).filter(|_| !sender.is_forwarded()) {
             Some(router) => router.watching_connections().on_call(peer, method, &mut body).await,
             None => None,
         };
         let response = match way {
             Way::Here => {
-                let mut response = self.call_here(&sender, method, &head, Input::Unread(body)).await;
+                let mut response = server.call_here(&sender, method, &head, Input::Unread(body)).await;
                 match response.extensions_mut().remove().filter(|_| !sender.is_forwarded()) {
                     None => response,
                     // The disk has stalled while the call waited, and the call had no effect.
@@ -75,7 +120,7 @@ impl ApiServer {
                     }
                 }
             }
-            Way::Routed => self.call_routed(&sender, method, &head, body).await,
+            Way::Routed => server.call_routed(&sender, method, &head, body).await,
             Way::Probe => Box::pin(self.answer_probe(&sender, &head, body)).await,
             Way::Cells(routes) => self.call_cells(routes, peer, method, &mut head, body).await,
             Way::Replica(forwarder) => Box::pin(self.call_replica(forwarder, peer, method, head, body)).await,
@@ -88,46 +133,26 @@ impl ApiServer {
         }
     }
 
-    /// Serves one HTTP request on a listener that only offers metrics and health checks.
-    pub async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
-        let (head, _) = request.into_parts();
-        tailwater_service::http::serve_metrics(self, &head.method, &head.uri).await
-    }
-
-    /// Serves a call that this process's forwarder has chosen this node for.
-    pub(crate) async fn serve_own_forwarder(&self, method: Method, mut head: Parts, body: Body) -> Response<Body> {
-        let (sender, checked) = {
-            let snapshot = self.fanout().peek();
-            let sender = Sender::own_forwarder(&mut head, snapshot.cells.as_deref());
-            (sender, way::check_routing(&sender, snapshot.cells.as_deref()))
-        };
-        match checked {
-            Err(fault) => refusal(&fault),
-            Ok(()) if sender.routed().is_some() => self.call_routed(&sender, method, &head, body).await,
-            Ok(()) => self.call_here(&sender, method, &head, Input::Unread(body)).await,
-        }
-    }
-
     async fn serve_note(&self, peer: SocketAddr, mut head: Parts, body: Body) -> Response<Body> {
         let sender = self.read_sender(&mut head, peer);
-        let has_auth = self.fanout().peek().auth.enabled;
+        let has_auth = self.server().fanout().peek().auth.enabled;
         match way::check_note(&sender, has_auth) {
-            Ok(()) => take_note(self, sender, head, body).await,
+            Ok(()) => take_note(self.server(), sender, head, body).await,
             Err(fault) => refusal(&fault),
         }
     }
 
     fn read_sender(&self, head: &mut Parts, peer: SocketAddr) -> Sender {
-        Sender::read(head, peer, self.name_key(), self.fanout().peek().cells.as_deref())
+        Sender::read(head, peer, self.server().name_key(), self.server().fanout().peek().cells.as_deref())
     }
 
     fn way_of(&self, method: Method, sender: &Sender) -> Way<'_> {
-        let snapshot = self.fanout().peek();
+        let snapshot = self.server().fanout().peek();
         let node = way::Node {
             table: snapshot.cells.as_deref(),
-            routes: self.routes(),
-            forwarder: self.forwarder(),
-            is_stalled: self.stall().is_on(),
+            routes: self.cells().current_routes(),
+            forwarder: self.shared.forwarder.as_ref(),
+            is_stalled: self.server().stall().is_on(),
             has_auth: snapshot.auth.enabled,
         };
         way::at_server(method, sender, node)
@@ -137,27 +162,17 @@ impl ApiServer {
     /// stall, both through its own cell's forwarder.
     fn watch_router(&self, way: &Way<'_>) -> Option<Forwarder> {
         match way {
-            Way::Here | Way::Replica(_) => self.forwarder().cloned(),
-            Way::Cells(_) | Way::Stall => self.stall_forwarder(),
+            Way::Here | Way::Replica(_) => self.shared.forwarder.clone(),
+            Way::Cells(_) | Way::Stall => Some(self.stall_forwarder().clone()),
             Way::Routed | Way::Probe | Way::Refused(_) => None,
         }
     }
 
-    /// Serves a call with a valid routing header. The node that has routed it learns this cell's revision and table.
-    async fn call_routed(&self, sender: &Sender, method: Method, head: &Parts, body: Body) -> Response<Body> {
-        if let Some(routing) = sender.routed() {
-            self.seen().raise(routing.floor);
-        }
-        let mut response = self.call_here(sender, method, head, Input::Unread(body)).await;
-        routing_header::tell(response.headers_mut(), self.current_header().revision, self.table_changes());
-        response
-    }
-
     async fn answer_probe(&self, sender: &Sender, head: &Parts, body: Body) -> Response<Body> {
-        let mut response = self.call_here(sender, Method::HealthCheck, head, Input::Unread(body)).await;
-        node_header::tell(response.headers_mut(), self.config().member_id);
+        let mut response = self.server().call_here(sender, Method::HealthCheck, head, Input::Unread(body)).await;
+        node_header::tell(response.headers_mut(), self.server().config().member_id);
         response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
-        if self.write_plane().settler().is_some() {
+        if self.server().write_plane().settler().is_some() {
             response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
         }
         response
@@ -172,9 +187,9 @@ impl ApiServer {
         body: Body,
     ) -> Response<Body> {
         name_sender(head, peer);
-        self.token_uses().on_forwarded(&head.headers);
+        self.server().token_uses().on_forwarded(&head.headers);
         let response = routes.route(method, head, body).await.unwrap_or_else(|fault| refusal(&fault));
-        self.highest_term().apply(method, response)
+        self.server().highest_term().apply(method, response)
     }
 
     async fn call_replica(
@@ -185,28 +200,42 @@ impl ApiServer {
         mut head: Parts,
         body: Body,
     ) -> Response<Body> {
-        self.add_token_for_certificate(&mut head);
+        self.server().add_token_for_certificate(&mut head);
         let response = forwarder.serve(peer, method, head, body).await;
-        self.highest_term().apply(method, response)
+        self.server().highest_term().apply(method, response)
     }
 
     async fn call_in_stall(&self, peer: SocketAddr, method: Method, head: Parts, body: Body) -> Response<Body> {
-        let Some(forwarder) = self.stall_forwarder() else { return refusal(&Fault::disk_stalls()) };
-        let response = forwarder.serve(peer, method, head, body).await;
-        self.highest_term().apply(method, response)
+        let response = self.stall_forwarder().serve(peer, method, head, body).await;
+        self.server().highest_term().apply(method, response)
+    }
+}
+
+impl Node for Shared {
+    fn answer(self: Arc<Self>, call: Request<Body>) -> Answering {
+        Entry { shared: self }.serve(peer_of(call.extensions()), call)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.server.is_draining()
+    }
+}
+
+impl OwnNode for Shared {
+    fn check_routes_to<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(self.cells.check_routes_to(name))
     }
 }
 
 impl Forwarder {
-    /// Serves one gRPC call.
-    pub async fn call(&self, request: Request<Body>) -> Response<Body> {
-        self.call_from(peer_of(request.extensions()), request).await
+    /// Serves one gRPC call of the client at `peer`. This is the way into a gateway.
+    pub fn call(self, peer: SocketAddr, request: Request<Body>) -> Answering {
+        boxed(|| async move { self.route(peer, request).await })
     }
 
-    /// Like [`Forwarder::call`], for the client at `peer`.
-    pub async fn call_from(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
+    async fn route(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
         if inflate::names_encoding(request.headers()) {
-            let serve = |request| self.call_from(peer, request);
+            let serve = |request| self.route(peer, request);
             return Box::pin(inflating(request, self.message_bytes_max(), serve)).await;
         }
         let (mut head, mut body) = request.into_parts();
@@ -225,7 +254,7 @@ impl Forwarder {
         };
         let response = match way {
             GatewayWay::PassOn => self.serve(peer, method, head, body).await,
-            GatewayWay::Queue => Box::pin(self.serve_queue_call(peer, method, head, body)).await,
+            GatewayWay::Queue => Box::pin(self.serve_queue_call(Self::call, peer, method, head, body)).await,
             GatewayWay::OwnHealth => {
                 Box::pin(own_health::answer(self, method, body)).await.unwrap_or_else(|fault| refusal(&fault))
             }
@@ -238,25 +267,14 @@ impl Forwarder {
             None => LaterWrite::observe(write, response),
         }
     }
+}
 
-    /// Serves a request to the JSON API.
-    ///
-    /// # Errors
-    /// Returns the request unhandled if its path isn't part of the JSON API.
-    #[expect(clippy::result_large_err, reason = "the signature is released, and a response is nearly as large")]
-    pub async fn call_json(
-        &self,
-        request: Request<Body>,
-        access: &AccessControl,
-    ) -> Result<Response<Body>, Request<Body>> {
-        if !json::is_json(request.uri().path()) {
-            return Err(request);
-        }
-        let forwarder = self.clone();
-        let call = |request| -> Answering { Box::pin(async move { forwarder.call(request).await }) };
-        let serve = |request| json::serve(request, self.message_bytes_max(), TextMemory::uncounted, call);
-        Ok(access.guard(request, serve).await)
-    }
+/// Like `Box::pin`, but allocates before creating the future. The compiler can then build the call's state in place
+/// instead of copying several kilobytes.
+///
+/// The ways in return such a box, because an `async fn` would be compiled again in each crate that awaits it.
+fn boxed<F: Future<Output = Response<Body>> + Send + 'static>(start: impl FnOnce() -> F) -> Answering {
+    Box::<F>::into_pin(Box::write(Box::new_uninit(), start()))
 }
 
 /// Answers a call that another node meant for a replica.

@@ -57,7 +57,7 @@ mod cells;
 mod channel;
 mod connections;
 mod expected;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 pub(crate) mod headers;
 mod health;
 mod identify;
@@ -73,7 +73,6 @@ mod response;
 mod settling;
 mod silence;
 mod socket;
-mod stalled_member;
 mod unanswered;
 mod unary;
 mod vacancy;
@@ -83,7 +82,8 @@ mod watch;
 use attempts::Attempts;
 use body::ForwardedBody;
 pub use cells::Cells;
-pub(crate) use cells::{Routes, WeakCells};
+pub(crate) use cells::Routes;
+use cells::WeakCells;
 use channel::Memory;
 pub use expected::ExpectedCell;
 use health::ReplicaHealth;
@@ -129,8 +129,9 @@ struct Shared {
     here: OnceLock<Arc<Replica>>,
     /// Handles all calls once the cluster has several cells.
     cells: OnceLock<WeakCells>,
-    /// Whether this forwarder's replicas are included in the metrics.
-    is_counted: bool,
+    /// Whether calls take this way even in a single healthy cell, as they do at a gateway and at a fanout with
+    /// prefixes. Only such a forwarder has metrics.
+    is_main: bool,
     /// Counters for forwarded and refused calls.
     outcomes: [Counter; 2],
     /// Whether the list of replicas has been updated at least once.
@@ -180,13 +181,13 @@ impl Forwarder {
         tls: Option<ClientTls>,
         memory: Memory,
         token_uses: Arc<TokenUses>,
-        is_counted: bool,
+        is_main: bool,
     ) -> Self {
         let shared = Shared {
             cells: OnceLock::new(),
-            is_counted,
+            is_main,
             outcomes: ["forwarded", "refused"]
-                .map(|outcome| if is_counted { counter!(FORWARDED, "outcome" => outcome) } else { Counter::noop() }),
+                .map(|outcome| if is_main { counter!(FORWARDED, "outcome" => outcome) } else { Counter::noop() }),
             is_updated: AtomicBool::new(false),
             message_limit,
             election_timeout,
@@ -230,7 +231,7 @@ impl Forwarder {
     }
 
     /// Prefers `server`'s in-process fanout for the keys that it holds.
-    pub(crate) fn prefer(&self, server: ApiServer) {
+    fn prefer(&self, server: ApiServer) {
         self.grow_windows_within(&server.share_for_socket());
         assert!(self.shared.here.set(Arc::new(Replica::here(server))).is_ok(), "the local fanout is already set");
     }
@@ -244,6 +245,11 @@ impl Forwarder {
 
     fn server_here(&self) -> Option<&ApiServer> {
         self.shared.here.get()?.server_here()
+    }
+
+    /// Returns this node's server, unless the node is a gateway or holds only some prefixes.
+    fn server_of_all_keys(&self) -> Option<&ApiServer> {
+        self.server_here().filter(|_| !self.shared.is_main)
     }
 
     fn wrong_addresses(&self) -> Vec<String> {
@@ -322,7 +328,7 @@ impl Forwarder {
         let mut replicas = self.shared.replicas.write();
         *replicas = found.into_iter().flatten().collect();
         self.shared.is_updated.store(true, Ordering::Relaxed);
-        if !self.shared.is_counted {
+        if !self.shared.is_main {
             return;
         }
         let ready = replicas.iter().filter(|replica| replica.is_ready()).count();
@@ -423,6 +429,17 @@ impl Forwarder {
 
     fn has_replica(&self) -> bool {
         self.shared.replicas.read().iter().any(|replica| replica.is_ready())
+    }
+
+    /// Whether a replica other than `id` is ready, and holds all keys.
+    pub(crate) fn has_replica_besides(&self, id: u64) -> bool {
+        self.pick(&[KeyRange::all()], &[id]).is_some()
+    }
+
+    /// Moves the forwarded lease renewals back to this node after a stall. After a long one, ends the watches too.
+    pub(crate) fn bring_back_streams(&self, was_long: bool) {
+        let bring_back = if was_long { Replica::end_streams } else { Replica::move_renewals };
+        self.shared.replicas.read().iter().for_each(|replica| bring_back(replica));
     }
 
     fn routes(&self) -> Option<Arc<Routes>> {
@@ -580,7 +597,7 @@ impl Forwarder {
         let Call { mut response, guard, .. } = call;
         let shown = self.shared.answered.remember(response.headers_mut());
         // A node that holds all keys serves its next calls without this forwarder.
-        if let Some((here, shown)) = self.server_here().filter(|here| here.forwarder().is_none()).zip(shown) {
+        if let Some((here, shown)) = self.server_of_all_keys().zip(shown) {
             here.remember_place(shown);
         }
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))

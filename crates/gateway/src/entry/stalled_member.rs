@@ -8,38 +8,36 @@
 //! replica. A long stall ends the local watches, and its end the forwarded ones. Their clients resume on the same
 //! connections, and so get to the other side.
 
-use tailwater_model::KeyRange;
-use tailwater_service::server::ApiServer;
+use super::Entry;
+use crate::route::Forwarder;
 
-use super::{Forwarder, Replica, WeakCells};
-
-impl ApiServer {
-    /// Returns the forwarder whose replicas must be kept up to date during a stall. It exists once
-    /// [`Cells::beside`](crate::Cells::beside) has been called.
+impl Entry {
+    /// Returns the forwarder whose replicas must be kept up to date during a stall.
     #[must_use]
-    pub fn stall_forwarder(&self) -> Option<Forwarder> {
-        Some(self.cells().get().and_then(WeakCells::upgrade)?.own_forwarder().clone())
+    pub fn stall_forwarder(&self) -> &Forwarder {
+        self.cells().own_forwarder()
     }
 
     /// Forwards the clients' calls if the disk has stalled and another replica is ready, and serves them otherwise.
     /// Returns whether they are forwarded. Call it regularly during a stall.
     pub fn set_stalled(&self, is_stalled: bool) -> bool {
-        let Some(forwarder) = self.stall_forwarder() else { return false };
-        let forwards = is_stalled && forwarder.pick(&[KeyRange::all()], &[self.config().member_id]).is_some();
+        let (server, forwarder) = (self.server(), self.stall_forwarder());
+        let forwards = is_stalled && forwarder.has_replica_besides(server.config().member_id);
         if forwards {
-            self.stall().begin();
+            server.stall().begin();
         } else {
-            let bring_back = if self.stall().end() { Replica::end_streams } else { Replica::move_renewals };
-            forwarder.shared.replicas.read().iter().for_each(|replica| bring_back(replica));
+            let was_long = server.stall().end();
+            forwarder.bring_back_streams(was_long);
         }
         forwards
     }
 
     /// Ends the local watches, if calls are forwarded. Call it regularly during a long stall.
     pub fn move_watches(&self) {
-        if self.stall().is_on() {
-            self.stall().mark_as_long();
-            self.fanout().end_streams();
+        let server = self.server();
+        if server.stall().is_on() {
+            server.stall().mark_as_long();
+            server.fanout().end_streams();
         }
     }
 }

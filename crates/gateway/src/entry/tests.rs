@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -14,15 +15,21 @@ use tailwater_plane::route::Step;
 use tailwater_rpc::answers::status_of;
 use tailwater_rpc::forwarded::{NameKey, name_client};
 use tailwater_rpc::identity::PROXIED;
+use tailwater_rpc::origin::Origin;
 use tailwater_rpc::position::{POSITION_MIN, Place};
 use tailwater_rpc::request_id::{self, TO_PROPOSE};
 use tailwater_rpc::routing_header::{ROUTING_HEADER, RoutingHeaders};
 use tailwater_rpc::status::Fault;
-use tailwater_service::server::ApiServer;
-use tailwater_service::server::tests::{Confirms, config, fanout_with_facts};
+use tailwater_service::server::{NoMembers, ServerParts};
+
+use super::Entry;
+use crate::route::Forwarder;
 
 mod claims;
+mod parts;
 mod ways;
+
+use parts::{Leaderless, config, fanout_with_facts};
 
 /// The secret of the node that is called. It also serves as the secret of the table of cells.
 const SECRET: &str = "secret";
@@ -146,23 +153,26 @@ fn table(layout: Layout, secret: &'static str) -> CellTable {
 async fn fanout(layout: Layout, has_auth: bool) -> (Fanout, tempfile::TempDir) {
     let mut facts = vec![Fact::Auth(AuthFacts { enabled: has_auth, revision: 1, ..AuthFacts::default() })];
     facts.extend((layout != Layout::Alone).then(|| Fact::Cells(Arc::new(table(layout, SECRET)))));
-    let (fanout, _, dir) = fanout_with_facts(facts).await;
-    (fanout, dir)
+    fanout_with_facts(facts).await
 }
 
 /// Returns a node that knows no leader.
-fn server(fanout: &Fanout) -> ApiServer {
-    let plane = Arc::new(Confirms(Arc::default()));
-    let server = ApiServer::new(
-        plane,
-        fanout.clone(),
-        None,
-        Box::new(tailwater_service::server::NoMembers),
-        config(),
-        Box::new(String::new),
-    );
-    server.accept_forwarded_names(&ForwardingSecret(SECRET.into()));
-    server
+fn entry(fanout: &Fanout, forwarder: Option<Forwarder>) -> Entry {
+    let parts = ServerParts {
+        write_plane: Arc::new(Leaderless),
+        fanout: fanout.clone(),
+        storage: None,
+        members: Box::new(NoMembers),
+        config: config(),
+        forwarding_secret: ForwardingSecret(SECRET.into()),
+        render_metrics: Box::new(String::new),
+    };
+    Entry::new(parts, forwarder, None)
+}
+
+/// The address of a client that doesn't matter.
+fn anywhere() -> SocketAddr {
+    Origin::default().peer
 }
 
 fn fault_of(response: &Response<Body>) -> Option<Fault> {

@@ -1,6 +1,6 @@
 //! Decides who serves a call, or why it is refused. Nothing here does IO.
 //!
-//! [`wire::sender`](tailwater_rpc::sender) has checked the call's claims. A call with an unproven claim is refused before
+//! [`tailwater_rpc::sender`] has checked the call's claims. A call with an unproven claim is refused before
 //! it can take any way that would use the claim. The method's own permissions are checked later, by the node that runs
 //! it. `tests/ways.rs` has these rules as a table.
 
@@ -14,10 +14,6 @@ use tailwater_rpc::status::{Code, Fault};
 use tailwater_service::server::cell::only_for_nodes;
 
 use crate::route::{Forwarder, Routes};
-
-/// The routing node passes this error on to its client, which may then try another endpoint.
-const OLDER_ROUTER: &str =
-    "tailwater: keys have moved between cells, which this endpoint's release doesn't support; upgrade it";
 
 /// The way of a call at a member or fanout.
 pub(super) enum Way<'a> {
@@ -74,7 +70,7 @@ pub(super) fn at_server<'a>(method: Method, sender: &Sender, node: Node<'a, '_>)
     if sender.name == Claim::Unproven && node.has_auth && method.access() != Access::Anybody {
         return Way::Refused(bad_signature());
     }
-    match check_routing(sender, node.table) {
+    match sender.admit_routing(node.table) {
         Err(fault) => return Way::Refused(fault),
         Ok(()) if sender.routed().is_some() => return Way::Routed,
         Ok(()) => {}
@@ -103,20 +99,6 @@ pub(super) fn at_gateway(method: Method, sender: &Sender, unready: Option<Fault>
     }
 }
 
-/// Fails if a call has a routing header that a node with this `table` must not act on.
-pub(super) fn check_routing(sender: &Sender, table: Option<&CellTable>) -> Result<(), Fault> {
-    match sender.routing {
-        Claim::Unproven => {
-            let detached = table.and_then(|table| table.message().detached().refusal());
-            Err(detached.map_or_else(Fault::other_cell, unavailable))
-        }
-        Claim::Proven(routing) if !routing.knows_moves && table.is_some_and(CellTable::has_moves) => {
-            Err(unavailable(OLDER_ROUTER))
-        }
-        Claim::Proven(_) | Claim::Absent => Ok(()),
-    }
-}
-
 /// Fails unless the sender may send a [note](tailwater_rpc::call_notes), which ends up in the audit log.
 pub(super) fn check_note(sender: &Sender, has_auth: bool) -> Result<(), Fault> {
     match (sender.kind, sender.name) {
@@ -128,9 +110,5 @@ pub(super) fn check_note(sender: &Sender, has_auth: bool) -> Result<(), Fault> {
 
 /// A node that gets this error learns the new secret, and sends the call again.
 fn bad_signature() -> Fault {
-    unavailable(BAD_SIGNATURE)
-}
-
-fn unavailable(reason: &str) -> Fault {
-    Fault::Other(Code::Unavailable, reason.to_owned())
+    Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned())
 }

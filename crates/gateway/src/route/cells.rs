@@ -56,8 +56,8 @@ pub struct Cells {
     shared: Arc<Shared>,
 }
 
-/// A weak reference from an API server or forwarder to the [`Cells`] that owns it.
-pub(crate) struct WeakCells(Weak<Shared>);
+/// A weak reference from a gateway's forwarder to the [`Cells`] that owns it.
+pub(super) struct WeakCells(Weak<Shared>);
 
 impl WeakCells {
     pub(super) fn upgrade(&self) -> Option<Cells> {
@@ -105,22 +105,15 @@ pub(crate) struct Routes {
 }
 
 impl Cells {
-    /// Routes the calls of a member or fanout, which learns the table from its tail. `tls` is used for https: URLs. If
-    /// you use [`ApiServer::forward_with`], call it first.
-    ///
-    /// # Panics
-    /// If called twice for a server.
-    #[must_use]
-    pub fn beside(server: &ApiServer, tls: Option<ClientTls>) -> Self {
-        let forwarder = server.forwarder().cloned().unwrap_or_else(|| {
+    /// Routes the calls of a member or fanout, which learns the table from its tail. Only a fanout with prefixes has a
+    /// `forwarder` already.
+    pub(crate) fn beside(server: &ApiServer, forwarder: Option<Forwarder>, tls: Option<ClientTls>) -> Self {
+        let forwarder = forwarder.unwrap_or_else(|| {
             let settings = (server.config().message_limit.clone(), server.config().election_timeout.clone());
-            let forwarder = Forwarder::with(settings, tls, Arc::default(), server.token_uses().clone(), false);
-            forwarder.prefer(server.clone());
-            forwarder
+            Forwarder::with(settings, tls, Arc::default(), server.token_uses().clone(), false)
         });
-        let cells = Self::new((server.config().cluster_id, forwarder), Some(server.clone()));
-        assert!(server.cells().set(cells.weak()).is_ok(), "the server's cells are already set");
-        cells
+        forwarder.prefer(server.clone());
+        Self::new((server.config().cluster_id, forwarder), Some(server.clone()))
     }
 
     /// Routes calls for a gateway. Its `forwarder` connects to the cell with the given cluster ID.
@@ -154,7 +147,7 @@ impl Cells {
         Self { shared: Arc::new(shared) }
     }
 
-    pub(super) fn own_forwarder(&self) -> &Forwarder {
+    pub(crate) fn own_forwarder(&self) -> &Forwarder {
         &self.shared.own.1
     }
 
@@ -289,8 +282,19 @@ impl Cells {
         self.current_routes().map(|routes| routes.table.clone())
     }
 
-    fn current_routes(&self) -> Option<Arc<Routes>> {
-        self.shared.here.as_ref().map_or_else(|| self.routes(), ApiServer::routes)
+    /// Returns the routes, or `None` if the cluster has only one cell. A member or fanout first adopts its own table.
+    pub(crate) fn current_routes(&self) -> Option<Arc<Routes>> {
+        let Some(server) = &self.shared.here else { return self.routes() };
+        let snapshot = server.fanout().peek();
+        let table = snapshot.cells.as_ref().filter(|table| !table.is_detached())?;
+        if self.shared.followed.load().as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, table)) {
+            self.follow(Some(table.clone()));
+        }
+        // Another thread may be adopting this table right now.
+        self.routes().or_else(|| {
+            self.follow(Some(table.clone()));
+            self.routes()
+        })
     }
 
     /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
@@ -366,23 +370,6 @@ impl Cells {
             // Listeners connect to all cells again, which would lengthen the pause of a move.
             !is_step
         });
-    }
-}
-
-impl ApiServer {
-    /// Returns the routes, or `None` if the cluster has only one cell.
-    pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
-        let snapshot = self.fanout().peek();
-        let table = snapshot.cells.as_ref().filter(|table| !table.is_detached())?;
-        let cells = self.cells().get()?.upgrade()?;
-        if cells.shared.followed.load().as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, table)) {
-            cells.follow(Some(table.clone()));
-        }
-        // Another thread may be adopting this table right now.
-        cells.routes().or_else(|| {
-            cells.follow(Some(table.clone()));
-            cells.routes()
-        })
     }
 }
 

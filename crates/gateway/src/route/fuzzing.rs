@@ -1,7 +1,6 @@
 //! Fuzzing checks for forwarded responses. They must hold for arbitrary input.
 
 use bytes::Bytes;
-use http::HeaderValue;
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::PREFIX_BYTES;
@@ -10,7 +9,6 @@ use super::response::{ResponseHead, with_id};
 pub use super::socket::fuzzing::edited_frames;
 use tailwater_rpc::call::Decoded;
 use tailwater_rpc::methods::Method;
-use tailwater_rpc::position::Place;
 
 use super::wanted;
 
@@ -38,17 +36,6 @@ pub fn watch_head(data: &[u8], watch_id: i64) -> bool {
     let renamed = with_id(&message, &head, watch_id).into_iter().flatten().collect::<Vec<_>>().concat();
     let expected = pb::WatchResponse { watch_id, ..whole };
     assert_eq!(renamed[PREFIX_BYTES..], expected.encode_to_vec()[..]);
-    true
-}
-
-/// Parses a `Place` (a history ID and a position) from a header value.
-///
-/// # Panics
-/// If formatting the result and parsing it again gives a different `Place`.
-#[must_use]
-pub fn place(value: &HeaderValue) -> bool {
-    let Some(found) = Place::parse(value) else { return false };
-    assert_eq!(Place::parse(&found.to_header()), Some(found));
     true
 }
 

@@ -11,7 +11,7 @@ use tailwater_rpc::call::decode;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::Fault;
 use tailwater_service::answer::{Chunks as _, framed, streaming};
-use tailwater_service::methods::admin::{HealthWatch, health_of};
+use tailwater_service::methods::{HealthWatch, health_of};
 
 use super::Forwarder;
 

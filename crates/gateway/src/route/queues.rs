@@ -32,9 +32,13 @@ mod notes;
 
 use notes::Notes;
 
+/// The way into a gateway, which the steps of a lock or an election take too.
+type Enter = fn(Forwarder, SocketAddr, Request<Body>) -> Answering;
+
 /// Makes the calls of one client call. It lives until the clean-up and the last note have been sent.
 struct ForClient {
     forwarder: Forwarder,
+    enter: Enter,
     peer: SocketAddr,
     _is_busy: oneshot::Sender<()>,
 }
@@ -43,6 +47,7 @@ impl Forwarder {
     /// Serves a method that [uses a queue](Method::uses_queue), for the client at `peer`.
     pub(crate) async fn serve_queue_call(
         &self,
+        enter: Enter,
         peer: SocketAddr,
         method: Method,
         head: Parts,
@@ -53,7 +58,7 @@ impl Forwarder {
             Err(reason) => return call::malformed_timeout(&reason),
         };
         let (is_busy, finished) = oneshot::channel();
-        let node = Arc::new(ForClient { forwarder: self.clone(), peer, _is_busy: is_busy });
+        let node = Arc::new(ForClient { forwarder: self.clone(), enter, peer, _is_busy: is_busy });
         let answer = within(deadline, node.run(method, head, body, deadline).boxed()).await;
         // A gateway that stops exits as soon as its clients have their answers, so the clean-up must come first.
         if answer.is_err() && self.shared.is_draining.load(Ordering::SeqCst) {
@@ -83,9 +88,8 @@ impl ForClient {
 }
 
 impl Node for ForClient {
-    fn answer(&self, call: Request<Body>) -> Answering {
-        let (forwarder, peer) = (self.forwarder.clone(), self.peer);
-        Box::pin(async move { forwarder.call_from(peer, call).await })
+    fn answer(self: Arc<Self>, call: Request<Body>) -> Answering {
+        (self.enter)(self.forwarder.clone(), self.peer, call)
     }
 
     fn is_draining(&self) -> bool {

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use tailwater_rpc::origin::Origin;
+
 use super::connections::Purpose;
 use super::unanswered::Unanswered;
 use super::*;
@@ -65,14 +67,14 @@ async fn an_unreachable_replica_is_marked_not_ready() {
     let mut request = Request::new(Body::from(with_prefix(&[])));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static("/etcdserverpb.KV/Put");
-    let answer = forwarder.call(request).await;
+    let answer = forwarder.clone().call(Origin::default().peer, request).await;
     assert_eq!(answer.headers()["grpc-status"], "14");
     assert!(!forwarder.is_ready());
 }
 
 async fn put_through(forwarder: &Forwarder) -> Response<Body> {
     let request = Request::post("/etcdserverpb.KV/Put").body(Body::from(with_prefix(&[])));
-    forwarder.call(request.unwrap()).await
+    forwarder.clone().call(Origin::default().peer, request.unwrap()).await
 }
 
 /// Adds a replica that is only chosen after the others, and counts its calls.

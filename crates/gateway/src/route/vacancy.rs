@@ -120,7 +120,7 @@ impl Forwarder {
     /// Call this when [`Forwarder::pick`] has found nothing.
     pub(super) async fn await_replica(&self, ranges: &[KeyRange], asked: &[u64]) -> Option<Arc<Replica>> {
         // With several cells, calls must get past a lost one quickly.
-        if !self.shared.is_counted || self.routes().is_some() {
+        if !self.shared.is_main || self.routes().is_some() {
             return None;
         }
         let mut rounds = self.shared.vacancy.last_ready.subscribe();

@@ -1,7 +1,5 @@
 //! What a node believes of each header that only a node may send.
 
-use std::net::SocketAddr;
-
 use parking_lot::Mutex;
 use prost::Message as _;
 use tailwater_api::errors::BAD_SIGNATURE;
@@ -12,14 +10,13 @@ use tailwater_rpc::forwarded::{self, SIGNATURE};
 use tailwater_rpc::identity::PeerIdentity;
 use tailwater_rpc::marks::KNOWS_FORWARDER;
 use tailwater_rpc::methods::Method;
-use tailwater_rpc::origin::{Origin, REMOTE, ShownCertificate, name_peer};
+use tailwater_rpc::origin::{REMOTE, ShownCertificate, name_peer};
 use tailwater_rpc::request_id::TO_SETTLE;
 use tailwater_rpc::status::Code;
 use tailwater_service::answer::framed;
 use tailwater_service::server::tenants::{AuditLevel, Auditor, CallRecord};
 
 use super::*;
-use crate::route::Forwarder;
 
 const CONNECTED: &str = "10.0.0.1:1";
 const CLAIMED: &str = "10.0.0.2:2";
@@ -70,10 +67,10 @@ fn put(sent: Sent) -> Request<Body> {
 
 /// Returns what a new node records of the call, and the floor that it has afterwards.
 async fn believed(fanout: &Fanout, request: Request<Body>) -> (Option<CallRecord>, Revision) {
-    let (server, records) = (server(fanout), Arc::new(Records::default()));
-    server.audit_with(records.clone());
-    server.serve_from(address(CONNECTED), request).await;
-    (records.0.lock().pop(), server.seen().get())
+    let (entry, records) = (entry(fanout, None), Arc::new(Records::default()));
+    entry.server().audit_with(records.clone());
+    entry.clone().serve(address(CONNECTED), request).await;
+    (records.0.lock().pop(), entry.server().seen().get())
 }
 
 #[tokio::test]
@@ -147,7 +144,7 @@ async fn only_a_node_can_propose_or_settle_a_write_by_its_id() {
         if let Some(proof) = request.headers_mut().remove(TO_PROPOSE) {
             request.headers_mut().insert(&header, proof);
         }
-        let fault = fault_of(&server(&fanout).serve(request).await).unwrap();
+        let fault = fault_of(&entry(&fanout, None).serve(anywhere(), request).await).unwrap();
         assert_eq!(fault.status(), expected.status(), "{sent:?} {header}");
     }
     fanout.stop();
@@ -157,7 +154,8 @@ async fn only_a_node_can_propose_or_settle_a_write_by_its_id() {
 async fn only_a_nodes_watch_stream_may_swap_watches_after_its_token_has_expired() {
     let (fanout, _dir) = fanout(Layout::Alone, false).await;
     for (sent, may_swap) in [(CLIENT, false), (UNPROVEN, false), (NODE, true)] {
-        let response = server(&fanout).serve(request(Method::Watch.path(), sent, bytes::Bytes::new())).await;
+        let response =
+            entry(&fanout, None).serve(anywhere(), request(Method::Watch.path(), sent, bytes::Bytes::new())).await;
         assert_eq!((fault_of(&response), response.headers().contains_key(KNOWS_FORWARDER)), (None, may_swap));
     }
     fanout.stop();
@@ -175,7 +173,7 @@ async fn only_a_node_can_send_a_note_and_a_name_in_it_needs_a_signature() {
         (NODE, None),
     ];
     for (sent, code) in rows {
-        let response = server(&fanout).serve(request(call_notes::PATH, sent, note.clone())).await;
+        let response = entry(&fanout, None).serve(anywhere(), request(call_notes::PATH, sent, note.clone())).await;
         assert_eq!(fault_of(&response).map(|fault| fault.status().0), code, "{sent:?}");
     }
     fanout.stop();
@@ -186,7 +184,7 @@ async fn only_a_call_with_a_routing_header_can_consult_a_cell() {
     let (fanout, _dir) = fanout(Layout::Cells, false).await;
     let consult = async |sent| {
         let request = request(Method::Consult.path(), sent, with_prefix(&[]));
-        fault_of(&server(&fanout).serve(request).await).map(|fault| fault.status().0)
+        fault_of(&entry(&fanout, None).serve(anywhere(), request).await).map(|fault| fault.status().0)
     };
     for base in [CLIENT, UNPROVEN, NODE] {
         assert_eq!(consult(base).await, Some(Code::PermissionDenied));
@@ -204,7 +202,7 @@ async fn a_gateway_replaces_what_its_client_claims() {
         Box::pin(std::future::ready(refusal(&Fault::NoLeader)))
     });
     let sent = Sent { name: Name::Signed, routing: Routing::Proven, ..CLIENT };
-    forwarder.call_from(address(CONNECTED), put(sent)).await;
+    forwarder.clone().call(address(CONNECTED), put(sent)).await;
     let headers = passed_on.lock().take().unwrap().headers;
     let origin = Origin::named(&headers);
     assert_eq!(SocketAddr::from((origin.ip(), origin.peer.port())), address(CONNECTED));

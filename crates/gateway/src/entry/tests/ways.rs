@@ -4,12 +4,11 @@ use tailwater_api::errors::{BAD_SIGNATURE, OTHER_CELL};
 use tailwater_rpc::call::{TIMEOUT, call_of, with_prefix};
 use tailwater_rpc::identity::TOKEN;
 use tailwater_rpc::methods::Method::{self, *};
-use tailwater_rpc::origin::Origin;
 use tailwater_rpc::{node_header, routing_header};
 
 use super::*;
 use crate::entry::way::Way;
-use crate::route::{Cells, Forwarder};
+use crate::route::Cells;
 
 const DETACHED: &str = "a cell is detached";
 const OLDER: &str = "which this endpoint's release doesn't support";
@@ -156,10 +155,10 @@ fn end_of(response: &Response<Body>) -> End {
     }
 }
 
-async fn end_at(server: &ApiServer, method: Method, head: &http::request::Parts) -> End {
-    let end = end_of(&server.serve(again(head)).await);
-    let sender = server.read_sender(&mut head.clone(), Origin::default().peer);
-    match (end, server.way_of(method, &sender)) {
+async fn end_at(entry: &Entry, method: Method, head: &http::request::Parts) -> End {
+    let end = end_of(&entry.clone().serve(anywhere(), again(head)).await);
+    let sender = entry.read_sender(&mut head.clone(), anywhere());
+    match (end, entry.way_of(method, &sender)) {
         (End::PassedOn, Way::Cells(_)) => End::ToCells,
         (End::PassedOn, Way::Replica(_)) => End::ToReplica,
         (End::PassedOn, Way::Stall) => End::InStall,
@@ -175,16 +174,12 @@ async fn each_call_at_a_member_or_fanout_ends_as_its_row_says() {
             let (fanout, _dir) = fanout(layout, has_auth).await;
             for (has_prefixes, is_stalled) in [(false, false), (true, false), (false, true), (true, true)] {
                 let node = Node { layout, has_auth, has_prefixes, is_stalled };
-                let server = server(&fanout);
-                if has_prefixes {
-                    server.forward_with(Forwarder::new(1 << 20, None));
-                }
-                let _cells = Cells::beside(&server, None);
+                let entry = entry(&fanout, has_prefixes.then(|| Forwarder::new(1 << 20, None)));
                 if is_stalled {
-                    server.stall().begin();
+                    entry.server().stall().begin();
                 }
                 for (call, head) in &requests {
-                    assert_eq!(end_at(&server, call.method, head).await, at_server(*call, node), "{call:?} {node:?}");
+                    assert_eq!(end_at(&entry, call.method, head).await, at_server(*call, node), "{call:?} {node:?}");
                 }
             }
             fanout.stop();
@@ -201,7 +196,7 @@ async fn each_call_at_a_gateway_ends_as_its_row_says() {
         cells.follow(has_cells.then(|| Arc::new(table(Layout::Cells, SECRET))));
         forwarder.set_unready(is_unready.then_some(UNREADY));
         for (call, head) in &requests {
-            let end = end_of(&forwarder.call(again(head)).await);
+            let end = end_of(&forwarder.clone().call(anywhere(), again(head)).await);
             assert_eq!(end, at_gateway(*call, is_unready), "{call:?} has_cells={has_cells} is_unready={is_unready}");
         }
     }

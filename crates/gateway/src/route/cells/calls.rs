@@ -125,8 +125,8 @@ impl Routes {
 
     /// Returns this node's replica if it holds all of the given cell's keys.
     fn here(&self, slot: Slot) -> Option<&ApiServer> {
-        let serves_all = |server: &&ApiServer| server.forwarder().is_none() && !server.stall().is_on();
-        self.cells.shared.here.as_ref().filter(|_| self.own == Some(slot)).filter(serves_all)
+        let server = self.cells.own_forwarder().server_of_all_keys()?;
+        (self.own == Some(slot) && !server.stall().is_on()).then_some(server)
     }
 }
 

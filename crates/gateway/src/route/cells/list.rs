@@ -17,7 +17,7 @@ use tailwater_rpc::answers::Answers;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_service::answer::{framed, streaming};
-use tailwater_service::methods::range::Plan;
+use tailwater_service::methods::Plan;
 
 use super::Client;
 use super::reply::Held;

@@ -10,7 +10,6 @@ use http::HeaderMap;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_model::{CellTable, Slot, Slots};
 use tailwater_rpc::status::{Code, Fault};
-use tailwater_service::server::ApiServer;
 use tokio::time::{sleep, timeout};
 
 use super::client::RETRY_PAUSE;
@@ -37,13 +36,11 @@ impl Cells {
             sleep(FROZEN_POLL).await;
         }
     }
-}
 
-impl ApiServer {
     /// Fails unless this node can route calls to the cell `name`. A move only uses peer URLs, so it would succeed even if
     /// no client could reach the keys afterwards.
     pub(crate) async fn check_routes_to(&self, name: &str) -> Result<(), Fault> {
-        let Some(routes) = self.routes() else { return Ok(()) };
+        let Some(routes) = self.current_routes() else { return Ok(()) };
         let Ok(slot) = routes.table.named(name) else { return Ok(()) };
         let client = Client::new(routes, &HeaderMap::new(), None).patient(true);
         let answers = client.consult_in_reach(Slots::of(slot), &ConsultRequest::default()).await;

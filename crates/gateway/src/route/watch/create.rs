@@ -9,7 +9,7 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_service::answer::framed;
-use tailwater_service::methods::watch::decode_create;
+use tailwater_service::methods::decode_create;
 
 use super::missed::{Source, Starting};
 use super::{Done, Lane, Link, Merge, Pending, ResumePoint, SharedLink, Turn, Upstream, WatchBody, range_of};

@@ -90,7 +90,7 @@ impl World {
             Box::pin(response.map(Result::unwrap))
         });
         let (requests, body) = channel();
-        let stream = server.call_from(peer(CLIENT), call_of(Method::Watch.path(), Body::new(body))).await;
+        let stream = server.clone().call(peer(CLIENT), call_of(Method::Watch.path(), Body::new(body))).await;
         let mut stream = RequestStream::new(stream.into_body(), 1 << 20);
         let (to_client, responses) = mpsc::channel(16);
         let reading = async move {
@@ -123,7 +123,7 @@ impl World {
     fn start_write(&self, port: u16, method: Method, request: &impl Message) {
         let request = call_of(method.path(), with_prefix(&request.encode_to_vec()).into());
         let server = self.server.clone();
-        tokio::spawn(async move { server.call_from(peer(port), request).await.into_body().collect().await.is_ok() });
+        tokio::spawn(async move { server.call(peer(port), request).await.into_body().collect().await.is_ok() });
     }
 
     async fn write(&mut self, method: Method, request: &impl Message, answer: &impl Message) {
@@ -254,7 +254,7 @@ async fn a_write_counts_if_only_its_headers_precede_the_request() {
     let mut world = World::new().await;
     let (message, body) = channel();
     let (server, request) = (world.server.clone(), call_of(Method::Put.path(), Body::new(body)));
-    tokio::spawn(async move { server.call_from(peer(CLIENT), request).await.into_body().collect().await.is_ok() });
+    tokio::spawn(async move { server.call(peer(CLIENT), request).await.into_body().collect().await.is_ok() });
     run_until_idle().await;
     let mut replica = world.first_watch().await;
     message.send(with_prefix(&put("k").encode_to_vec()));
