@@ -4,8 +4,8 @@ mod scope;
 
 use tailwater_api::tail::AuditPolicy;
 use tailwater_api::tail::audit_policy::Level;
-use tailwater_gateway::AuditLevel;
 use tailwater_model::KeyRange;
+use tailwater_service::server::tenants::AuditLevel;
 
 pub use self::scope::Scope;
 use crate::flags::Flags;

@@ -19,8 +19,11 @@ use tailwater_consensus::first_start::{Founding, Identity};
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_data_dir::{DataDir, forced};
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{AccessControl, ApiServerConfig, AuditLevel, AuthConfig, AutoCompaction, TokenConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
+use tailwater_rpc::cors::AccessControl;
+use tailwater_service::auth::{AuthConfig, TokenConfig};
+use tailwater_service::config::{ApiServerConfig, AutoCompaction};
+use tailwater_service::server::tenants::AuditLevel;
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 

@@ -1,6 +1,6 @@
 //! Fuzzes the certificate, key and revocation list parsers.
 
-use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
+use tailwater_service::auth::{AuthConfig, JwtConfig, TokenConfig};
 use tailwater_tls::fuzzing;
 
 const SIGN_METHODS: [&str; 7] = ["RS256", "PS512", "ES256", "ES384", "HS256", "EdDSA", "none"];

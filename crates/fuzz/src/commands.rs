@@ -9,7 +9,7 @@ use tailwater_consensus::fuzzing;
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&restart_every, rest)) = data.split_first() else { return false };
     let Ok(batch) = CommandBatch::decode(rest) else { return false };
-    let is_sound = |sent: &Sent| sent.command.as_ref().is_none_or(tailwater_gateway::fuzzing::is_let_through);
+    let is_sound = |sent: &Sent| sent.command.as_ref().is_none_or(tailwater_rpc::fuzzing::is_let_through);
     let commands: Vec<Sent> = batch.commands.into_iter().filter(is_sound).collect();
     fuzzing::same_everywhere(commands, usize::from(restart_every))
 }

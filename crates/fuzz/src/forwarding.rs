@@ -2,7 +2,7 @@
 //! remaining bytes.
 
 use tailwater_api::grpc::put_prefix;
-use tailwater_gateway::fuzzing;
+use tailwater_rpc::fuzzing;
 
 pub(crate) fn batches(data: &[u8]) -> bool {
     data.split_first().is_some_and(|(piece, rest)| fuzzing::batches(rest, usize::from(*piece) + 1))
@@ -23,7 +23,8 @@ pub(crate) fn batch_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn edited_frames(data: &[u8]) -> bool {
-    data.split_first().is_some_and(|(piece, rest)| fuzzing::edited_frames(rest, usize::from(*piece) + 1))
+    data.split_first()
+        .is_some_and(|(piece, rest)| tailwater_gateway::fuzzing::edited_frames(rest, usize::from(*piece) + 1))
 }
 
 pub(crate) fn edited_frame_seeds() -> Vec<Vec<u8>> {

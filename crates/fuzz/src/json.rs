@@ -4,7 +4,7 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::de::IgnoredAny;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_gateway::fuzzing;
+use tailwater_rpc::fuzzing;
 
 /// Maximum input size for the stream check. It keeps JSON values below the parser's size limit. Above that limit, the
 /// result would depend on how the input is split into chunks.

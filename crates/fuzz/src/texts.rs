@@ -1,11 +1,11 @@
 //! Fuzzes text input: headers and tokens from clients, and flags and configuration files from operators.
 
-use tailwater_gateway::fuzzing as gateway;
 use tailwater_server::fuzzing as server;
+use tailwater_service::fuzzing as service;
 
 /// Checks the header value parsers.
 pub(crate) fn headers(data: &[u8]) -> bool {
-    gateway::header(data)
+    tailwater_rpc::fuzzing::header(data) | service::version_or_query(data)
 }
 
 pub(crate) fn header_seeds() -> Vec<Vec<u8>> {
@@ -24,8 +24,8 @@ pub(crate) fn header_seeds() -> Vec<Vec<u8>> {
 /// The first byte selects whether the rest is a token or the claims of a signed token.
 pub(crate) fn tokens(data: &[u8]) -> bool {
     match data.split_first() {
-        Some((kind, rest)) if kind & 1 == 0 => gateway::token(rest),
-        Some((_, rest)) => gateway::claims(rest),
+        Some((kind, rest)) if kind & 1 == 0 => service::token(rest),
+        Some((_, rest)) => service::claims(rest),
         None => false,
     }
 }

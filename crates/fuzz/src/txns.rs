@@ -1,14 +1,15 @@
-//! Fuzzes the gateway code that validates a transaction and determines what it reads.
+//! Fuzzes the code that validates a transaction and determines what it reads.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::TargetUnion;
 use tailwater_api::etcdserverpb::request_op::Request;
-use tailwater_gateway::fuzzing;
+use tailwater_gateway::fuzzing::reads;
+use tailwater_rpc::fuzzing;
 
 pub(crate) fn check(data: &[u8]) -> bool {
     // Only check that arbitrary input doesn't cause a panic.
-    let _is_read = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"].map(|path| fuzzing::reads(path, data));
+    let _is_read = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"].map(|path| reads(path, data));
     pb::TxnRequest::decode(data).is_ok_and(|request| fuzzing::txn(&request))
 }
 

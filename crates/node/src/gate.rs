@@ -13,8 +13,9 @@ use tailwater_config::Config;
 use tailwater_config::allowed::Unsafe;
 use tailwater_config::roles::Roles;
 use tailwater_config::urls::{Listen, Place};
-use tailwater_gateway::{Code, answer_probe};
 use tailwater_report::health::{Condition, Health, REFUSES_CLIENTS, Specifics};
+use tailwater_rpc::status::Code;
+use tailwater_service::probe::answer_probe;
 use tailwater_tls::{Closer, OpenConnections};
 
 use crate::responses::{TEXT, is_call, refusal, response};

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use tailwater_gateway::Code;
+use tailwater_rpc::status::Code;
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 

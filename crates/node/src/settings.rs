@@ -24,10 +24,10 @@ use tailwater_api::tail::{AuditPolicy, CellSettings, CertificateRules, Policy, S
 use tailwater_config::Config;
 use tailwater_config::allowed::Unsafe;
 use tailwater_config::roles::Roles;
-use tailwater_gateway::TokenClock;
 use tailwater_model::MemberId;
 use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_report::rounds::next_round;
+use tailwater_service::auth::TokenClock;
 use tailwater_tls::Rules;
 use tailwater_transport::{Directory, Neighbors};
 use tokio::sync::watch;

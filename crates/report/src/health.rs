@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tailwater_api::tail::Problem;
 use tailwater_consensus::Promotion;
-use tailwater_gateway::ProbeFailure;
 use tailwater_model::AlarmKind;
+use tailwater_service::probe::ProbeFailure;
 use tokio::sync::Notify;
 
 pub use self::condition::Condition;

@@ -32,7 +32,7 @@ pub use self::terminal::SERVER_STOPPED;
 /// no effect.
 pub fn start_log(config: &LogConfig) {
     let mut filter = Targets::new().with_default(Level::WARN).with_target("tailwater", config.level);
-    filter = filter.with_target(tailwater_gateway::AUDIT_LOG_TARGET, Level::INFO);
+    filter = filter.with_target(tailwater_service::server::tenants::AUDIT_LOG_TARGET, Level::INFO);
     if config.is_for_a_person() && config.level == Level::WARN {
         filter = filter.with_target(tailwater_text::progress::LOG_TARGET, Level::INFO);
     }

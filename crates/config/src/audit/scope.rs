@@ -2,8 +2,8 @@
 
 use tailwater_api::tail::AuditPolicy;
 use tailwater_api::tail::audit_policy::Level;
-use tailwater_gateway::{AuditLevel, CallRecord};
 use tailwater_model::KeyRange;
+use tailwater_service::server::tenants::{AuditLevel, CallRecord};
 
 /// What a node's own flags, or those of the members, ask to audit.
 #[derive(Clone, Debug)]

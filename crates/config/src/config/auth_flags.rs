@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
+use tailwater_service::auth::{AuthConfig, JwtConfig, TokenConfig};
 use tailwater_text::{duration, list};
 
 use crate::flags::Flags;

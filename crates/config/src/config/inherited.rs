@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tailwater_api::tail::Settings;
 use tailwater_api::tail::settings::Tokens;
-use tailwater_gateway::{AuthConfig, TokenConfig};
+use tailwater_service::auth::{AuthConfig, TokenConfig};
 
 use super::archiving::Archiving;
 use crate::Config;

@@ -26,11 +26,15 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tailwater_config::connections::ConnectionLimits;
-use tailwater_gateway::{
-    HEADERS_BYTES_MAX, OpenWatches, OverTls, PeerIdentity, is_forwarded_for_client, is_lasting, when_woken,
-};
+use tailwater_gateway::HEADERS_BYTES_MAX;
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_report::metrics::tenants;
+use tailwater_rpc::cors::OverTls;
+use tailwater_rpc::identity::PeerIdentity;
+use tailwater_rpc::lasting::is_lasting;
+use tailwater_rpc::open_watches::OpenWatches;
+use tailwater_rpc::sender::is_forwarded_for_client;
+use tailwater_rpc::when_woken::when_woken;
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
@@ -221,7 +225,7 @@ impl Answering {
             return Box::pin(std::future::ready(answer));
         }
         if !self.front.access.admits_page(&request) {
-            return Box::pin(tailwater_gateway::refuse_page(request));
+            return Box::pin(tailwater_rpc::cors::refuse_page(request));
         }
         // Only watches and plain HTTP need the client's address as a request extension. Adding it to KV calls would
         // cost three allocations per call.

@@ -13,10 +13,7 @@ use tailwater_api::tail::StoreLoad;
 use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_fanout::{Fanout, SocketShare};
-use tailwater_gateway::{
-    AccessControl, ApiServer, BATCH_PATH, Cells, Code, Forwarder, ListedTier, ListedUrls, answer_probe, serve_batch,
-    tell_whether_ready, version_without_store,
-};
+use tailwater_gateway::{Cells, Entry, Forwarder};
 use tailwater_http2::Call;
 use tailwater_model::activity::REPORT_INTERVAL;
 use tailwater_report::cluster_status::{
@@ -28,6 +25,13 @@ use tailwater_report::status::{self, Status, Tier};
 use tailwater_report::telemetry::audit::AuditLog;
 use tailwater_report::telemetry::traces::Tracer;
 use tailwater_report::ui::{self, StatusSource, Ui};
+use tailwater_rpc::cors::AccessControl;
+use tailwater_rpc::status::Code;
+use tailwater_rpc::{batch, json};
+use tailwater_service::http::version_without_store;
+use tailwater_service::metrics::tell_whether_ready;
+use tailwater_service::probe::answer_probe;
+use tailwater_service::server::{ListedTier, ListedUrls};
 use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -56,7 +60,8 @@ const NODES_MAX: usize = 256;
 /// Handles HTTP requests from clients, operators and probes. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Front {
-    api_server: Arc<RwLock<Option<ApiServer>>>,
+    /// Serves calls once this node has an API server.
+    entry: Arc<RwLock<Option<Entry>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
     /// The memory limit for socket buffers and flow control windows that have grown. Used while there is no API server,
@@ -129,10 +134,10 @@ impl Front {
         shared: &Shared,
         control: &Handle,
     ) -> Self {
-        let api_server: Arc<RwLock<Option<ApiServer>>> = Arc::default();
+        let entry: Arc<RwLock<Option<Entry>>> = Arc::default();
         let description = Arc::default();
-        let opened = api_server.clone();
-        let is_open = move || opened.read().as_ref().is_some_and(ApiServer::is_open);
+        let opened = entry.clone();
+        let is_open = move || opened.read().as_ref().is_some_and(|entry| entry.server().is_open());
         let ui =
             Ui::new(config.name.clone(), status_source(config, &description, &shared.health), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
@@ -143,7 +148,7 @@ impl Front {
             gate: shared.gate.clone(),
             proxy_pages: ProxyPages::of(config).map(Arc::new),
             peers: Arc::new(config.link()),
-            api_server,
+            entry,
             forwarder: Arc::default(),
             memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
             access: Arc::new(config.access.clone()),
@@ -171,7 +176,7 @@ impl Front {
 
     /// Reports this node's client activity to the leader until the `Front` is dropped.
     fn report_activity(&self) -> impl Future<Output = Option<()>> + use<> {
-        let api_server = Arc::downgrade(&self.api_server);
+        let entry = Arc::downgrade(&self.entry);
         let forwarder = Arc::downgrade(&self.forwarder);
         let addresses = self.addresses.clone();
         let node_id = rand::random();
@@ -179,10 +184,10 @@ impl Front {
             loop {
                 let rows = addresses.busiest();
                 let next = Instant::now() + REPORT_INTERVAL;
-                let (api_server, forwarder) = (api_server.upgrade()?.read().clone(), forwarder.upgrade()?);
+                let (entry, forwarder) = (entry.upgrade()?.read().clone(), forwarder.upgrade()?);
                 let reporting = async move {
-                    match (api_server, forwarder.get()) {
-                        (Some(api_server), _) => api_server.report_activity(rows).await,
+                    match (entry, forwarder.get()) {
+                        (Some(entry), _) => entry.server().report_activity(rows).await,
                         (None, Some((forwarder, _))) if !rows.is_empty() => {
                             forwarder.report_activity(node_id, rows).await
                         }
@@ -251,12 +256,12 @@ impl Front {
         assert!(self.fanout.set(fanout).is_ok(), "the fanout is set only once");
     }
 
-    /// Starts routing requests to `api_server`.
-    pub(crate) fn open(&self, api_server: ApiServer) {
+    /// Starts routing requests to `entry`.
+    pub(crate) fn open(&self, entry: Entry) {
         if self.audit.is_on() {
-            api_server.audit_with(self.audit.clone());
+            entry.server().audit_with(self.audit.clone());
         }
-        *self.api_server.write() = Some(api_server);
+        *self.entry.write() = Some(entry);
     }
 
     /// Starts forwarding calls. JSON calls are also forwarded if `json` provides access rules for them.
@@ -285,8 +290,8 @@ impl Front {
     /// Whether a request on a client port asks for metrics but isn't allowed to see the series that name prefixes or
     /// users.
     pub(super) fn hides_tenants_from(&self, request: &Request<Body>) -> bool {
-        let may_see = || match &*self.api_server.read() {
-            Some(api_server) => api_server.is_from_root(request),
+        let may_see = || match &*self.entry.read() {
+            Some(entry) => entry.server().is_from_root(request),
             None => self.plain.is_without_auth(),
         };
         self.hides_tenants && request.uri().path() == "/metrics" && !may_see()
@@ -302,14 +307,14 @@ impl Front {
 
     /// Reserves memory for the send buffer of a new connection.
     pub(crate) fn share_for_socket(&self) -> SocketShare {
-        self.api_server.read().as_ref().map_or_else(|| self.memory.sibling(), ApiServer::share_for_socket)
+        self.entry.read().as_ref().map_or_else(|| self.memory.sibling(), |entry| entry.server().share_for_socket())
     }
 
     /// Ends the watches and `/ui` event streams of a client connection.
     pub(crate) fn end_streams_of(&self, peer: SocketAddr) {
         self.ui.end_streams_of(peer);
-        if let Some(api_server) = &*self.api_server.read() {
-            api_server.end_streams_of(peer);
+        if let Some(entry) = &*self.entry.read() {
+            entry.server().end_streams_of(peer);
         }
     }
 
@@ -326,31 +331,30 @@ impl Front {
     }
 
     fn answer(self: &Arc<Self>, peer: SocketAddr, request: Request<Body>) -> Call<Body> {
-        let api_server = self.api_server.read().clone();
+        let entry = self.entry.read().clone();
         if request.method() == Method::GET
             && let Some(member) = request.uri().path().strip_prefix(MEMBER_STATUS)
         {
-            let shows_keys = api_server.is_some_and(|api_server| api_server.admits(&request) && api_server.is_open());
+            let shows_keys = entry.is_some_and(|entry| entry.server().admits(&request) && entry.server().is_open());
             return Box::pin(self.clone().member_status(member.to_owned(), shows_keys));
         }
         if request.method() == Method::GET
             && let Some(seen) =
-                self.overview(&request, api_server.as_ref().is_some_and(|api_server| api_server.admits(&request)))
+                self.overview(&request, entry.as_ref().is_some_and(|entry| entry.server().admits(&request)))
         {
             return Box::pin(std::future::ready(seen));
         }
-        match (api_server, self.forwarder.get()) {
+        match (entry, self.forwarder.get()) {
             (Some(_), _)
-                if request.uri().path() == BATCH_PATH && request.version() == Version::HTTP_2 && is_call(&request) =>
+                if request.uri().path() == batch::PATH && request.version() == Version::HTTP_2 && is_call(&request) =>
             {
                 let front = self.clone();
-                Box::pin(std::future::ready(serve_batch(request.into_body(), move |call| front.serve(peer, call))))
+                Box::pin(std::future::ready(batch::serve_batch(request.into_body(), move |call| {
+                    front.serve(peer, call)
+                })))
             }
-            (Some(api_server), _) => boxed(|| async move { api_server.serve_from(peer, request).await }),
-            (None, Some((forwarder, _))) if is_call(&request) => {
-                let forwarder = forwarder.clone();
-                boxed(|| async move { forwarder.call_from(peer, request).await })
-            }
+            (Some(entry), _) => entry.serve(peer, request),
+            (None, Some((forwarder, _))) if is_call(&request) => forwarder.clone().call(peer, request),
             (None, None) if is_call(&request) => Box::pin(std::future::ready(self.refuse_call())),
             (None, _) => Box::pin(self.clone().answer_http(request)),
         }
@@ -358,13 +362,11 @@ impl Front {
 
     /// Handles plain HTTP requests on a node that has no API server.
     async fn answer_http(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
-        let request = match self.forwarder.get() {
-            Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
-                Ok(response) => return response,
-                Err(request) => request,
-            },
-            _ => request,
-        };
+        if let Some((forwarder, Some(access))) = self.forwarder.get()
+            && json::is_json(request.uri().path())
+        {
+            return forwarder.call_json(request, access).await;
+        }
         Box::pin(self.access.guard(request, |request| std::future::ready(self.serve_outside_api(&request)))).await
     }
 
@@ -399,9 +401,12 @@ impl Front {
         if let Some(held) = self.probes_held.get() {
             held.cancelled().await;
         }
-        let api_server = self.api_server.read().clone();
-        match api_server {
-            Some(api_server) => api_server.serve_metrics(request).await,
+        let entry = self.entry.read().clone();
+        match entry {
+            Some(entry) => {
+                let (head, _) = request.into_parts();
+                entry.server().serve_metrics(head.method, head.uri).await
+            }
             None => self.serve_plain(&request),
         }
     }
@@ -448,7 +453,7 @@ impl Front {
             let text = format!("{NO_STATUS}{}\n", self.health.current().summary());
             return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         };
-        let is_open = self.api_server.read().as_ref().is_some_and(ApiServer::is_open);
+        let is_open = self.entry.read().as_ref().is_some_and(|entry| entry.server().is_open());
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
         status.node.has_audit_log = self.audit.is_on();
@@ -479,12 +484,6 @@ impl Front {
             self.plain.unserved().map(str::to_owned).or_else(|| self.health.current().unready()).unwrap_or_default();
         refusal(Code::Unavailable, &text)
     }
-}
-
-/// Like `Box::pin`, but allocates before creating the future. The compiler can then build the call's state in place
-/// instead of copying several kilobytes.
-fn boxed<F: Future<Output = Response<Body>> + Send + 'static>(start: impl FnOnce() -> F) -> Call<Body> {
-    Box::<F>::into_pin(Box::write(Box::new_uninit(), start()))
 }
 
 /// Whether the request asks for HTML.

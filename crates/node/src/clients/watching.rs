@@ -19,10 +19,11 @@ use hyper::body::Frame;
 use parking_lot::Mutex;
 use tailwater_api::grpc;
 use tailwater_config::connections::ProgressOnClose;
-use tailwater_gateway::{
-    Fault, LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, OpenWatches, PROGRESS_ON_CLOSE, is_forwarded,
-};
 use tailwater_http2::Call;
+use tailwater_rpc::marks::{LAST_NOTIFY_REQUEST, LAST_PROGRESS_REQUEST, PROGRESS_ON_CLOSE};
+use tailwater_rpc::open_watches::OpenWatches;
+use tailwater_rpc::sender::is_forwarded;
+use tailwater_rpc::status::Fault;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// How many connections are checked to find one that may be closed.

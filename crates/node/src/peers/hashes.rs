@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tailwater_api::origin::is_unanswered;
 use tailwater_eventlog::StoreHash;
-use tailwater_gateway::{Code, Fault};
 use tailwater_model::Revision;
+use tailwater_rpc::status::{Code, Fault};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash_kv};
 
 use crate::peers::{in_turn, snapshots};

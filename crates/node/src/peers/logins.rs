@@ -10,8 +10,9 @@ use rand::seq::SliceRandom as _;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, ReadSnapshot};
-use tailwater_gateway::{AuthDelegate, AuthTeller, Code, Fault, LoginForwarder};
 use tailwater_model::{Fact, Member, Position, Source as _};
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::auth::{AuthDelegate, AuthTeller, LoginForwarder};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, LoginChecker, LoginLink};
 use tokio::sync::{OnceCell, Semaphore};
 

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use tailwater_api::origin::is_unanswered;
-use tailwater_api::tail::{MaintainRequest, MaintainResponse, maintain_request::Task};
+use tailwater_api::tail::maintain_request::Task;
+use tailwater_api::tail::{MaintainRequest, MaintainResponse};
 use tailwater_consensus::Consensus;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{ApiServerConfig, Asking, Code, Fault, maintain};
 use tailwater_model::MemberId;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::config::ApiServerConfig;
+use tailwater_service::methods::maintain;
+use tailwater_service::server::Asking;
 use tailwater_transport::{Directory, HashFailed, LinkConfig, Maintainer, ask_maintenance};
 use tonic::Status;
 

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use tailwater_api::tail::{MaintainResponse, maintain_request::Task};
+use tailwater_api::tail::MaintainResponse;
+use tailwater_api::tail::maintain_request::Task;
 use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
-use tailwater_gateway::{Asking, ListedUrls, LoginForwarder, Members, SnapshotPieces};
 use tailwater_model::{MemberId, Revision};
+use tailwater_service::auth::LoginForwarder;
+use tailwater_service::server::{Asking, ListedUrls, Members};
+use tailwater_service::snapshot::SnapshotPieces;
 use tailwater_transport::{Maintainer, RemoteSource};
 
 use crate::peers::{hashes, maintenance, snapshots};
@@ -62,25 +65,5 @@ impl Members for FromMember {
             (id, maintain) if *id == member => maintenance::for_client(maintain(request)),
             _ => maintenance::for_client(self.tasks.clone().send(request)),
         }
-    }
-
-    fn hash(&self, _: Option<Revision>) -> Option<Asking<StoreHash>> {
-        None
-    }
-
-    fn snapshot(&self, _: bool) -> Option<Asking<SnapshotPieces>> {
-        None
-    }
-
-    fn check_login(&self, _: Shown) -> Option<Asking<Option<Authenticated>>> {
-        None
-    }
-
-    fn listed_urls(&self) -> Option<&ListedUrls> {
-        None
-    }
-
-    fn quota_bytes(&self) -> Option<u64> {
-        None
     }
 }

@@ -10,11 +10,11 @@ use tailwater_consensus::plane::route_health::RouteVerdict;
 use tailwater_consensus::{Authenticated, Consensus, ConsensusStatus, Shown};
 use tailwater_eventlog::{LocalSource, StoreHash};
 use tailwater_fanout::{Fanout, MemberSource};
-use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
 use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
+use tailwater_service::snapshot::Snapshots;
 use tailwater_transport::{
     Answering, ClusterReport, CoreWord, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OwnNode, Peers,
     SnapshotMessages,
@@ -159,7 +159,7 @@ impl OwnNode for OwnMember {
     }
 
     fn snapshot(&self) -> Answering<SnapshotMessages> {
-        Some(Box::pin(std::future::ready(snapshots::for_node(self.snapshots.open()))))
+        Some(Box::pin(std::future::ready(snapshots::for_node(self.snapshots.open(None)))))
     }
 
     fn maintain(&self, request: MaintainRequest) -> Answering<MaintainResponse> {

@@ -9,12 +9,12 @@ use tailwater_consensus::{CatchUp, Consensus, PeerTransport};
 use tailwater_data_dir::DataDir;
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Member, MemberId};
 use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_report::rejected::askers::Askers;
 use tailwater_report::rejected::{self, Known};
+use tailwater_service::snapshot::Snapshots;
 use tailwater_transport::{
     CopyConfig, Directory, Guard, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
     RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
@@ -157,7 +157,7 @@ impl PeerSide {
         let own = Arc::new(self.own_member(consensus, &plane.mirror));
         let tail_config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
         let tail = TailService::of_node(tail_config, own.clone(), Some(consensus.event_log()));
-        let version = tailwater_gateway::version_without_store(&self.version);
+        let version = tailwater_service::http::version_without_store(&self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
             .add_service(self.peers.service().into_server())

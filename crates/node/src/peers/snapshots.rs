@@ -9,8 +9,9 @@ use tailwater_api::etcdserverpb::SnapshotResponse;
 use tailwater_api::origin::is_unanswered;
 use tailwater_consensus::plane::{Plane, Request};
 use tailwater_eventlog::EventLog;
-use tailwater_gateway::{Code, Fault, SnapshotPieces, Snapshots, unconfirmed};
 use tailwater_model::Position;
+use tailwater_rpc::status::{Code, Fault};
+use tailwater_service::snapshot::{SnapshotPieces, Snapshots, unconfirmed};
 use tailwater_transport::{
     ClusterReport, Directory, HashFailed, LinkConfig, SnapshotMessages, fetch_report, fetch_snapshot,
 };
@@ -39,7 +40,7 @@ pub(crate) fn for_node(opened: Result<SnapshotPieces, Fault>) -> Result<Snapshot
 /// # Errors
 /// Fails if its thread can't be started.
 pub fn of_store(log: EventLog, table: Option<Table>) -> anyhow::Result<SnapshotMessages> {
-    Snapshots::new(log).open_with(table).map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
+    Snapshots::new(log).open(table).map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
 }
 
 /// Fetches snapshots from the other nodes in the directory.

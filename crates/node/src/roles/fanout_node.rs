@@ -11,12 +11,14 @@ use tailwater_config::allowed::Unsafe;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{ApiServer, AuthDelegate, Cells, DelegatedJwts, Forwarder};
+use tailwater_gateway::{Entry, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_report::health::Condition;
 use tailwater_report::rejected::Known;
 use tailwater_report::rejected::given_up::GivenUp;
 use tailwater_report::telemetry;
+use tailwater_service::auth::{AuthDelegate, DelegatedJwts};
+use tailwater_service::server::ServerParts;
 use tailwater_transport::{
     ClusterReport, Directory, Greeter, LinkWorkers, RemoteSource, RemoteSourceConfig, Router, RouterConfig, Sources,
 };
@@ -63,10 +65,9 @@ pub(crate) struct FanoutNode {
 struct Started {
     remote: Arc<RemoteSource>,
     fanout: Fanout,
-    api_server: ApiServer,
+    entry: Entry,
     /// Forwards requests for the cell's keys that this node doesn't hold. `None` if it holds all keys.
     forwarder: Option<Forwarder>,
-    cells: Cells,
     relay: PeerServer,
     /// Whether this node is ready to serve clients.
     is_ready: Arc<AtomicBool>,
@@ -141,13 +142,13 @@ impl FanoutNode {
         health.set(Condition::NoUpstream, false);
         self.front.admission.set(Admitting::AfterCopy);
         let (started, routes) = self.start(&found, donors::find(&self.config, &found).await)?;
-        self.front.open(started.api_server.clone());
+        self.front.open(started.entry.clone());
         let _archiving =
             archiving::start(&self.config, &self.shared, Arc::new(routes.router.clone()), started.fanout.source())?;
         let route = async {
             self.shared.inheritance.applied().await;
             let route = RouteHealth::new(self.shared.inheritance.election_timeout(), self.config.is_relay());
-            route_check::run(&routes, route, &started.api_server, health).await;
+            route_check::run(&routes, route, started.entry.server(), health).await;
         };
         tokio::select! {
             () = route => bail!("internal error: the task that checks the route to the leader stopped unexpectedly"),
@@ -155,7 +156,7 @@ impl FanoutNode {
             () = self.inherit(started, &found, &routes) => bail!("internal error: the task that inherits settings stopped unexpectedly"),
             () = routes.run() => bail!("internal error: the task that routes writes stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("internal error: the task that discovers replicas stopped unexpectedly"),
-            () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
+            () = cells::keep(started.entry.cells(), &self.config, self.host.clients.handle()) => bail!("internal error: the task that routes requests to cells stopped unexpectedly"),
             () = self.front.rebalance(&self.config) => bail!("internal error: the task that rebalances clients stopped unexpectedly"),
             () = self.check_tail(started, &found) => bail!("internal error: the read plane stopped unexpectedly"),
             moved = upstream.moved(&found, health, || self.own_cluster(started)) => {
@@ -195,7 +196,7 @@ impl FanoutNode {
         let apply = |config: &Config, in_use: &InUse| {
             self.shared.audit.inherit(in_use.audit(), &self.shared.health);
             if self.shared.audit.is_on() {
-                started.api_server.audit_with(self.shared.audit.clone());
+                started.entry.server().audit_with(self.shared.audit.clone());
             }
             config.set_up(&started.fanout);
             routes.router.set_request_timeout(config.request_timeout());
@@ -205,7 +206,7 @@ impl FanoutNode {
                 forwarder.set_election_timeout(config.election_wait);
             }
             let jwts = in_use.member_keys.clone().map(|keys| DelegatedJwts::new(keys, logins.clone().for_clients()));
-            started.api_server.config().update(&config.api_server(identity), jwts);
+            started.entry.server().config().update(&config.api_server(identity), jwts);
         };
         let source = || started.remote.followed().map(|source| source.url);
         self.shared.inheritance.keep(found, source, apply).await;
@@ -253,7 +254,7 @@ impl FanoutNode {
         }
         let write_plane =
             Arc::new(TierPlane { router: clients_router.clone(), fanout: fanout.clone(), remote: remote.clone() });
-        let render = Box::new(self.front.render_metrics());
+        let render_metrics = Box::new(self.front.render_metrics());
         let link = self.config.link();
         let tasks = maintenance::Sender { directory: directory.clone(), fanout: fanout.clone(), link: link.clone() };
         let logins = logins::Forwarder::new(TokenKind::Simple, fanout.clone(), directory.clone(), link.clone());
@@ -266,16 +267,19 @@ impl FanoutNode {
             listed_urls: self.front.listed_urls(&self.config),
             remote: remote.clone(),
         });
-        let api_server = ApiServer::with_members(
+        let parts = ServerParts {
             write_plane,
-            fanout.clone(),
-            None,
+            fanout: fanout.clone(),
+            storage: None,
             members,
-            self.config.api_server(identity),
-            render,
-        );
-        api_server.accept_forwarded_names(&self.config.forwarding_secret);
-        api_server.set_unready(self.shared.health.last_seen().refusal());
+            config: self.config.api_server(identity),
+            forwarding_secret: self.config.forwarding_secret.clone(),
+            render_metrics,
+        };
+        let forwarder = (!self.config.ranges.is_empty())
+            .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));
+        let entry = Entry::new(parts, forwarder.clone(), Some(self.config.tls.client_dialer.clone()));
+        entry.server().set_unready(self.shared.health.last_seen().refusal());
         let is_ready = Arc::new(AtomicBool::new(false));
         let relay = self.serve_peers(self.own_relay(found, &remote, tasks, snapshots, &is_ready), &router)?;
         let routes = RouteKeeper {
@@ -287,21 +291,17 @@ impl FanoutNode {
             members: found.members.clone(),
             local_urls: found.local_urls.clone(),
         };
-        let forwarder = (!self.config.ranges.is_empty())
-            .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));
         if let Some(forwarder) = &forwarder {
-            api_server.forward_with(forwarder.clone());
             checks::observe_missing_keys(&self.shared.health, forwarder.clone());
         }
-        let cells = Cells::beside(&api_server, Some(self.config.tls.client_dialer.clone()));
-        self.front.show(cells.clone());
+        self.front.show(entry.cells().clone());
         self.front.show_window(fanout.clone());
-        checks::observe_addresses(&self.shared.health, cells.clone(), found.local_urls.summary());
+        checks::observe_addresses(&self.shared.health, entry.cells().clone(), found.local_urls.summary());
         checks::observe_read_plane(&self.shared, fanout.clone());
         let source = remote.clone();
         let freshness = move || source.freshness().report(Instant::now());
         checks::lag::check(&self.shared.health, self.config.election_timeout(), freshness);
-        let started = Started { remote, fanout, api_server, forwarder, cells, relay, is_ready };
+        let started = Started { remote, fanout, entry, forwarder, relay, is_ready };
         assert!(self.started.set(started).is_ok(), "a node is started only once");
         Ok((self.started.get().expect("just set"), routes))
     }
@@ -317,7 +317,7 @@ impl FanoutNode {
         let maintenance::Sender { fanout, directory, link } = tasks.clone();
         let state = logins::of_relay(fanout.clone());
         let write_plane = snapshots.write_plane.clone();
-        let delegate = AuthDelegate::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
+        let delegate = AuthDelegate::new(&self.config.auth, state, write_plane, self.config.request_timeout());
         Arc::new(OwnRelay {
             announced: self.config.announced(self.id, found.cluster_id),
             first_peer_urls: found.first_peer_urls.clone(),
@@ -335,7 +335,7 @@ impl FanoutNode {
     }
 
     fn serve_peers(&self, own: Arc<OwnRelay>, router: &Router) -> anyhow::Result<PeerServer> {
-        let version = tailwater_gateway::version_without_store(&self.config.reported_version);
+        let version = tailwater_service::http::version_without_store(&self.config.reported_version);
         let listeners = std::mem::take(&mut *self.peer_listeners.lock());
         let workers = self.workers.as_ref().map(|workers| LinkWorkers::new(workers.handle().clone()));
         let state = RelayState::new(own.fanout.clone(), own.tasks.directory.clone(), own.inheritance.clone());
@@ -381,7 +381,7 @@ impl FanoutNode {
         let tail = Tail {
             remote: started.remote.clone(),
             fanout: started.fanout.clone(),
-            api_server: started.api_server.clone(),
+            api_server: started.entry.server().clone(),
             is_ready: started.is_ready.clone(),
             gate: self.shared.gate.clone(),
             loading,
@@ -404,7 +404,7 @@ impl FanoutNode {
         let started = started.into_inner();
         if let Some(started) = &started {
             started.is_ready.store(false, Ordering::Relaxed);
-            started.api_server.drain();
+            started.entry.server().drain();
         }
         let mut handed_over = Instant::now();
         host.drain(|| {
@@ -414,7 +414,7 @@ impl FanoutNode {
                 }
                 started.relay.tail.stop();
                 started.fanout.stop();
-                started.cells.drain();
+                started.entry.cells().drain();
             }
         });
         if let Some(started) = &started {

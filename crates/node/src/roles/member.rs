@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tailwater_api::tail;
-use tailwater_api::write::{SetClusterVersion, command::Command};
+use tailwater_api::write::SetClusterVersion;
+use tailwater_api::write::command::Command;
 use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::plane::{Plane, Proposal};
@@ -16,10 +17,11 @@ use tailwater_consensus::{Consensus, Difference, ProposeError};
 use tailwater_data_dir::{DataDir, old_data};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{ApiServer, Cells, auto_compact};
+use tailwater_gateway::Entry;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
 use tailwater_report::health::{Condition, Health};
+use tailwater_service::compactor::auto_compact;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -106,9 +108,7 @@ pub(crate) struct MemberNode {
     /// Routes this member's proposals to the current leader.
     write_plane: Arc<dyn Plane>,
     /// The read plane and API server. `None` if this process serves no clients.
-    read: Option<(Fanout, ApiServer)>,
-    /// Routes calls to other cells. `None` if this process serves no clients.
-    cells: Option<Cells>,
+    read: Option<(Fanout, Entry)>,
     front: Front,
     peer: PeerSide,
     host: Host,
@@ -233,8 +233,8 @@ impl MemberNode {
     /// Maintains this member's connections to the other cells, once the cluster has more than one.
     async fn keep_cells(&self) {
         let routing = async {
-            if let Some(cells) = &self.cells {
-                cells::keep(cells, &self.config, self.host.clients.handle()).await;
+            if let Some((_, entry)) = &self.read {
+                cells::keep(entry.cells(), &self.config, self.host.clients.handle()).await;
             }
         };
         tokio::join!(routing, cells::contact_leaders(&self.consensus, &self.config, &self.peer));
@@ -255,8 +255,8 @@ impl MemberNode {
 
     /// Starts serving clients. Safe to call more than once.
     fn open(&self) -> anyhow::Result<()> {
-        if let Some((_, api_server)) = &self.read {
-            self.front.open(api_server.clone());
+        if let Some((_, entry)) = &self.read {
+            self.front.open(entry.clone());
         }
         self.health.set(Condition::Starting, false);
         self.front.admission.set(Admitting::Yes);
@@ -355,19 +355,19 @@ impl MemberNode {
 
     /// Transfers leadership, drains client connections, then syncs and closes the files.
     pub(crate) fn drain(self) {
-        if let Some((_, api_server)) = &self.read {
-            api_server.drain();
+        if let Some((_, entry)) = &self.read {
+            entry.server().drain();
         }
         self.host.control.block_on(self.hand_over());
-        let Self { consensus, read, cells, peer, host, mirroring, archiving, .. } = self;
+        let Self { consensus, read, peer, host, mirroring, archiving, .. } = self;
         drop(archiving);
         // The port is already closed during the drain. Without another node, a slow drain only adds downtime.
         host.drain_with(peer.knows_other_nodes(), || {
             if let Some((fanout, _)) = &read {
                 fanout.stop();
             }
-            if let Some(cells) = &cells {
-                cells.drain();
+            if let Some((_, entry)) = &read {
+                entry.cells().drain();
             }
         });
         // Shut down in the background, because the mirror may be running a comparison that reads the whole store.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tailwater_consensus::Consensus;
-use tailwater_gateway::ApiServer;
+use tailwater_gateway::Entry;
 use tailwater_transport::Directory;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -28,7 +28,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct StalledDisk {
     pub(super) consensus: Consensus,
     pub(super) age: MemberAge,
-    pub(super) api_server: ApiServer,
+    pub(super) entry: Entry,
     pub(super) directory: Arc<Directory>,
     pub(super) upstream: Upstream,
     pub(super) clients: Handle,
@@ -37,7 +37,7 @@ pub(super) struct StalledDisk {
 impl StalledDisk {
     /// Runs until dropped.
     pub(super) async fn run(mut self) {
-        let Some(forwarder) = self.api_server.stall_forwarder() else { return };
+        let forwarder = self.entry.stall_forwarder().clone();
         let slow_sync = check_at_each_tick(&self.consensus);
         loop {
             slow_sync.notified().await;
@@ -68,10 +68,10 @@ impl StalledDisk {
                 unwell_at = Instant::now();
             }
             is_stalled = unwell_at.elapsed() < WELL_FOR && !self.leads() && self.consensus.rival().is_none();
-            let forwards = self.api_server.set_stalled(is_stalled);
+            let forwards = self.entry.set_stalled(is_stalled);
             is_long |= self.consensus.current_sync() >= LONG_SYNC;
             if is_long {
-                self.api_server.move_watches();
+                self.entry.move_watches();
             }
             match (std::mem::replace(&mut forwarded, forwards), forwards) {
                 (false, true) => tracing::warn!("this member forwards its clients' calls until its disk has caught up"),

@@ -67,7 +67,8 @@ fn metric(health: &Health) -> Vec<String> {
 
 /// Returns the reason for which a probe fails on a node without a store.
 fn probe(health: &Health, uri: &'static str) -> Option<String> {
-    let answer = tailwater_gateway::answer_probe(&http::Uri::from_static(uri), || health.current().probe_failures());
+    let answer =
+        tailwater_service::probe::answer_probe(&http::Uri::from_static(uri), || health.current().probe_failures());
     let is_failed = !answer.status().is_success();
     let body = answer.into_body().collect().now_or_never().expect("in memory").expect("a body").to_bytes();
     let text = String::from_utf8_lossy(&body);

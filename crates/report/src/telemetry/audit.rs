@@ -15,8 +15,8 @@ use serde_json::Value;
 use tailwater_api::tail::AuditPolicy;
 use tailwater_config::audit::{AuditConfig, Scope};
 use tailwater_consensus::{EndedLease, LeaseEnd};
-use tailwater_gateway::{AuditLevel, Auditor, CallRecord, Effect};
 use tailwater_model::KeyRange;
+use tailwater_service::server::tenants::{AuditLevel, Auditor, CallRecord, Effect};
 
 use self::share::Share;
 use self::writer::Thread;

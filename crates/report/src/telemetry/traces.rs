@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Frame, SizeHint};
 use tailwater_config::traces::{MILLION, TraceConfig};
-use tailwater_gateway::Traced;
+use tailwater_service::server::tenants::Traced;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::Code;

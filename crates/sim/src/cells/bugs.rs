@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, request::Parts};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response};
 use prost::Message;
-use tailwater_api::cells::{ConsultResponse, Contact, LeaderRequest, LeaderResponse, Word, leader_request::Request};
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::cells::leader_request::Request;
+use tailwater_api::cells::{ConsultResponse, Contact, LeaderRequest, LeaderResponse, Word};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc;
 use tailwater_consensus::plane::route::Step;
-use tailwater_gateway::Code;
 use tailwater_model::{CELLS_MAX, Revision};
+use tailwater_rpc::status::Code;
 use tokio::time::sleep;
 
 use super::World;

@@ -11,7 +11,9 @@ use futures_util::{StreamExt as _, stream};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use tailwater_api::grpc::{self, RequestStream};
-use tailwater_gateway::{BATCH_PATH, Code, LAST_PROGRESS_REQUEST};
+use tailwater_rpc::batch;
+use tailwater_rpc::marks::LAST_PROGRESS_REQUEST;
+use tailwater_rpc::status::Code;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
@@ -56,14 +58,14 @@ impl World {
     /// Returns a proxy error response if this call should lose the replica's response.
     pub(super) fn lose_answer(&self, path: &str) -> Option<Response<Body>> {
         // Batch streams are rare, because each carries many calls, so make them fail more often.
-        let per_mille = self.links.lost_per_mille.load(Ordering::Relaxed) * if path == BATCH_PATH { 10 } else { 1 };
+        let per_mille = self.links.lost_per_mille.load(Ordering::Relaxed) * if path == batch::PATH { 10 } else { 1 };
         if !self.is_stormy() || !self.chance(per_mille) {
             return None;
         }
         self.oracle.lock().report.faults += 1;
         self.trace(|| format!("a proxy loses the answer to {path}"));
         let mut answer = Response::new(Body::empty());
-        if self.has(CellsBug::SentTwice) && path == BATCH_PATH {
+        if self.has(CellsBug::SentTwice) && path == batch::PATH {
             *answer.headers_mut() = grpc::trailers(Code::Unimplemented as i32, "unknown service");
         } else if self.chance(500) {
             *answer.headers_mut() = grpc::trailers(Code::Unavailable as i32, "upstream connect error");
@@ -76,7 +78,7 @@ impl World {
     /// Decides whether and how a call between nodes ends early. Returns the call's requests, including any that the
     /// replica adds itself.
     pub(super) fn plan_end(&self, path: &str, is_shared: bool, requests: Body) -> (StreamEnd, Body) {
-        let is_stream = path == WATCH || path == BATCH_PATH;
+        let is_stream = path == WATCH || path == batch::PATH;
         let ends = is_stream && self.is_stormy() && self.chance(self.links.ended_per_mille.load(Ordering::Relaxed));
         let mut end = StreamEnd { after: ends.then(|| self.millis(20, 2000)), now: Arc::default(), closing: None };
         if is_shared {

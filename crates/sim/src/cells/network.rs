@@ -8,13 +8,18 @@ use axum::body::Body;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::future::{BoxFuture, Either, select};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderValue, Request, Response, header, request::Parts};
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, header};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
-use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{self, FrameDecoder, RequestStream};
-use tailwater_gateway::{BATCH_PATH, PROGRESS_ON_CLOSE, PeerIdentity, serve_batch};
+use tailwater_rpc::batch;
+use tailwater_rpc::identity::PeerIdentity;
+use tailwater_rpc::marks::PROGRESS_ON_CLOSE;
+use tailwater_rpc::origin::peer_of;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -184,7 +189,7 @@ impl Serving {
             (planned, body) = self.world.plan_end(&path, is_shared, body);
             end = Some(planned);
         }
-        let response = if path == BATCH_PATH { self.serve_batch(body) } else { self.answer(head, body).await };
+        let response = if path == batch::PATH { self.serve_batch(body) } else { self.answer(head, body).await };
         let (mut head, body) = response.into_parts();
         if end.as_ref().is_some_and(StreamEnd::has_progress) {
             head.headers.insert(PROGRESS_ON_CLOSE, HeaderValue::from_static("true"));
@@ -206,7 +211,7 @@ impl Serving {
     /// Each call gets its own task. Within one task, calls would run in the random order in which tokio wakes them.
     fn serve_batch(&self, requests: Body) -> Response<Body> {
         let serving = self.clone();
-        serve_batch(requests, move |call| {
+        batch::serve_batch(requests, move |call| {
             serving.world.oracle.lock().report.batched += 1;
             let (reply, answer) = oneshot::channel();
             serving.world.spawn_in(serving.node, serving.clone().run_batched(call, reply));
@@ -237,10 +242,11 @@ impl Serving {
             body = self.spoiled(&mut head, body).await;
         }
         let path = head.uri.path().to_owned();
+        let peer = peer_of(&head.extensions);
         let request = Request::from_parts(head, body);
         let mut response = match &self.door {
-            Door::Member(gateway, _) => Box::pin(gateway.serve(request)).await,
-            Door::Gateway(forwarder) => Box::pin(forwarder.call(request)).await,
+            Door::Member(entry, _) => entry.clone().serve(peer, request).await,
+            Door::Gateway(forwarder) => forwarder.clone().call(peer, request).await,
         };
         self.world.spoil_response_head(self.node, &path, response.headers_mut());
         response
@@ -286,7 +292,7 @@ impl Serving {
                 let messages =
                     if self.is_routed { self.world.spoil_response(self.node, path, message) } else { vec![message] };
                 for message in messages {
-                    if path == WATCH || path == BATCH_PATH {
+                    if path == WATCH || path == batch::PATH {
                         self.world.delay().await;
                     }
                     frames.send(Frame::data(framed(&message))).await.ok()?;

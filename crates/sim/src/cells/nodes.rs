@@ -13,8 +13,11 @@ use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
-use tailwater_gateway::{AccessControl, ApiServer, ApiServerConfig, AutoCompaction, Cells, Forwarder};
+use tailwater_gateway::{Cells, Entry, Forwarder};
 use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
+use tailwater_rpc::cors::AccessControl;
+use tailwater_service::config::{ApiServerConfig, AutoCompaction};
+use tailwater_service::server::{NoMembers, ServerParts};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -55,7 +58,7 @@ pub(super) struct Node {
 /// The handler for a node's client port.
 #[derive(Clone)]
 pub(super) enum Door {
-    Member(ApiServer, Fanout),
+    Member(Entry, Fanout),
     Gateway(Forwarder),
 }
 
@@ -387,12 +390,18 @@ impl Threads {
         parts.step_deliver();
         while parts.step_history() || parts.step_packing() {}
         if fanout.is_ready() && !std::mem::replace(is_open, true) {
-            let plane = Arc::new(SimPlane::new(&self.world, self.node, self.cell));
-            let config = server_config(self.node, self.cell);
-            let server = ApiServer::with_plane(plane, fanout.clone(), None, config, Box::new(String::new));
-            server.accept_forwarded_names(&secret_of(self.node));
-            let cells = Cells::beside(&server, None);
-            open(&self.world, self.node, Door::Member(server, fanout.clone()), cells);
+            let parts = ServerParts {
+                write_plane: Arc::new(SimPlane::new(&self.world, self.node, self.cell)),
+                fanout: fanout.clone(),
+                storage: None,
+                members: Box::new(NoMembers),
+                config: server_config(self.node, self.cell),
+                forwarding_secret: secret_of(self.node),
+                render_metrics: Box::new(String::new),
+            };
+            let entry = Entry::new(parts, None, None);
+            let cells = entry.cells().clone();
+            open(&self.world, self.node, Door::Member(entry, fanout.clone()), cells);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tailwater_api::authpb::UserAddOptions;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_gateway::{AuthConfig, TokenConfig};
+use tailwater_service::auth::{AuthConfig, TokenConfig};
 
 use super::World;
 use super::nodes::Door;
@@ -49,10 +49,10 @@ impl World {
     pub(super) fn renew_token(&self) {
         let Some(old) = self.token.lock().clone() else { return };
         let member = self.any_member(0);
-        let Some((Door::Member(gateway, _), _)) = self.nodes.lock()[member].door.clone() else { return };
+        let Some((Door::Member(entry, _), _)) = self.nodes.lock()[member].door.clone() else { return };
         // A token contains the real (not virtual) time. Retry until the new token differs from the old one, to keep the
         // run deterministic.
-        let new = std::iter::repeat_with(|| gateway.issue_token(ROOT)).find(|new| new.as_ref() != Some(&old));
+        let new = std::iter::repeat_with(|| entry.server().issue_token(ROOT)).find(|new| new.as_ref() != Some(&old));
         if let Some(new) = new.flatten() {
             *self.token.lock() = Some(new);
         }

@@ -15,8 +15,13 @@ use tailwater_consensus::plane::{self as plane, ConsensusStatus, Plane, Proposal
 use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Applied, Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
-use tailwater_gateway::{AccessControl, ApiServer, ApiServerConfig, AuthConfig, AutoCompaction};
-use tailwater_model::{Member, MemberId};
+use tailwater_gateway::Entry;
+use tailwater_model::{ForwardingSecret, Member, MemberId};
+use tailwater_rpc::cors::AccessControl;
+use tailwater_rpc::origin::Origin;
+use tailwater_service::auth::AuthConfig;
+use tailwater_service::config::{ApiServerConfig, AutoCompaction};
+use tailwater_service::server::{NoMembers, ServerParts};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -81,8 +86,8 @@ struct World {
     replica: Parts,
     fanout: FanoutParts,
     reads: Fanout,
-    direct: ApiServer,
-    nodes: [(Arc<Frozen>, ApiServer); 2],
+    direct: Entry,
+    nodes: [(Arc<Frozen>, Entry); 2],
     calls: Vec<JoinHandle<Option<i64>>>,
     _dir: tempfile::TempDir,
 }
@@ -107,12 +112,12 @@ fn config() -> ApiServerConfig {
 }
 
 /// Returns `None` if the call fails.
-async fn unary<A: Message + Default>(node: ApiServer, path: &str, request: impl Message) -> Option<A> {
+async fn unary<A: Message + Default>(node: Entry, path: &str, request: impl Message) -> Option<A> {
     let mut body = Vec::new();
     tailwater_api::grpc::put_prefix(&mut body, request.encoded_len());
     request.encode(&mut body).unwrap();
     let call = http::Request::post(path).version(http::Version::HTTP_2).header("content-type", "application/grpc");
-    let response = Box::pin(node.serve(call.body(body.into()).unwrap())).await;
+    let response = node.serve(Origin::default().peer, call.body(body.into()).unwrap()).await;
     let framed = response.into_body().collect().await.unwrap().to_bytes();
     Some(A::decode(framed.get(5..)?).unwrap())
 }
@@ -124,7 +129,7 @@ enum Purpose {
 }
 
 /// Returns a revision at which the granted key existed.
-async fn acquire(node: ApiServer, purpose: Purpose) -> Option<i64> {
+async fn acquire(node: Entry, purpose: Purpose) -> Option<i64> {
     Some(match purpose {
         Purpose::Lock => {
             let request = LockRequest { name: "job".into(), lease: LEASE };
@@ -160,8 +165,18 @@ impl World {
         step(&mut replica);
         let source = Arc::new(source.poll().unwrap());
         let (reads, fanout) = tailwater_fanout::assemble(FanoutConfig::default(), source, Box::new(Instant::now));
-        let node =
-            |plane: Arc<dyn Plane>| ApiServer::with_plane(plane, reads.clone(), None, config(), Box::new(String::new));
+        let node = |write_plane: Arc<dyn Plane>| {
+            let parts = ServerParts {
+                write_plane,
+                fanout: reads.clone(),
+                storage: None,
+                members: Box::new(NoMembers),
+                config: config(),
+                forwarding_secret: ForwardingSecret::default(),
+                render_metrics: Box::new(String::new),
+            };
+            Entry::new(parts, None, None)
+        };
         let planes = [(); 2].map(|()| Arc::new(Frozen { replica: consensus.clone(), waiting: Mutex::default() }));
         let nodes = planes.map(|plane| (plane.clone(), node(plane)));
         let mut world =
@@ -322,7 +337,7 @@ async fn a_call_outlives_its_watch_unless_the_node_drains() {
     let mut world = World::new().await;
     world.begin(Purpose::Lock).await;
     world.play(&[Step(0), Step(1)]).await;
-    world.nodes[0].1.drain();
+    world.nodes[0].1.server().drain();
     world.reads.end_streams();
     world.settle().await;
     assert_eq!(world.held(0).await, None);

@@ -7,8 +7,8 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tailwater_api::grpc;
-use tailwater_gateway::Fault;
 use tailwater_http2::Call;
+use tailwater_rpc::status::Fault;
 
 /// Ends the stream with UNAVAILABLE once `turn` has come and no more responses are ready.
 pub(super) fn end_at(answer: Call<Body>, turn: impl Future<Output = ()> + Send + 'static) -> Call<Body> {

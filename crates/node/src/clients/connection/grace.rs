@@ -1,7 +1,7 @@
 //! Decides how long a connection stays open after it has reached its maximum age.
 //!
 //! Its client makes new calls elsewhere by then. But one that waits for a lock or an election would lose its place, and
-//! some clients don't open a new stream of renewals. So [such calls](tailwater_gateway::is_lasting) keep the connection
+//! some clients don't open a new stream of renewals. So [such calls](tailwater_rpc::lasting::is_lasting) keep the connection
 //! open for as long as they run.
 
 use std::time::Duration;

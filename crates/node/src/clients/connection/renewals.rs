@@ -12,8 +12,8 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
 use tailwater_api::grpc;
-use tailwater_gateway::Fault;
 use tailwater_http2::Call;
+use tailwater_rpc::status::Fault;
 use tokio_util::sync::CancellationToken;
 
 pub(super) const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";

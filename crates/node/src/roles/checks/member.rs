@@ -10,7 +10,7 @@ use std::time::Duration;
 use tailwater_consensus::{Consensus, Difference, DivergedPeer};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::ApiServer;
+use tailwater_gateway::Entry;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Member, MemberId};
 use tailwater_report::health::{Condition, Health, Specifics};
@@ -127,7 +127,7 @@ fn quarantined(consensus: &Consensus, rival: &DivergedPeer) -> Specifics {
 pub(in crate::roles) fn enforce(
     health: &Health,
     tail: TailService,
-    read: Option<(Fanout, ApiServer)>,
+    read: Option<(Fanout, Entry)>,
     is_quarantined: watch::Sender<bool>,
 ) {
     let mut enforced = None;
@@ -135,9 +135,9 @@ pub(in crate::roles) fn enforce(
         let conditions = health.last_seen();
         let refusal = conditions.refusal();
         if std::mem::replace(&mut enforced, refusal) != refusal
-            && let Some((fanout, api_server)) = &read
+            && let Some((fanout, entry)) = &read
         {
-            api_server.set_unready(refusal);
+            entry.server().set_unready(refusal);
             if refusal.is_some() {
                 fanout.end_streams();
             }

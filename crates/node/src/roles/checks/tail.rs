@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tailwater_fanout::{Fanout, ReadSnapshot};
-use tailwater_gateway::ApiServer;
 use tailwater_model::{HistoryId, MemberId};
 use tailwater_report::health::Condition::{self, NoTail, Stuck, Transfer};
 use tailwater_report::health::{Health, Specifics};
 use tailwater_report::rejected::given_up::GivenUp;
+use tailwater_service::server::ApiServer;
 use tailwater_transport::RemoteSource;
 
 use super::loading::Loading;

@@ -11,10 +11,12 @@ use tailwater_consensus::{Consensus, SourceReady, StartError};
 use tailwater_data_dir::{DataDir, Locked, etcd_folder, etcd_marker, forced, log_label};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{ApiServer, AuthDelegate, Cells};
+use tailwater_gateway::Entry;
 use tailwater_model::Position;
 use tailwater_report::health::Condition;
 use tailwater_report::telemetry;
+use tailwater_service::auth::AuthDelegate;
+use tailwater_service::server::ServerParts;
 use tailwater_transport::ClusterReport;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -125,16 +127,14 @@ impl MemberNode {
         // A separate stream on the clients' runtime saves their writes two thread switches.
         let read =
             config.roles.serves_clients().then(|| parts.start_read_plane(&front, router_on(host.clients.handle())));
-        let cells =
-            read.as_ref().map(|(_, api_server)| Cells::beside(api_server, Some(config.tls.client_dialer.clone())));
-        if let Some(cells) = &cells {
-            front.show(cells.clone());
-            checks::observe_addresses(health, cells.clone(), None);
+        if let Some((_, entry)) = &read {
+            front.show(entry.cells().clone());
+            checks::observe_addresses(health, entry.cells().clone(), None);
         }
 
         // 7. Start serving fanouts, and start the remaining tasks.
         let state = logins::of_member(source.clone());
-        let delegate = AuthDelegate::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
+        let delegate = AuthDelegate::new(&config.auth, state, write_plane.clone(), config.request_timeout());
         let delegate = Arc::new(delegate);
         own.serve_with(Handlers {
             logins: logins::answer(delegate.clone()),
@@ -151,13 +151,13 @@ impl MemberNode {
         checks::lag::check(health, config.election_timeout(), move || age.for_clients().0);
         checks::member::enforce(health, tail, read.clone(), told);
         let archiving = archiving::start(config, shared, write_plane.clone(), Arc::new(source.clone()))?;
-        if let Some((fanout, api_server)) = &read {
+        if let Some((fanout, entry)) = &read {
             front.show_window(fanout.clone());
             checks::observe_read_plane(shared, fanout.clone());
             let stalled_disk = StalledDisk {
                 consensus: consensus.clone(),
                 age: peer.age(&consensus),
-                api_server: api_server.clone(),
+                entry: entry.clone(),
                 directory: peer.directory(),
                 upstream: Upstream::new(config),
                 clients: host.clients.handle().clone(),
@@ -185,7 +185,6 @@ impl MemberNode {
             mirroring,
             write_plane,
             read,
-            cells,
             front,
             peer,
             host,
@@ -214,7 +213,7 @@ impl Parts<'_> {
         front
     }
 
-    fn start_read_plane(&self, front: &Front, write_plane: Arc<dyn Plane>) -> (Fanout, ApiServer) {
+    fn start_read_plane(&self, front: &Front, write_plane: Arc<dyn Plane>) -> (Fanout, Entry) {
         let Self { config, identity, host, peer, consensus, source } = *self;
         let _inside = host.clients.enter();
         // Values that no client reads are kept only in the local event log. See docs/internals/design/0010.
@@ -227,15 +226,21 @@ impl Parts<'_> {
         config.set_up(&fanout);
         peer.tell_load_of(fanout.clone());
         let storage = Some(consensus.event_log());
-        let render = Box::new(front.render_metrics());
+        let render_metrics = Box::new(front.render_metrics());
         let members = Box::new(FromMember {
             tasks: maintenance::Sender { directory: peer.directory(), fanout: fanout.clone(), link: config.link() },
             own: (consensus.member_id(), maintenance::own(consensus.clone(), config.api_server(identity))),
         });
-        let api_server =
-            ApiServer::with_members(write_plane, fanout.clone(), storage, members, config.api_server(identity), render);
-        api_server.accept_forwarded_names(&config.forwarding_secret);
-        (fanout, api_server)
+        let parts = ServerParts {
+            write_plane,
+            fanout: fanout.clone(),
+            storage,
+            members,
+            config: config.api_server(identity),
+            forwarding_secret: config.forwarding_secret.clone(),
+            render_metrics,
+        };
+        (fanout, Entry::new(parts, None, Some(config.tls.client_dialer.clone())))
     }
 }
 

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tailwater_consensus::LeaseEnd;
-use tailwater_gateway::{CallRecord, Effect, Operation};
 use tailwater_model::{KeyRange, LeaseId, Revision, readable};
+use tailwater_service::server::tenants::{CallRecord, Effect, Operation};
 
 /// Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;

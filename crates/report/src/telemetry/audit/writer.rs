@@ -12,7 +12,7 @@ use metrics::{counter, gauge};
 use serde_json::json;
 use tailwater_config::audit::AuditConfig;
 use tailwater_config::log::rotation::{Rotated, open_log};
-use tailwater_gateway::AUDIT_LOG_TARGET;
+use tailwater_service::server::tenants::AUDIT_LOG_TARGET;
 
 use super::{AuditLog, QUEUE_BYTES_MAX, STDOUT};
 use crate::health::{Condition, Health, Specifics};

@@ -191,7 +191,7 @@ impl Source {
     async fn begin(&self, flags: &SaveFlags) -> anyhow::Result<Download> {
         let mut builder = self.connection.builder(BEGIN_TIMEOUT);
         for name in &flags.without {
-            builder = builder.metadata(tailwater_gateway::WITHOUT_CELL, name.parse()?);
+            builder = builder.metadata(tailwater_service::snapshot::WITHOUT_CELL, name.parse()?);
         }
         if let Some(state) = state(flags) {
             builder = builder.metadata(SNAPSHOT, state.parse()?);

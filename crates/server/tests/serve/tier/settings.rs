@@ -231,7 +231,7 @@ async fn an_expired_token_is_refused_by_nodes_that_never_saw_it() {
 
 #[test]
 fn a_node_that_can_only_verify_jwts_warns_and_starts() {
-    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/testdata/jwt/p256");
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../service/testdata/jwt/p256");
     for (option, warns) in [(format!("pub-key={key}.pub"), true), (format!("priv-key={key}.pem"), false)] {
         let member = Server::start(&[&format!("--auth-token=jwt,sign-method=ES256,{option}")]);
         assert_eq!(member.log().contains("--auth-token has no priv-key"), warns);
