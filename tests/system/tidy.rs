@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each crate, and the crates of this project that it may use. Dependencies point one way: server → gateway → fanout →
-/// model, and server → consensus → state → eventlog → model. Fanout and consensus don't know each other.
+/// Each crate, and the crates of this project that it may use. Dependencies point one way: server → gateway → service →
+/// rpc → fanout → model, and server → consensus → state → eventlog → model. Fanout and consensus don't know each other.
 const LAYERS: &[(&str, &[&str])] = &[
     // Any crate may use it, in tests only.
     ("testkit", &[]),
@@ -27,8 +27,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("consensus", &["api", "text", "model", "eventlog", "state", "plane", "raft-log"]),
     ("fanout", &["api", "model"]),
     ("transport", &["api", "text", "tls", "model", "eventlog", "consensus"]),
-    // These two know only the interface to the leader, so a change to raft doesn't compile them again.
-    ("gateway", &["api", "text", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout"]),
+    // These four know only the interface to the leader, so a change to raft doesn't compile them again.
+    ("rpc", &["api", "model", "state", "plane", "fanout"]),
+    ("service", &["api", "text", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout", "rpc"]),
+    ("gateway", &["api", "tls", "model", "eventlog", "state", "plane", "fanout", "rpc", "service"]),
     ("archive", &["api", "text", "tls", "model", "eventlog", "state", "plane"]),
     ("mirror", &["api", "tls", "snapshot", "model", "eventlog", "consensus"]),
     ("bench", &["api", "tls"]),
@@ -48,13 +50,14 @@ const LAYERS: &[(&str, &[&str])] = &[
             "consensus",
             "fanout",
             "transport",
-            "gateway",
+            "rpc",
+            "service",
             "mirror",
             "archive",
             "data-dir",
         ],
     ),
-    ("report", &["api", "text", "tls", "model", "consensus", "fanout", "transport", "gateway", "config"]),
+    ("report", &["api", "text", "tls", "model", "consensus", "fanout", "transport", "service", "gateway", "config"]),
     // The running server, and the program around it.
     (
         "node",
@@ -69,6 +72,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "consensus",
             "fanout",
             "transport",
+            "rpc",
+            "service",
             "gateway",
             "mirror",
             "archive",
@@ -92,7 +97,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "eventlog",
             "consensus",
             "transport",
-            "gateway",
+            "service",
             "mirror",
             "archive",
             "bench",
@@ -113,6 +118,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "eventlog",
             "consensus",
             "transport",
+            "rpc",
+            "service",
             "gateway",
             "archive",
             "server",
@@ -121,7 +128,23 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // The program beside the library is of the same name.
     ("micro", &["state", "model", "eventlog", "fanout"]),
-    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "gateway", "snapshot", "mirror", "archive", "sim"]),
+    (
+        "sim",
+        &[
+            "api",
+            "model",
+            "eventlog",
+            "consensus",
+            "fanout",
+            "rpc",
+            "service",
+            "gateway",
+            "snapshot",
+            "mirror",
+            "archive",
+            "sim",
+        ],
+    ),
 ];
 
 /// A file with more lines than this should be split.
@@ -216,40 +239,22 @@ fn tests_start_and_signal_programs_through_the_testkit() {
     assert!(at_fault.is_empty(), "use `command`, `async_command` and `signal` of the testkit in {at_fault:#?}");
 }
 
-/// entry → route → service → wire.
-#[test]
-fn no_layer_of_the_gateway_reaches_up() {
-    let source = root().join("crates/gateway/src");
-    let above_service = ["entry::", "route::", "Forwarder", "Cells", "WeakCells", "ReplicaInfo"];
-    let above_wire = [&above_service[..], &["service::", "ApiServer", "metrics::", "config::"]].concat();
-    for (layer, above) in [("route", &["entry::"][..]), ("service", &above_service), ("wire", &above_wire)] {
-        let mut files = vec![source.join(layer).with_extension("rs")];
-        rust_files(&source.join(layer), &mut files);
-        // The released `ApiServer::forward_with` and `Cells::beside` make a server hold both.
-        files.retain(|file| !file.ends_with("tests.rs") && !file.ends_with("service/api_server.rs"));
-        for file in files {
-            let text = code(&file);
-            let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
-            let paths = product.split("crate::").skip(1).filter_map(|rest| rest.split([';', '(']).next());
-            for name in paths.flat_map(|path| path.split(['{', ','])).map(str::trim) {
-                assert!(!above.iter().any(|above| name.starts_with(above)), "{} uses {name}", file.display());
-            }
-            let depth = file.strip_prefix(&source).expect("it was found there").components().count();
-            assert!(!product.contains(&"super::".repeat(depth)), "{} reaches the crate's root", file.display());
-        }
+fn files_that_serve_calls() -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for name in ["rpc", "service", "gateway"] {
+        rust_files(&root().join("crates").join(name).join("src"), &mut files);
     }
+    files
 }
 
 /// Whoever audits what a client can claim reads only that list.
 #[test]
 fn each_of_our_headers_is_listed_with_the_sender() {
-    let list = fs::read_to_string(root().join("crates/gateway/src/wire/sender.rs")).expect("the list of headers");
-    let mut files = vec![root().join("crates/api/src/grpc.rs")];
-    rust_files(&root().join("crates/gateway/src"), &mut files);
-    for file in files {
+    let list = fs::read_to_string(root().join("crates/rpc/src/sender.rs")).expect("the list of headers");
+    for file in files_that_serve_calls().into_iter().chain([root().join("crates/api/src/grpc.rs")]) {
         for rest in code(&file).split("\"tailwater-").skip(1).filter(|rest| !rest.starts_with('"')) {
             let name = format!("`tailwater-{}`", rest.split('"').next().unwrap_or_default());
-            assert!(list.contains(&name), "wire/sender.rs doesn't list {name}, which {} uses", file.display());
+            assert!(list.contains(&name), "rpc/src/sender.rs doesn't list {name}, which {} uses", file.display());
         }
     }
 }
@@ -271,11 +276,9 @@ fn each_function_on_the_way_of_a_put_has_the_call_that_its_row_names() {
 /// The compiler then demands each property of a new method.
 #[test]
 fn methods_are_named_by_their_paths_once_and_have_no_default_property() {
-    let source = root().join("crates/gateway/src");
-    assert!(!code(&source.join("wire/methods/properties.rs")).contains("_ =>"));
-    let mut files = Vec::new();
-    rust_files(&source, &mut files);
-    for file in files.iter().filter(|file| !file.ends_with("tests.rs") && !file.ends_with("wire/methods.rs")) {
+    assert!(!code(&root().join("crates/rpc/src/methods/properties.rs")).contains("_ =>"));
+    let files = files_that_serve_calls();
+    for file in files.iter().filter(|file| !file.ends_with("tests.rs") && !file.ends_with("rpc/src/methods.rs")) {
         let text = code(file);
         let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
         for start in ["\"/etcdserverpb.", "\"/v3electionpb.", "\"/v3lockpb.", "\"/grpc.health."] {
@@ -335,9 +338,10 @@ fn list_and_watch_paths_build_no_event_messages() {
     // The write plane answers with messages (prev_kv of a put); the read plane never does: it sends stored bytes.
     let mut files = Vec::new();
     rust_files(&root().join("crates/fanout/src"), &mut files);
-    let gateway = root().join("crates/gateway/src/service");
-    rust_files(&gateway.join("range"), &mut files);
-    files.extend(["range.rs", "watch.rs"].map(|name| gateway.join(name)));
+    let service = root().join("crates/service/src");
+    rust_files(&service.join("answer/range"), &mut files);
+    let names = ["answer/range.rs", "methods/range.rs", "methods/range_stream.rs", "methods/watch.rs"];
+    files.extend(names.map(|name| service.join(name)));
     files.retain(|file| !file.ends_with("tests.rs"));
     for file in files {
         let text = code(&file);
@@ -357,7 +361,7 @@ fn each_of_etcds_error_messages_is_written_once() {
         let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
         let messages = product.split("\"etcdserver: ").skip(1).filter_map(|rest| rest.split('"').next());
         for message in messages.filter(|message| !message.is_empty()) {
-            let is_table = file.ends_with("gateway/src/wire/status.rs") || file.ends_with("api/src/errors.rs");
+            let is_table = file.ends_with("rpc/src/status.rs") || file.ends_with("api/src/errors.rs");
             assert!(is_table && seen.insert(message.to_owned()), "{} repeats {message:?}", file.display());
         }
     }
@@ -425,7 +429,7 @@ fn assert_rows(document: &str, known: &BTreeSet<String>, told: &BTreeSet<String>
 
 #[test]
 fn the_compatibility_table_lists_exactly_our_methods() {
-    let text = code(&root().join("crates/gateway/src/wire/methods.rs"));
+    let text = code(&root().join("crates/rpc/src/methods.rs"));
     let product = text.split("#[cfg(test)]").next().unwrap_or_default();
     // "/package.Service/Method"
     let method = |literal: &str| {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::{LAYERS, root, rust_files};
 
 /// The crates in which no circle may join two top-level modules.
-const ORDERED: &[&str] = &["node"];
+const ORDERED: &[&str] = &["service", "gateway", "node"];
 
 /// A crate with more lines than this, not counting its tests, has more than one job.
 const CRATE_LINES_MAX: usize = 14_000;
