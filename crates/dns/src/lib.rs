@@ -2,27 +2,23 @@
 //!
 //! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
 //!
-//! Start at [`Resolver::lookup`]. It queries the name servers in `/etc/resolv.conf` over UDP, and falls back to TCP if
-//! the response is truncated.
+//! Start at [`Resolver::lookup`] and [`names_of`]. They query the name servers in `/etc/resolv.conf` through
+//! `hickory-resolver`, and cache nothing.
 
-mod reverse;
-
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::Pin;
 use std::time::Duration;
 
-use simple_dns::rdata::{RData, SRV};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
-
-pub use reverse::names_of;
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::op::Query;
+use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
+use hickory_resolver::{Hosts, TokioResolver};
 
 /// The file that lists the system's name servers.
 const SETTINGS: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// Size of the receive buffer. Our queries don't advertise support for large UDP responses, so every response fits.
-const DATAGRAM_BYTES: usize = 4096;
 
 /// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,24 +84,53 @@ impl Resolver {
     /// See [`LookupError`].
     pub async fn lookup(&self, service: &str, domain: &str) -> Result<Vec<Server>, LookupError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
-        self.query(name, TYPE::SRV).await
+        let Ok(mut parsed) = Name::from_ascii(&name) else { return Err(LookupError::Name(name)) };
+        parsed.set_fqdn(true);
+        let records = self.query(parsed, RecordType::SRV).await?.into_iter();
+        let mut found: Vec<_> =
+            records.filter_map(|record| if let RData::SRV(srv) = record.data { Some(srv) } else { None }).collect();
+        found.sort_by_key(|srv| (srv.priority, std::cmp::Reverse(srv.weight)));
+        Ok(found.iter().map(|srv| Server { host: undotted(&srv.target), port: srv.port }).collect())
     }
 
-    /// Returns the targets of SRV or PTR records. PTR targets have port 0.
-    async fn query(&self, name: String, kind: TYPE) -> Result<Vec<Server>, LookupError> {
-        let id = rand::random();
-        let question = question(id, &name, kind).ok_or_else(|| LookupError::Name(name.clone()))?;
+    /// Like [`names_of`], with the contents of `/etc/hosts` given.
+    async fn names_of(&self, address: IpAddr, hosts_file: &[u8]) -> Vec<String> {
+        let mut hosts = Hosts::default();
+        // This fails at a line that isn't UTF-8. The lines before it still count.
+        hosts.read_hosts_conf(hosts_file).ok();
+        let records = match hosts.lookup_static_host(&Query::query(address.into(), RecordType::PTR)) {
+            Some(found) => found.answers().to_vec(),
+            None => self.query(address.into(), RecordType::PTR).await.unwrap_or_default(),
+        };
+        let name = |record: &Record| if let RData::PTR(name) = &record.data { Some(undotted(name)) } else { None };
+        records.iter().filter_map(name).collect()
+    }
+
+    /// Asks one name server after the other. Given all of them at once, the library would stop at one that refuses the
+    /// query, and one that is silent would use up the time of the others.
+    async fn query(&self, asked: Name, kind: RecordType) -> Result<Vec<Record>, LookupError> {
+        let name = undotted(&asked);
         let mut failed = LookupError::Name(name.clone());
         for server in (0..self.attempts).flat_map(|_| &self.servers).copied() {
-            let asked = tokio::time::timeout(self.timeout, ask(server, id, &question)).await;
-            match asked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"))) {
-                Ok(found) if found.is_empty() => return Err(LookupError::Missing { name, server }),
-                Ok(found) => return Ok(found),
-                Err(error) => failed = LookupError::Failed { name: name.clone(), server, reason: error.to_string() },
-            }
+            let reason = match ask(server, asked.clone(), kind, self.timeout).await {
+                Ok(records) => return Ok(records),
+                Err(error) if error.is_no_records_found() => return Err(LookupError::Missing { name, server }),
+                // Go's words, which etcd prints.
+                Err(NetError::Timeout) => "i/o timeout".into(),
+                Err(NetError::Dns(DnsError::ResponseCode(_))) => "server misbehaving".into(),
+                Err(NetError::Io(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            failed = LookupError::Failed { name: name.clone(), server, reason };
         }
         Err(failed)
     }
+}
+
+/// Returns all host names for `address` from `/etc/hosts`, falling back to its PTR records. Returns an empty list if
+/// the lookup fails. A pod behind two headless Services has two names, but the C library returns only one.
+pub async fn names_of(address: IpAddr) -> Vec<String> {
+    Resolver::system().names_of(address, &std::fs::read("/etc/hosts").unwrap_or_default()).await
 }
 
 /// Appends the suffix from `--discovery-srv-name`, if any, to a service name.
@@ -114,76 +139,31 @@ pub fn with_suffix(service: &str, suffix: &str) -> String {
     if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") }
 }
 
-fn question(id: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
-    let mut packet = Packet::new_query(id);
-    packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    packet.questions.push(Question::new(Name::new(name).ok()?, kind.into(), CLASS::IN.into(), false));
-    packet.build_bytes_vec().ok()
+/// Sends a query over UDP, and over TCP if the response is truncated. The future is boxed, so that the library's
+/// generic code isn't compiled again in each crate that awaits it.
+fn ask(
+    server: SocketAddr,
+    name: Name,
+    kind: RecordType,
+    timeout: Duration,
+) -> Pin<Box<dyn Future<Output = Result<Vec<Record>, NetError>> + Send>> {
+    let mut place = NameServerConfig::udp_and_tcp(server.ip());
+    for connection in &mut place.connections {
+        connection.port = server.port();
+    }
+    let config = ResolverConfig::from_name_servers(vec![place]);
+    let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let options = builder.options_mut();
+    options.timeout = timeout;
+    options.attempts = 0;
+    options.use_hosts_file = ResolveHosts::Never;
+    // As in the C library, because some name servers reject it.
+    options.edns0 = false;
+    Box::pin(async move { Ok(builder.build()?.lookup(name, kind).await?.answers().to_vec()) })
 }
 
-async fn ask(server: SocketAddr, id: u16, question: &[u8]) -> io::Result<Vec<Server>> {
-    let own: SocketAddr = if server.is_ipv4() { ([0; 4], 0).into() } else { ([0; 16], 0).into() };
-    let socket = UdpSocket::bind(own).await?;
-    // Once the socket is connected, the kernel drops datagrams from other senders.
-    socket.connect(server).await?;
-    socket.send(question).await?;
-    let mut answer = vec![0; DATAGRAM_BYTES];
-    loop {
-        let length = socket.recv(&mut answer).await?;
-        match read(&answer[..length], id) {
-            Some(Answer::Found(found)) => return Ok(found),
-            Some(Answer::Cut) => return ask_for_all(server, id, question).await,
-            Some(Answer::Refused) => return Err(io::Error::other("server misbehaving")),
-            // Ignore malformed packets and responses to other queries.
-            None => {}
-        }
-    }
-}
-
-/// Retries the query over TCP, which allows larger responses.
-async fn ask_for_all(server: SocketAddr, id: u16, question: &[u8]) -> io::Result<Vec<Server>> {
-    let mut stream = TcpStream::connect(server).await?;
-    stream.write_u16(u16::try_from(question.len()).map_err(io::Error::other)?).await?;
-    stream.write_all(question).await?;
-    let mut answer = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut answer).await?;
-    match read(&answer, id) {
-        Some(Answer::Found(found)) => Ok(found),
-        _ => Err(io::Error::other("cannot unmarshal DNS message")),
-    }
-}
-
-enum Answer {
-    Found(Vec<Server>),
-    /// The response was truncated.
-    Cut,
-    Refused,
-}
-
-/// Parses a response to the query with this ID.
-fn read(bytes: &[u8], id: u16) -> Option<Answer> {
-    let packet = Packet::parse(bytes).ok().filter(|packet| packet.id() == id)?;
-    if !packet.has_flags(PacketFlag::RESPONSE) {
-        return None;
-    }
-    if packet.has_flags(PacketFlag::TRUNCATION) {
-        return Some(Answer::Cut);
-    }
-    if !matches!(packet.rcode(), RCODE::NoError | RCODE::NameError) {
-        return Some(Answer::Refused);
-    }
-    let records = packet.answers.iter().filter_map(|record| match &record.rdata {
-        RData::SRV(record) => Some(record.clone()),
-        RData::PTR(name) => Some(SRV { priority: 0, weight: 0, port: 0, target: name.0.clone() }),
-        _ => None,
-    });
-    let mut records: Vec<_> = records.collect();
-    records.sort_by_key(|record| (record.priority, std::cmp::Reverse(record.weight)));
-    let server = |record: SRV<'_>| Server {
-        host: record.target.to_string().trim_end_matches('.').to_owned(),
-        port: record.port,
-    };
-    Some(Answer::Found(records.into_iter().map(server).collect()))
+fn undotted(name: &Name) -> String {
+    name.to_ascii().trim_end_matches('.').to_owned()
 }
 
 #[cfg(test)]
