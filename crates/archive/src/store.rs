@@ -4,6 +4,7 @@
 mod answer;
 mod bucket;
 mod clouds;
+mod connection;
 mod disk;
 mod error;
 mod http;

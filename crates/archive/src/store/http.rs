@@ -1,31 +1,37 @@
-//! The HTTP client used by `object_store`. It uses the project's TLS stack, so the program doesn't need a second crypto
-//! library.
+//! The HTTP client used by `object_store`: hyper-util's, over the project's TLS stack.
+//!
+//! reqwest wraps the same client, but it can't be given our connections. With TLS it also depends on a list of root
+//! certificates whose licence `deny.toml` doesn't allow.
 
+use std::error::Error as _;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use http::response::Parts;
-use http::{HeaderValue, StatusCode, Uri, header};
+use http::{StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper_util::client::legacy::Client as Pool;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
-use parking_lot::Mutex;
 use tailwater_tls::{ClientTls, Protocol, Stream, TlsConfig, dial};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
+use tower::Service;
 
 use super::answer::{is_web_page, summary};
+use super::connection::Connection;
 use super::error::OWN_TEXT;
 use super::proxy::Proxy;
 use super::variables::Variables;
 
-/// How long a server may take to start its response, or to send more of it.
+/// How long a server may take to accept a connection and start its response, or to send more of it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The assumed upload rate, used to extend an upload's timeout according to its size.
 const UPLOAD_BYTES_PER_SECOND: u64 = 128 << 10;
@@ -91,19 +97,21 @@ impl Dialer {
         proxy.as_deref().filter(|proxy| proxy.is_for(url))
     }
 
-    async fn dial(&self, (host, port, is_secure): &Place, proxy: Option<&Proxy>) -> Result<Stream, Failure> {
+    async fn dial(&self, url: &Uri) -> Result<Connection, Failure> {
+        let (host, port, is_secure) = place(url).ok_or("not an http or https URL")?;
+        let proxy = self.proxy(url);
         let mut refusal = None;
         for tls in self.authorities.iter().take(if self.is_pinned { 1 } else { usize::MAX }) {
             let stream = match proxy {
-                Some(proxy) if *is_secure => proxy.tunnel(host, *port).await?,
+                Some(proxy) if is_secure => proxy.tunnel(url).await?,
                 Some(proxy) => proxy.connect().await?,
-                None => connect(host, *port).await?,
+                None => connect(&host, port).await?,
             };
             if !is_secure {
-                return Ok(Stream::Plain(stream));
+                return Ok(Connection::new(Stream::Plain(stream), proxy.is_some()));
             }
-            match Box::pin(tls.connect(host, Protocol::Http1, stream)).await {
-                Ok(stream) => return Ok(stream),
+            match Box::pin(tls.connect(&host, Protocol::Http1, stream)).await {
+                Ok(stream) => return Ok(Connection::new(stream, false)),
                 Err(error) => refusal = refusal.or(Some(error.to_string())),
             }
         }
@@ -113,17 +121,37 @@ impl Dialer {
     }
 }
 
+impl Service<Uri> for Dialer {
+    type Response = Connection;
+    type Error = Failure;
+    type Future = Pin<Box<dyn Future<Output = Result<Connection, Failure>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, url: Uri) -> Self::Future {
+        let dialer = self.clone();
+        // This needs its own timeout, because the pool goes on dialing if the request gets another connection first.
+        Box::pin(async move { timeout(SILENCE_MAX, dialer.dial(&url)).await? })
+    }
+}
+
 impl HttpConnector for Dialer {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Client { dialer: self.clone(), idle: Mutex::default() }))
+        let pool = Pool::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_MAX)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .build(self.clone());
+        Ok(HttpClient::new(Client { dialer: self.clone(), pool }))
     }
 }
 
 #[derive(Debug)]
 struct Client {
     dialer: Dialer,
-    /// Each idle connection, and when its last request ended.
-    idle: Mutex<Vec<(Place, SendRequest<HttpRequestBody>, Instant)>>,
+    pool: Pool<Dialer, HttpRequestBody>,
 }
 
 #[async_trait]
@@ -163,62 +191,54 @@ impl HttpService for Client {
 
 impl Client {
     async fn exchange(&self, mut request: HttpRequest, proxy: Option<&Proxy>) -> Result<(Parts, Vec<u8>), Failure> {
-        let url = request.uri().clone();
-        let (place, authority) = place(&url).zip(url.authority()).ok_or("not an http or https URL")?;
-        request.headers_mut().entry(header::HOST).or_insert(HeaderValue::from_str(authority.as_str())?);
-        match proxy.filter(|_| url.scheme_str() == Some("http")) {
-            // Without a tunnel, the proxy reads the request itself and needs the full URL.
-            Some(proxy) => proxy.authorize(request.headers_mut()),
-            None => *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default(),
+        // Without a tunnel, the proxy reads the request itself.
+        if let Some(proxy) = proxy.filter(|_| request.uri().scheme_str() == Some("http")) {
+            proxy.authorize(request.headers_mut());
         }
         let upload = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND);
-        let mut sender = timeout(SILENCE_MAX, self.connection(&place, proxy)).await??;
-        let (head, mut body) = timeout(SILENCE_MAX + upload, sender.send_request(request)).await??.into_parts();
+        let response = timeout(SILENCE_MAX + upload, self.pool.request(request)).await?;
+        // The library's own message names only the step that failed.
+        let (head, mut body) = response.map_err(|error| error.source().unwrap_or(&error).to_string())?.into_parts();
         let mut bytes = Vec::new();
         while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await? {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
         }
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push((place, sender, Instant::now()));
-        }
         Ok((head, bytes))
-    }
-
-    async fn connection(&self, place: &Place, proxy: Option<&Proxy>) -> Result<SendRequest<HttpRequestBody>, Failure> {
-        while let Some(mut sender) = self.take_idle(place) {
-            if sender.ready().await.is_ok() {
-                return Ok(sender);
-            }
-        }
-        let stream = self.dialer.dial(place, proxy).await?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        // The task ends when the sender is dropped. The request reports any failure.
-        tokio::spawn(connection);
-        Ok(sender)
-    }
-
-    fn take_idle(&self, place: &Place) -> Option<SendRequest<HttpRequestBody>> {
-        let mut idle = self.idle.lock();
-        idle.retain(|(_, _, used)| used.elapsed() < IDLE_MAX);
-        let at = idle.iter().rposition(|(other, ..)| other == place)?;
-        Some(idle.remove(at).1)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn an_idle_connection_expires() {
-        let dialer = Dialer::new(None, None, &Variables::new(std::iter::empty())).expect("a dialer");
-        let (client, place) = (Client { dialer, idle: Mutex::default() }, Place::default());
-        for (idle, is_used) in [(IDLE_MAX / 2, true), (IDLE_MAX, false)] {
-            let (sender, _) = handshake(TokioIo::new(tokio::io::duplex(1).0)).await.expect("a connection");
-            client.idle.lock().push((place.clone(), sender, Instant::now()));
+    #[tokio::test]
+    async fn a_connection_is_used_again_unless_it_was_idle_for_long() -> Result<(), Failure> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let url = format!("http://{}/a", listener.local_addr()?);
+        // Each response has the number of its connection.
+        tokio::spawn(async move {
+            for number in 1..=2 {
+                let mut lines = BufReader::new(listener.accept().await.expect("a connection").0).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    if line.is_empty() {
+                        let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
+                        lines.get_mut().write_all(answer.as_bytes()).await.expect("sent");
+                    }
+                }
+            }
+        });
+        let client = Dialer::new(None, None, &Variables::new(std::iter::empty()))?.connect(&ClientOptions::new())?;
+        for (idle, number) in [(IDLE_MAX / 2, "1"), (IDLE_MAX * 2, "1"), (Duration::ZERO, "2")] {
+            let response = client.execute(http::Request::get(&url).body(HttpRequestBody::empty())?).await?;
+            assert_eq!(response.into_body().bytes().await?, number);
+            tokio::task::yield_now().await;
+            tokio::time::pause();
             tokio::time::advance(idle).await;
-            assert_eq!(client.take_idle(&place).is_some(), is_used);
+            tokio::time::resume();
         }
+        Ok(())
     }
 }

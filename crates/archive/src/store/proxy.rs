@@ -1,15 +1,18 @@
 //! Support for `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. A proxy URL may contain a password, so messages mention only
 //! the variable's name.
 
+use std::future::ready;
+use std::io;
 use std::net::IpAddr;
 
-use http::{HeaderMap, Request, StatusCode, Uri, header};
-use hyper::client::conn::http1::handshake;
+use futures_util::{FutureExt as _, TryFutureExt as _};
+use http::{HeaderMap, StatusCode, Uri, header};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
-use object_store::client::HttpRequestBody;
 use tailwater_tls::loopback;
 use tokio::net::TcpStream;
+use tower::{Service as _, service_fn};
 
 use super::http::{Failure, connect, place};
 use super::variables::Variables;
@@ -62,25 +65,21 @@ impl Proxy {
     }
 
     /// Opens a tunnel to a server through the proxy.
-    pub(super) async fn tunnel(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
-        let target = format!("{host}:{port}");
-        let mut request = Request::connect(&target).header(header::HOST, &target).body(HttpRequestBody::empty())?;
-        self.authorize(request.headers_mut());
-        let (mut sender, connection) = handshake(TokioIo::new(self.connect().await?)).await?;
-        // The task ends once the proxy has responded.
-        tokio::spawn(connection.with_upgrades());
-        let answer = sender.send_request(request).await?;
-        match answer.status() {
-            status if status.is_success() => {}
-            status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => return Err(status.to_string().into()),
-            // Report only the status code, so that a proxy's 403 or 503 isn't mistaken for the object store's.
-            status => {
-                let status = status.as_u16();
-                return Err(format!("the proxy returned {status}; let it reach this host, or set NO_PROXY").into());
-            }
+    pub(super) async fn tunnel(&self, url: &Uri) -> Result<TcpStream, Failure> {
+        let mut stream = Some(TokioIo::new(self.connect().await?));
+        let connected = service_fn(move |_: Uri| ready(stream.take().ok_or_else(|| io::Error::other("called twice"))));
+        let mut tunnel = Tunnel::new(Uri::default(), connected);
+        if let Some(credentials) = self.server.as_ref().and_then(Intercept::basic_auth) {
+            tunnel = tunnel.with_auth(credentials.clone());
         }
-        // In TLS the client sends first, so nothing has been read beyond the proxy's response.
-        let parts = hyper::upgrade::on(answer).await?.downcast::<TokioIo<TcpStream>>();
-        Ok(parts.expect("the connection keeps its type").io.into_inner())
+        // The library doesn't export the type of its error, so only the message tells the causes apart.
+        let opened = tunnel.call(url.clone()).map_err(|error| error.to_string()).boxed();
+        match opened.await {
+            Ok(stream) => Ok(stream.into_inner()),
+            Err(reason) if reason.ends_with("authorization required") => {
+                Err(StatusCode::PROXY_AUTHENTICATION_REQUIRED.to_string().into())
+            }
+            Err(reason) => Err(format!("{reason}; let the proxy reach this host, or set NO_PROXY").into()),
+        }
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn is_terminal() -> bool {
 
 /// Writes to the terminal if the command has one, even if its output goes elsewhere.
 pub(super) fn show(text: &str) -> io::Result<()> {
-    let text = tailwater_ctl::without_controls(text, &['\n']);
+    let text = tailwater_text::without_controls(text, &['\n']);
     match File::options().write(true).open("/dev/tty") {
         Ok(mut terminal) if is_terminal() && !stderr().is_terminal() => write!(terminal, "{text}"),
         _ => write!(stderr(), "{text}"),

@@ -151,7 +151,7 @@ async fn check_repaired(world: &World, archive: &Archive, last: Revision) -> Che
     };
     is_right().await?;
     let pruned = async {
-        if let Some(expiry) = archive.plan_expiry(Retention { age: Some(Duration::ZERO), bytes: None }).await? {
+        if let Some(expiry) = archive.plan_expiry(Retention { age: Some(Duration::ZERO), bytes: None }, None).await? {
             archive.expire(&expiry).await?;
         }
         archive.check().await?.pop().map_or(Ok(()), Err)

@@ -93,13 +93,21 @@ async fn requests_go_through_the_proxy_and_only_it_gets_its_password() {
             let config = StoreConfig { ca_file: Some(proxy.ca_file.clone()), ..config(scheme, endpoint) };
             store(&config, &[(variable, &url)]).put("a", "x".into()).await.expect("written");
             let seen = std::mem::take(&mut *proxy.requests.lock());
-            assert!(
-                seen[0].starts_with(first) && seen[0].contains("proxy-authorization: Basic bWU6aHVzaA=="),
-                "{seen:?}"
-            );
+            let login = seen[0].lines().find_map(|line| line.strip_suffix(": Basic bWU6aHVzaA=="));
+            assert!(login.is_some_and(|header| header.eq_ignore_ascii_case("proxy-authorization")), "{seen:?}");
+            assert!(seen[0].starts_with(first), "{seen:?}");
             assert!(seen[1..].iter().all(|request| request.starts_with("PUT /") && !request.contains("Basic")));
         }
     }
+}
+
+#[tokio::test]
+async fn a_closed_port_is_named_with_the_cause() {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let address = socket.local_addr().expect("an address").to_string();
+    let error = store(&config("s3", &format!("http://{address}")), &[]).get("a").await.expect_err("refused");
+    assert!(error.0.starts_with(&format!("GET to {address}: Connection refused")), "{error}");
 }
 
 #[tokio::test]

@@ -58,10 +58,10 @@ pub(super) async fn prune(chosen: &Chosen<'_>, flags: &PruneFlags) -> anyhow::Re
 async fn prune_one(archive: &Archive, flags: &PruneFlags, shared: Option<Revision>) -> anyhow::Result<()> {
     let age = flags.keep.or(flags.keep_latest.then_some(Duration::ZERO));
     let retention = Retention { age, bytes: flags.keep_bytes };
-    let Some(mut expiry) = archive.plan_expiry(retention).await? else { return say(NOTHING) };
+    let Some(mut expiry) = archive.plan_expiry(retention, None).await? else { return say(NOTHING) };
     if let Some(shared) = shared.filter(|shared| expiry.beginning().1.revision > *shared) {
         remark(&format!("Keeping revision {shared}, the last that all cells share. Add --cell to prune past it."));
-        match archive.plan_expiry_keeping(retention, Some(shared)).await? {
+        match archive.plan_expiry(retention, Some(shared)).await? {
             Some(smaller) if smaller.earlier_incarnations() > 0 || smaller.bytes() > 0 => expiry = smaller,
             _ => return say("Nothing to delete before that revision."),
         }

@@ -12,8 +12,9 @@ use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, Table};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_ctl::Connection;
-use tailwater_ctl::{complain, without_controls};
+use tailwater_ctl::complain;
 use tailwater_model::{CellTable, KeyRange, Scope};
+use tailwater_text::without_controls;
 
 use super::repair::{own_cell, status_pages};
 use crate::commands::endpoints::{AskError, Endpoints};

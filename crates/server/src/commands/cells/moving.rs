@@ -7,10 +7,11 @@ use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Cell, RangeMove, RepairRequest, RepairResponse, Span, Table};
 use tailwater_ctl::Connection;
-use tailwater_ctl::{complain, without_controls};
+use tailwater_ctl::complain;
 use tailwater_model::{CellTable, KeyRange, readable};
 use tailwater_report::cluster_status::table::render_cells;
 use tailwater_report::status::MoveStatus;
+use tailwater_text::without_controls;
 use tokio::time::{Instant, sleep};
 
 use super::flags::MoveFlags;

@@ -5,8 +5,8 @@
 
 use anyhow::ensure;
 use tailwater_ctl::Connection;
-use tailwater_ctl::without_controls;
 use tailwater_report::cluster_status::ClusterStatus;
+use tailwater_text::without_controls;
 
 use crate::commands::status::all_cells;
 

@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, repair_request::Action};
 use tailwater_ctl::Connection;
-use tailwater_ctl::without_controls;
 use tailwater_report::cluster_status::table::render_cells;
 use tailwater_report::status::{CellStatus, Status};
+use tailwater_text::without_controls;
 use tailwater_tls::ClientTls;
 use tailwater_transport::{LinkConfig, fetch_text};
 

@@ -44,7 +44,7 @@ pub(super) async fn run(connection: &Connection, form: &str) -> anyhow::Result<S
                 tailwater_ctl::complain(&format!("warning: cell {} didn't report its members", cell.name));
             }
             let urls: Vec<_> = shown.cells.iter().flat_map(|told| told.client_urls.clone()).collect();
-            format!("{}\n", tailwater_ctl::without_controls(&urls.join(","), &[]))
+            format!("{}\n", tailwater_text::without_controls(&urls.join(","), &[]))
         }
         _ => {
             // In a cell that has a leader, the leader already reports unreachable members.

@@ -3,9 +3,8 @@
 use std::fs::File;
 
 use anyhow::Context as _;
-use tailwater_ctl::without_controls;
 use tailwater_snapshot::{Limits, SnapshotReader, SnapshotStatus};
-use tailwater_text::size;
+use tailwater_text::{size, without_controls};
 
 use crate::commands::print::remark;
 use crate::commands::snapshot::flags::SnapshotStatusFlags;
