@@ -2,43 +2,39 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
+
 /// An exponential backoff: the delay doubles with each failure, from a minimum up to a maximum.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Backoff {
-    min: Duration,
-    max: Duration,
-    next: Duration,
+    policy: ExponentialBuilder,
+    pauses: ExponentialBackoff,
 }
 
 impl Backoff {
     /// Creates a backoff whose delay starts at `min` and is capped at `max`.
     #[must_use]
     pub fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, next: min }
-    }
-
-    /// Records a failure and returns how long to wait.
-    pub fn pause(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = (self.next * 2).min(self.max);
-        pause
+        // The library's jitter adds up to 100 %, also to the maximum.
+        let halves = ExponentialBuilder::new().with_min_delay(min / 2).with_max_delay(max / 2);
+        let policy = halves.with_jitter().without_max_times();
+        Self { policy, pauses: policy.build() }
     }
 
     /// Records a failure and returns 50 % to 100 % of the delay, so that nodes that failed together don't all retry
     /// together.
     pub(crate) fn jittered_pause(&mut self) -> Duration {
-        self.pause().mul_f64(rand::random_range(0.5..=1.0))
+        self.pauses.next().expect("the attempts are unlimited")
     }
 
     /// Records a failure and sleeps for a jittered delay.
-    #[doc(hidden)]
     pub async fn wait(&mut self) {
         tokio::time::sleep(self.jittered_pause()).await;
     }
 
     /// Resets the delay to its minimum after a successful attempt.
     pub fn reset(&mut self) {
-        self.next = self.min;
+        self.pauses = self.policy.build();
     }
 }
 
@@ -61,9 +57,12 @@ mod tests {
     #[test]
     fn the_pause_doubles_up_to_the_maximum_until_reset() {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(300));
-        let pauses: Vec<_> = (0..5).map(|_| backoff.pause().as_millis()).collect();
-        assert_eq!(pauses, [50, 100, 200, 300, 300]);
-        backoff.reset();
-        assert_eq!(backoff.pause().as_millis(), 50);
+        for delays in [&[50, 100, 200, 300, 300][..], &[50, 100]] {
+            for delay in delays {
+                let pause = backoff.jittered_pause().as_millis();
+                assert!((delay / 2..=*delay).contains(&pause), "{pause} of {delay} ms");
+            }
+            backoff.reset();
+        }
     }
 }
