@@ -2,25 +2,7 @@
 
 use std::str::FromStr;
 
-/// Lowercase size units, both binary (including the Kubernetes spellings) and decimal.
-const SIZES: &[(&str, u64)] = &[
-    ("b", 1),
-    ("kib", 1 << 10),
-    ("ki", 1 << 10),
-    ("mib", 1 << 20),
-    ("mi", 1 << 20),
-    ("gib", 1 << 30),
-    ("gi", 1 << 30),
-    ("tib", 1 << 40),
-    ("ti", 1 << 40),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-];
-
-/// Maximum number of decimal places.
-const DECIMALS_MAX: usize = 6;
+use bytesize::ParseOptions;
 
 /// Parses a size such as `8589934592` or `8GiB` into bytes.
 ///
@@ -36,16 +18,12 @@ pub fn parse<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
 
 /// Parses a number with a unit. Returns `None` if it is malformed or overflows a `u64`.
 fn bytes(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-    let unit = unit.trim_start().to_ascii_lowercase();
-    let (_, unit) = SIZES.iter().find(|(name, _)| *name == unit)?;
-    let (whole, decimals) = number.split_once('.').unwrap_or((number, "0"));
-    if decimals.len() > DECIMALS_MAX {
-        return None;
-    }
-    let one = 10_u64.pow(u32::try_from(decimals.len()).ok()?);
-    let part = decimals.parse::<u64>().ok()? * unit / one;
-    whole.parse::<u64>().ok()?.checked_mul(*unit)?.checked_add(part)
+    // The library would take `1.5` for one byte, and `8G` for 8 GB. Both were more likely meant as GiB.
+    let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
+    let has_digits = text.split('.').all(|part| part.starts_with(|c: char| c.is_ascii_digit()));
+    let bytes = ParseOptions::default().reject_short_units().parse(text).ok()?.as_u64();
+    // It saturates instead of reporting an overflow.
+    (has_unit && has_digits && bytes < u64::MAX).then_some(bytes)
 }
 
 /// Formats a size in the syntax that flags accept, using the largest suitable binary unit, such as `1.5MiB`.
@@ -109,6 +87,7 @@ mod tests {
             ("8GiB", 8 << 30),
             ("8gib", 8 << 30),
             ("8Gi", 8 << 30),
+            ("512Mi", 512 << 20),
             ("8 GB", 8_000_000_000),
             ("1.5MiB", 1_572_864),
             ("0", 0),
@@ -120,6 +99,8 @@ mod tests {
         for text in ["", "GiB", "8G", "8Gib5", "x", "1.GiB", ".5GiB", "1.2.3GiB", "-1GiB", "99999999999TiB", "1,5GiB"] {
             assert!(parse::<i64>(text).is_err(), "{text:?}");
         }
+        assert!(parse::<u64>("1.5").is_err(), "a unit was forgotten");
+        assert!(parse::<u64>("99999999999TiB").is_err(), "an overflow");
         assert!(parse::<u32>("4GiB").is_err(), "one too many");
         assert_eq!(parse::<u32>("4294967295"), Ok(u32::MAX));
     }

@@ -11,7 +11,8 @@ pub fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<
         return None;
     }
     let known: Vec<&str> = known.collect();
-    let measured = known.iter().map(|name| (distance(typed, name), *name));
+    // A swap of adjacent characters counts as one change.
+    let measured = known.iter().map(|name| (strsim::osa_distance(typed, name), *name));
     if let Some((changes, name)) = measured.min_by_key(|(changes, _)| *changes)
         && changes <= 1 + typed.len() / 5
     {
@@ -20,24 +21,6 @@ pub fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<
     let has_all = |name: &&&str| typed.split('-').all(|part| name.split('-').any(|word| word.starts_with(part)));
     let mut having = known.iter().filter(has_all);
     having.next().filter(|_| having.next().is_none()).copied()
-}
-
-/// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent characters.
-fn distance(one: &str, other: &str) -> usize {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let mut rows = vec![(0..=other.len()).collect::<Vec<_>>()];
-    for (i, a) in one.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in other.iter().enumerate() {
-            let mut least = (rows[i][j] + usize::from(a != b)).min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && one[i - 1] == *b && other[j - 1] == *a {
-                least = least.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[one.len()][other.len()]
 }
 
 #[cfg(test)]

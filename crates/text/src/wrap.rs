@@ -1,31 +1,33 @@
 //! Line wrapping for help text.
 
+use textwrap::core::Word;
+use textwrap::wrap_algorithms::wrap_first_fit;
+
 /// Wraps `text` into lines of at most `width` characters. The first line begins with `label`. The text starts at
 /// `column`, on the next line if the label is too long. Words joined by a no-break space stay on one line.
 pub fn beside(label: &str, text: &str, column: usize, width: usize) -> String {
-    let mut lines = Vec::new();
-    let mut line = label.to_owned();
-    if !label.is_empty() && label.chars().count() + 2 > column {
-        lines.push(std::mem::take(&mut line));
+    let room = width.saturating_sub(column);
+    let words: Vec<_> = text.split_ascii_whitespace().flat_map(|word| pieces(word, room)).collect();
+    if words.is_empty() {
+        return label.replace('\u{a0}', " ") + "\n";
     }
-    let mut has_word = false;
-    for word in text.split_ascii_whitespace() {
-        // A list that is too long to fit on one line is broken after a comma.
-        let is_too_long = column + word.chars().count() > width;
-        for (at, piece) in word.split_inclusive(|c| c == ',' && is_too_long).enumerate() {
-            let gap = if at == 0 { " " } else { "" };
-            if has_word && line.chars().count() + gap.len() + piece.chars().count() > width {
-                lines.push(std::mem::take(&mut line));
-                has_word = false;
-            }
-            line = if has_word { format!("{line}{gap}{piece}") } else { format!("{line:column$}{piece}") };
-            has_word = true;
-        }
+    let is_below = !label.is_empty() && label.chars().count() + 2 > column;
+    let (mut wrapped, mut margin) = if is_below { (format!("{label}\n"), "") } else { (String::new(), label) };
+    for line in wrap_first_fit(&words, &[room as f64]) {
+        let line: String = line.iter().flat_map(|word| [word.word, word.whitespace]).collect();
+        wrapped += &format!("{:column$}{}\n", std::mem::take(&mut margin), line.trim_end_matches(' '));
     }
-    if !line.is_empty() || lines.is_empty() {
-        lines.push(line);
-    }
-    lines.join("\n").replace('\u{a0}', " ") + "\n"
+    wrapped.replace('\u{a0}', " ")
+}
+
+/// Splits a list that is too long to fit on one line after its commas. Any other word stays whole.
+fn pieces(word: &str, room: usize) -> impl Iterator<Item = Word<'_>> {
+    let is_too_long = word.chars().count() > room;
+    let mut rest = word.len();
+    word.split_inclusive(move |c| c == ',' && is_too_long).map(move |piece| {
+        rest -= piece.len();
+        Word { word: piece, whitespace: if rest == 0 { " " } else { "" }, penalty: "", width: piece.chars().count() }
+    })
 }
 
 /// Returns the column at which the text beside these labels starts, leaving at least three fifths of `width` for the
