@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("features", &["bench", "fuzz", "sim"]),
     ("api", &[]),
     ("http2", &[]),
-    ("tls", &["dns"]),
+    ("tls", &["dns", "text"]),
     ("dns", &[]),
     ("snapshot", &["api"]),
     ("model", &["api"]),
@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("service", &["api", "text", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout", "rpc"]),
     ("gateway", &["api", "tls", "model", "eventlog", "state", "plane", "fanout", "rpc", "service"]),
     ("archive", &["api", "text", "tls", "model", "eventlog", "state", "plane"]),
-    ("mirror", &["api", "tls", "snapshot", "model", "eventlog", "consensus"]),
+    ("mirror", &["api", "text", "tls", "snapshot", "model", "eventlog", "consensus"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),

@@ -1,10 +1,11 @@
 //! Parses and formats durations, sizes, lists, prefixes and tables. Where etcd's tools have a format, this crate
-//! matches it.
+//! matches it. [`decode`] turns the bytes of a file into text.
 //!
 //! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
 
 mod controls;
 pub mod duration;
+mod encoding;
 #[doc(hidden)]
 pub mod list;
 #[doc(hidden)]
@@ -20,3 +21,4 @@ pub mod wrap;
 
 #[doc(hidden)]
 pub use controls::without_controls;
+pub use encoding::{NotText, decode};

@@ -16,10 +16,9 @@ pub fn exact_items(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the lines of a file with comments removed. A comment begins with a `#` at the start of a line or after white
-/// space. Lines may end with LF, CRLF or CR, and may begin with a byte order mark, as happens when files are
-/// concatenated.
+/// space. Lines may end with LF, CRLF or CR.
 pub fn lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().flat_map(|line| line.split('\r')).map(|line| without_comment(line.trim_start_matches('\u{feff}')))
+    text.lines().flat_map(|line| line.split('\r')).map(without_comment)
 }
 
 fn without_comment(line: &str) -> &str {
@@ -40,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_comment_begins_a_line_or_follows_a_space() {
-        let text = "\u{feff}#a\r\nb#c\t# d\r\n\r\n\u{feff}e #f\rg,#h";
+        let text = "#a\r\nb#c\t# d\r\n\r\ne #f\rg,#h";
         assert_eq!(lines(text).collect::<Vec<_>>(), ["", "b#c\t", "", "e ", "g,#h"]);
     }
 }

@@ -118,23 +118,24 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Finds the certificates in a file's contents. As in Go, a corrupt block doesn't affect the others.
 pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    if Certificate::parse(bytes).is_ok() {
+        return Err(content(
+            path,
+            "is in DER form; convert it to PEM with `openssl x509 -inform DER -in FILE -out NEW`",
+        ));
+    }
+    let blocks = pem::blocks(bytes).map_err(|reason| content(path, reason))?;
     let mut found = Vec::new();
-    for (number, block) in (1..).zip(pem::blocks(bytes)).filter(|(_, block)| block.label == "CERTIFICATE") {
-        match block.der.filter(|_| block.begins_line) {
+    for (number, block) in (1..).zip(&blocks).filter(|(_, block)| block.label == "CERTIFICATE") {
+        match block.der.clone().filter(|_| block.begins_line) {
             Some(der) => found.push(der.into()),
             None => {
                 tracing::warn!(file = %path.display(), block = number, "ignoring a certificate whose PEM block is damaged or indented")
             }
         }
     }
-    if found.is_empty() && Certificate::parse(bytes).is_ok() {
-        return Err(content(
-            path,
-            "is in DER form; convert it to PEM with `openssl x509 -inform DER -in FILE -out NEW`",
-        ));
-    }
     if found.is_empty() {
-        let remedy = pem::blocks(bytes).iter().find_map(|block| match block.label.as_str() {
+        let remedy = blocks.iter().find_map(|block| match block.label.as_str() {
             "PKCS7" => Some("; it is PKCS #7, so convert it with `openssl pkcs7 -print_certs -in FILE -out NEW`"),
             "TRUSTED CERTIFICATE" => Some(" without trust settings; remove them with `openssl x509 -in FILE -out NEW`"),
             _ => None,
@@ -207,18 +208,9 @@ pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsEr
 
 /// Parses the revoked serial numbers from a file's contents.
 pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
+    let lists = revocation_lists(path, bytes)?;
     let unreadable = || content(path, "is not a revocation list in DER or PEM form");
-    let blocks = pem::blocks(bytes).into_iter().filter(|block| block.label.ends_with("CRL") || block.der.is_none());
-    let blocks: Option<Vec<_>> = blocks.map(|block| block.der).collect();
-    let lists = blocks.ok_or_else(|| content(path, "holds a revocation list that is truncated or damaged"))?.concat();
-    // Detect DER mixed in with PEM. Every DER-encoded list identifies its algorithm with a SEQUENCE that begins with an
-    // OID, and those bytes never occur in text.
-    if !lists.is_empty() && bytes.windows(3).any(|bytes| matches!(bytes, [0x30, 5..0x80, 0x06])) {
-        let remedy = "`openssl crl -inform DER -in FILE` converts one to PEM";
-        return Err(content(path, format!("mixes revocation lists in PEM and DER form; {remedy}")));
-    }
-    // Anything that isn't PEM is treated as DER, the format that etcd uses.
-    let mut rest = if lists.is_empty() { bytes } else { &lists };
+    let mut rest = &lists[..];
     let mut serials = BTreeSet::new();
     loop {
         let list;
@@ -228,6 +220,23 @@ pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>,
             return Ok(serials);
         }
     }
+}
+
+/// Returns a file's revocation lists in DER, one after the other.
+fn revocation_lists(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
+    // etcd uses DER. Every DER-encoded list identifies its algorithm with a SEQUENCE that begins with an OID, and those
+    // bytes never occur in text.
+    if bytes.windows(3).any(|bytes| matches!(bytes, [0x30, 5..0x80, 0x06])) {
+        if bytes.windows(pem::BEGIN.len()).any(|bytes| bytes == pem::BEGIN.as_bytes()) {
+            let remedy = "`openssl crl -inform DER -in FILE` converts one to PEM";
+            return Err(content(path, format!("mixes revocation lists in PEM and DER form; {remedy}")));
+        }
+        return Ok(bytes.to_vec());
+    }
+    let blocks = pem::blocks(bytes).map_err(|reason| content(path, reason))?;
+    let blocks = blocks.into_iter().filter(|block| block.label.ends_with("CRL") || block.der.is_none());
+    let lists: Option<Vec<_>> = blocks.map(|block| block.der).collect();
+    Ok(lists.ok_or_else(|| content(path, "holds a revocation list that is truncated or damaged"))?.concat())
 }
 
 /// Strips leading zeros from a serial number, so that equal numbers have equal bytes.

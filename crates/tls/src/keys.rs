@@ -24,7 +24,7 @@ const SUPPORTED: &str = "RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed2551
 /// The error gives the reason, worded so that it can follow the file's name.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let blocks = pem_blocks(file).map_err(|reason| match elements(file) {
-        Some(_) => "is in DER form; convert it to PEM with `openssl pkey -inform DER -in FILE -out NEW`",
+        Some(_) => "is in DER form; convert it to PEM with `openssl pkey -inform DER -in FILE -out NEW`".into(),
         None => reason,
     })?;
     let keys = blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
@@ -70,8 +70,8 @@ fn rsa_bits(der: &[u8]) -> Option<usize> {
     }
 }
 
-fn pem_blocks(file: &[u8]) -> Result<Vec<pem::Block>, &'static str> {
-    Some(pem::blocks(file)).filter(|blocks| !blocks.is_empty()).ok_or("is not a PEM file")
+fn pem_blocks(file: &[u8]) -> Result<Vec<pem::Block>, String> {
+    Some(pem::blocks(file)?).filter(|blocks| !blocks.is_empty()).ok_or_else(|| "is not a PEM file".into())
 }
 
 /// As in Go, only the seed counts. Some programs have written the public key after it in a form of their own.

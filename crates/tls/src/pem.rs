@@ -2,8 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use tailwater_text::decode;
 
-const BEGIN: &str = "-----BEGIN ";
+pub(crate) const BEGIN: &str = "-----BEGIN ";
 
 #[derive(Debug)]
 pub(crate) struct Block {
@@ -16,11 +17,12 @@ pub(crate) struct Block {
     pub(crate) is_encrypted: bool,
 }
 
-pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
-    // PEM is ASCII, so drop all other bytes. This also handles UTF-16, and the byte order marks in concatenated files.
-    let text: String = file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+/// # Errors
+/// Fails if the file is not text. The reason is worded so that it can follow the file's name.
+pub(crate) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
+    let text = decode(file).map_err(|error| format!("is not a PEM file: {error}"))?;
     let parts = text.split(BEGIN);
-    parts.clone().zip(parts.skip(1)).map(|(before, part)| block(before, part)).collect()
+    Ok(parts.clone().zip(parts.skip(1)).map(|(before, part)| block(before, part)).collect())
 }
 
 fn block(before: &str, part: &str) -> Block {
@@ -41,10 +43,11 @@ mod tests {
     #[test]
     fn a_pem_block_is_found_between_its_markers() {
         let found = blocks(b"noise\n-----BEGIN A B-----\r\nAQID\r\nBA==\r\n-----END A B-----\n-----BEGIN C-----");
+        let found = found.expect("text");
         let found: Vec<_> = found.iter().map(|block| (block.label.as_str(), block.der.clone())).collect();
         assert_eq!(found, [("A B", Some(vec![1, 2, 3, 4])), ("C", None)]);
-        for bad in [&b""[..], b"-----BEGIN A-----\nAQID", b"-----BEGIN A-----\n?\n-----END A-----", b"\xff"] {
-            assert!(blocks(bad).iter().all(|block| block.der.is_none()));
+        for bad in [&b""[..], b"-----BEGIN A-----\nAQID", b"-----BEGIN A-----\n?\n-----END A-----"] {
+            assert!(blocks(bad).expect("text").iter().all(|block| block.der.is_none()));
         }
     }
 }

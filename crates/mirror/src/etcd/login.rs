@@ -33,14 +33,14 @@ impl Password {
     /// Returns the current password.
     ///
     /// # Errors
-    /// Fails if the file can't be read.
+    /// Fails if the file can't be read, or is not text.
     pub fn read(&self) -> io::Result<String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File(path) => Ok(std::fs::read_to_string(path)?
-                .trim_start_matches('\u{feff}')
-                .trim_end_matches(['\r', '\n'])
-                .to_owned()),
+            Self::File(path) => {
+                let text = tailwater_text::decode(&std::fs::read(path)?).map_err(io::Error::other)?;
+                Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+            }
         }
     }
 }

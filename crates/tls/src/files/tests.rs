@@ -56,6 +56,27 @@ fn other_forms_of_certificates_get_a_command_that_converts_them() {
 }
 
 #[test]
+fn a_file_with_bad_bytes_is_refused_with_the_cause() {
+    let key = KeyPair::generate().expect("a key");
+    let certificate = CertificateParams::default().self_signed(&key).expect("signed");
+    let text = certificate.pem() + &key.serialize_pem() + &revocation_list(5).pem().expect("PEM");
+    let (path, file) = (Path::new("f"), [b"notes\nof Zo\xeb\n", text.as_bytes()].concat());
+    let cause = "is not a PEM file: line 2 is not UTF-8; save the file as UTF-8";
+    assert_eq!(certificates_in(path, &file).expect_err("Latin-1").to_string(), format!("f: {cause}"));
+    assert_eq!(revoked_in(path, &file).expect_err("Latin-1").to_string(), format!("f: {cause}"));
+    assert_eq!(keys::private_key(&file).expect_err("Latin-1"), cause);
+    assert!(certificates_in(path, certificate.der()).expect_err("DER").to_string().contains("in DER form"));
+    assert!(keys::private_key(&key.serialize_der()).expect_err("DER").contains("in DER form"));
+}
+
+#[test]
+fn a_block_after_a_byte_order_mark_counts() {
+    let key = KeyPair::generate().expect("a key");
+    let file = format!("\u{feff}{}", CertificateParams::default().self_signed(&key).expect("signed").pem());
+    assert_eq!(certificates_in(Path::new("f"), file.repeat(2).as_bytes()).expect("readable").len(), 2);
+}
+
+#[test]
 fn files_read_the_same_however_they_are_saved() {
     let key = KeyPair::generate().expect("a key");
     let certificate = CertificateParams::default().self_signed(&key).expect("signed");
