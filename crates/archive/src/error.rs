@@ -129,7 +129,6 @@ impl ArchiveError {
 
     /// Whether an object exists, but has been moved to cold storage.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_cold(&self) -> bool {
         matches!(self, Self::Store(error) if error.is_cold())
     }

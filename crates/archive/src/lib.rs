@@ -1,6 +1,6 @@
 //! The archive: a cell's history in an object store, from which any revision or moment can be restored.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! Start with [`Writer`], which fills an [`Archive`], and [`Archive::replay`], which reads it back. The archive
 //! accesses its object store through [`Objects`], and the writer accesses its cell through [`Feed`], so both can run in
@@ -39,14 +39,12 @@ mod chain;
 mod check;
 mod clock;
 mod cold;
-mod deprecated;
 mod error;
 mod find;
-#[doc(hidden)]
 pub mod fuzzing;
 mod inspect;
 mod intervals;
-pub mod metrics;
+mod metrics;
 mod policy;
 mod progress;
 mod requests;
@@ -62,8 +60,6 @@ mod writer;
 
 pub use archive::Archive;
 pub use check::Verdict;
-#[expect(deprecated, reason = "these names were released")]
-pub use deprecated::LifeSummary;
 pub use error::{ArchiveError, Damage, Point, format_time, parse_time};
 pub use inspect::{Change, Difference};
 pub use policy::{MemberPolicies, Policy};

@@ -1,24 +1,23 @@
 //! Names of the writer's metrics. None has labels.
 
 /// Gauge, seconds: the archive can restore every write that was acknowledged at least this long ago.
-pub const LAG_SECONDS: &str = "tailwater_archive_lag_seconds";
+pub(crate) const LAG_SECONDS: &str = "tailwater_archive_lag_seconds";
 /// Gauge: the newest revision that the archive can restore, as far as this node knows.
-pub const REVISION: &str = "tailwater_archive_revision";
+pub(crate) const REVISION: &str = "tailwater_archive_revision";
 /// Gauge, 0 or 1: whether this node writes the segments. It is 0 on a waiting writer.
-pub const IS_WRITING: &str = "tailwater_archive_is_writing";
+pub(crate) const IS_WRITING: &str = "tailwater_archive_is_writing";
 /// Gauge, seconds: how long the next base has been overdue. 0 unless this node is the writer.
-#[doc(hidden)]
-pub const BASE_OVERDUE_SECONDS: &str = "tailwater_archive_base_overdue_seconds";
+pub(crate) const BASE_OVERDUE_SECONDS: &str = "tailwater_archive_base_overdue_seconds";
 /// Gauge, bytes: changes queued in memory for upload.
-pub const QUEUE_BYTES: &str = "tailwater_archive_queue_bytes";
+pub(crate) const QUEUE_BYTES: &str = "tailwater_archive_queue_bytes";
 /// Counter, bytes: total size of the objects that this node has created.
-pub const WRITTEN_BYTES: &str = "tailwater_archive_written_bytes_total";
+pub(crate) const WRITTEN_BYTES: &str = "tailwater_archive_written_bytes_total";
 /// Counter: failed requests to the object store.
-pub const FAILURES: &str = "tailwater_archive_failures_total";
+pub(crate) const FAILURES: &str = "tailwater_archive_failures_total";
 /// Counter: gaps that this node has had to leave in the history.
-pub const GAPS: &str = "tailwater_archive_gaps_total";
+pub(crate) const GAPS: &str = "tailwater_archive_gaps_total";
 /// Counter: how many times this node has started a new base because an object needed for the latest point was missing.
-pub const LOSSES: &str = "tailwater_archive_losses_total";
+pub(crate) const LOSSES: &str = "tailwater_archive_losses_total";
 
 /// Initializes each metric with a first sample.
 pub(crate) fn register() {

@@ -404,7 +404,6 @@ impl<S> Replayed<S> {
     ///
     /// # Errors
     /// Fails if its row can't be decoded.
-    #[doc(hidden)]
     pub fn table(&self) -> Result<Option<CellTable>, StorageError> {
         table_of(&self.rows)
     }

@@ -60,20 +60,12 @@ impl Expiry {
 }
 
 impl Archive {
-    /// Plans the deletions that `retention` requires, with ages measured from the end of the archive. Changes nothing.
+    /// Plans the deletions that `retention` requires, with ages measured from the end of the archive. Revision `kept`
+    /// stays restorable. Changes nothing.
     ///
     /// # Errors
     /// Fails on an object store error, or if an object needs a different encryption key or release.
-    pub async fn plan_expiry(&self, retention: Retention) -> Result<Option<Expiry>, ArchiveError> {
-        self.plan_expiry_keeping(retention, None).await
-    }
-
-    /// Like [`Archive::plan_expiry`], but ensures that revision `kept` stays restorable.
-    ///
-    /// # Errors
-    /// See [`Archive::plan_expiry`].
-    #[doc(hidden)]
-    pub async fn plan_expiry_keeping(
+    pub async fn plan_expiry(
         &self,
         retention: Retention,
         kept: Option<Revision>,

@@ -11,7 +11,6 @@ use crate::flags::Flags;
 use crate::settings::{FLAGS, Settings, asks_for_tls, is_overridden, variable};
 
 /// A cluster's endpoints and credentials.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Connection {
     settings: Settings,

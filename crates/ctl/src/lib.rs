@@ -1,7 +1,7 @@
 //! Implements etcdctl's commands as `tailwater get`, `tailwater put`, `tailwater watch` and so on. When the program is
 //! invoked as `etcdctl`, it provides all of etcdctl's commands.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! Arguments, flags, `ETCDCTL_*` variables, exit codes and output match etcdctl 3.6, because scripts rely on them.
 //! Differences are listed in `docs/reference/compatibility/tools.md`. Calls go through `tailwater_client`, which manages
@@ -33,7 +33,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub use tailwater_text::without_controls;
+use tailwater_text::without_controls;
 
 use crate::command::{Call, HELP};
 use crate::commands::ETCDCTL;

@@ -14,7 +14,6 @@ const WIDTH_MIN: usize = 40;
 
 /// Returns the number of columns available for help text.
 #[must_use]
-#[doc(hidden)]
 pub fn help_width() -> usize {
     if !io::stdout().is_terminal() {
         return PLAIN_WIDTH;

@@ -1,6 +1,6 @@
 //! DNS lookups: finds a service's servers from SRV records, and resolves IP addresses to host names.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! Start at [`Resolver::lookup`] and [`names_of`]. They query the name servers in `/etc/resolv.conf` through
 //! `hickory-resolver`, and cache nothing.

@@ -16,7 +16,6 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// Fails if `text` is not a valid duration. The message says what is expected.
-#[doc(hidden)]
 pub fn parse_with_days(text: &str) -> Result<Duration, String> {
     let in_hours = match text.split_once('d') {
         Some((days, rest)) => days.parse::<u32>().ok().map(|days| format!("{}h{rest}", 24 * u64::from(days))),

@@ -23,7 +23,7 @@ pub struct PeerCertificate {
 impl PeerCertificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     #[must_use]
-    pub fn read(der: &[u8]) -> Option<Self> {
+    pub(crate) fn read(der: &[u8]) -> Option<Self> {
         Certificate::parse(der).ok().as_ref().map(Self::of)
     }
 
@@ -43,7 +43,7 @@ impl PeerCertificate {
 
     /// Returns a certificate's SubjectPublicKeyInfo as DER, or `None` if the certificate is malformed.
     #[must_use]
-    pub fn public_key_info(der: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn public_key_info(der: &[u8]) -> Option<Vec<u8>> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         Some(parsed.public_key().raw.to_vec())
     }
@@ -56,7 +56,7 @@ impl PeerCertificate {
 
     /// Whether `host` matches one of the certificate's IP addresses, DNS names or wildcards.
     #[must_use]
-    pub fn is_valid_for(&self, host: &str) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         match bare.parse::<IpAddr>() {
             Ok(address) => self.ip_addresses.iter().any(|own| own.to_canonical() == address.to_canonical()),

@@ -123,7 +123,7 @@ impl CipherSuites {
 
     /// Whether the suites are restricted to an explicit list.
     #[must_use]
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.0.is_some()
     }
 

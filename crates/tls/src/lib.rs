@@ -1,6 +1,6 @@
 //! TLS for the client and peer ports, configured as in etcd.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! This crate handles files, certificates and handshakes. It knows nothing about HTTP or the services on top. It
 //! returns a certificate's common name and leaves authorization to the caller.
@@ -25,7 +25,6 @@ mod config;
 mod connect;
 mod door;
 mod files;
-#[doc(hidden)]
 pub mod fuzzing;
 mod inspect;
 mod keys;
@@ -54,12 +53,9 @@ pub use config::{CipherSuites, TlsConfig, TlsVersions};
 pub use connect::LOOKUP_MAX;
 pub use door::{Accepted, Arrival, Door, HANDSHAKE_MAX};
 pub use files::TlsError;
-#[doc(hidden)]
 pub use inspect::{Inspected, Validity};
 pub use keys::{private_key, public_key};
-#[doc(hidden)]
 pub use overlap::shared_authority;
-#[doc(hidden)]
 pub use presented::Presented;
 pub use rejection::Rejected;
 pub use rules::{LiveRules, RevocationFile, Rules, Serials};

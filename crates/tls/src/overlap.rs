@@ -11,7 +11,6 @@ use crate::trusted::Use;
 /// There is no overlap if the peer side restricts the allowed names. Returns `None` for an unusable file, because the
 /// listener reports that error.
 #[must_use]
-#[doc(hidden)]
 pub fn shared_authority(clients: &TlsConfig, peers: &TlsConfig) -> Option<String> {
     if !peers.allowed_cns.is_empty() || !peers.allowed_hostnames.is_empty() {
         return None;

@@ -21,20 +21,12 @@ const ALERT_RECORD: u8 = 21;
 const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
 
 impl Target {
-    /// Connects to an HTTP/2 server, and waits for its first byte.
+    /// Connects to an HTTP/2 server, and waits for its first byte. That wait has the same timeout as each step of
+    /// [`Target::dial_within`].
     ///
     /// # Errors
     /// The error kind is [`io::ErrorKind::PermissionDenied`] if the server rejects the connection. The message then
-    /// identifies our certificate.
-    pub async fn probe(&self, tls: Option<&ClientTls>) -> io::Result<()> {
-        self.probe_within(tls, Duration::MAX).await
-    }
-
-    /// Like [`Target::probe`], with the timeouts of [`Target::dial_within`]. Waiting for the first byte counts as an
-    /// additional step.
-    ///
-    /// # Errors
-    /// See [`Target::probe`] and [`Target::dial_within`].
+    /// identifies our certificate. See also [`Target::dial_within`].
     pub async fn probe_within(&self, tls: Option<&ClientTls>, step_max: Duration) -> io::Result<()> {
         let is_alert = |error: &io::Error| error.to_string().starts_with(REMOTE_ERROR);
         let error = match self.dial_within(tls, Protocol::Http2, step_max).await {
@@ -67,7 +59,10 @@ impl ClientTls {
     /// broken.
     pub async fn refusal_by(&self, url: &str) -> Option<String> {
         let target = Target::of(url).filter(Target::is_secure)?;
-        let error = tokio::time::timeout(REFUSAL_WITHIN, Box::pin(target.probe(Some(self)))).await.ok()?.err()?;
+        let error = tokio::time::timeout(REFUSAL_WITHIN, Box::pin(target.probe_within(Some(self), Duration::MAX)))
+            .await
+            .ok()?
+            .err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
     }
 }

@@ -53,7 +53,6 @@ impl Archive {
     ///
     /// # Errors
     /// Fails on an object store error.
-    #[doc(hidden)]
     pub async fn last_table(&self) -> Result<Option<CellTable>, ArchiveError> {
         for incarnation in self.incarnations(None).await?.rev() {
             match self.head(incarnation).await {

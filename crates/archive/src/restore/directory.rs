@@ -30,7 +30,6 @@ impl Directory {
     }
 
     /// See [`Founder::note_unused_revisions`].
-    #[doc(hidden)]
     pub fn note_unused_revisions(&mut self) {
         self.0.note_unused_revisions();
     }

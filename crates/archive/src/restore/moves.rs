@@ -47,7 +47,6 @@ impl Archive {
     ///
     /// # Errors
     /// Fails on an object store error, or if an object is damaged or the incarnation has no base.
-    #[doc(hidden)]
     pub async fn tables_of_moves(
         &self,
         incarnation: Option<u64>,

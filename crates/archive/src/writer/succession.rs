@@ -26,7 +26,6 @@ impl Archive {
     ///
     /// # Errors
     /// Fails if the object store or the leader is not responding.
-    #[doc(hidden)]
     pub async fn revision_above(&self, feed: &dyn Feed) -> Result<Option<(Revision, Revision)>, ArchiveError> {
         let ask = async |request: NotesRequest| match feed.notes(request).await {
             Ok(answer) if answer.end.is_some() => Ok(answer),

@@ -152,7 +152,7 @@ async fn a_bump_leads_above_all_incarnations_and_is_the_same_while_the_archive_g
 async fn a_full_store_is_pruned() {
     let (_, folder, _) = copy().await;
     let archive = faulty(folder.path(), 0, "");
-    archive.expire(&archive.plan_expiry(ONLY_LATEST).await.unwrap().unwrap()).await.unwrap();
+    archive.expire(&archive.plan_expiry(ONLY_LATEST, None).await.unwrap().unwrap()).await.unwrap();
     assert_eq!(fs::read_dir(folder.path().join("life-1/segments")).unwrap().count(), 0);
     assert!(archive.check().await.unwrap().is_empty());
     assert_eq!(restore(&archive, Target::Latest).await.unwrap().0, LATEST);
@@ -163,7 +163,7 @@ async fn nothing_is_pruned_before_a_damaged_base() {
     let (archive, folder, names) = copy().await;
     let part = names.iter().find(|name| name.starts_with("life-2/parts")).unwrap();
     fs::write(folder.path().join(part), "other bytes").unwrap();
-    assert!(archive.plan_expiry(ONLY_LATEST).await.unwrap().is_none());
+    assert!(archive.plan_expiry(ONLY_LATEST, None).await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,6 +180,6 @@ async fn history_stays_restorable_without_the_right_to_delete() {
     let (_, folder, _) = copy().await;
     let archive = faulty(folder.path(), 0, NO_DELETES);
     let before = archive.summary().await.unwrap();
-    archive.expire(&archive.plan_expiry(ONLY_LATEST).await.unwrap().unwrap()).await.unwrap_err();
+    archive.expire(&archive.plan_expiry(ONLY_LATEST, None).await.unwrap().unwrap()).await.unwrap_err();
     assert_eq!(archive.summary().await.unwrap(), before);
 }

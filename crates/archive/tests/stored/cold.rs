@@ -72,7 +72,7 @@ async fn cold_records_and_a_cold_earlier_incarnation_stop_nothing() {
     assert!(verdict.latest.is_ok() && !verdict.findings.is_empty(), "{verdict:?}");
     assert!(verdict.findings.iter().all(ArchiveError::is_cold), "{verdict:?}");
 
-    archive.expire(&archive.plan_expiry(ONLY_LATEST).await.unwrap().unwrap()).await.unwrap();
+    archive.expire(&archive.plan_expiry(ONLY_LATEST, None).await.unwrap().unwrap()).await.unwrap();
     // Later, the record that says that incarnation 1 has expired is cold too.
     let archive = with_cold(&folder, &["lives", "life-1"]).await;
     assert!(archive.check().await.unwrap().is_empty());
@@ -93,5 +93,5 @@ async fn a_cold_object_that_is_needed_is_named_and_nothing_is_pruned_before_it()
         archive.summary().await.unwrap();
     }
     let archive = with_cold(&folder, &["life-2/parts"]).await;
-    assert!(archive.plan_expiry(ONLY_LATEST).await.unwrap().is_none());
+    assert!(archive.plan_expiry(ONLY_LATEST, None).await.unwrap().is_none());
 }
