@@ -334,6 +334,7 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
         std::io::ErrorKind::NotFound => Refused::flags(format!("open {path}: no such file or directory")),
         _ => Refused::flags(format!("open {path}: {error}")),
     })?;
+    let file = tailwater_text::decode(&file).map_err(|error| Refused::flags(error.to_string()))?;
     let read = config_file::read(&file).map_err(Refused::flags)?;
     let mut notes = vec![Note::File { path: path.to_owned() }];
     notes.extend(read.unknown.into_iter().map(misspelt_key::note));

@@ -32,7 +32,7 @@ pub fn value(text: &str) -> bool {
 /// Parses `text` as a configuration file. Returns whether it sets any flags.
 #[must_use]
 pub fn config_file(text: &str) -> bool {
-    config_file::read(text.as_bytes()).is_ok_and(|found| !found.flags.is_empty())
+    config_file::read(text).is_ok_and(|found| !found.flags.is_empty())
 }
 
 /// Parses an etcd command line and returns whether it would start a server. `text` has three sections, separated by

@@ -54,7 +54,7 @@ pub struct FileFlags {
 ///
 /// # Errors
 /// Fails if the file is not valid YAML, or contains an unsupported value.
-pub fn read(file: &[u8]) -> Result<FileFlags, String> {
+pub fn read(file: &str) -> Result<FileFlags, String> {
     let mut found = FileFlags::default();
     let entries = match yaml::load(file)? {
         Value::Nothing => return Ok(found),
@@ -74,7 +74,7 @@ pub fn read(file: &[u8]) -> Result<FileFlags, String> {
 
 /// Returns every guard that a person would find in the file, also under a misspelt or repeated key, and in a second
 /// document.
-pub(super) fn guards(file: &[u8]) -> Vec<Dropped> {
+pub(super) fn guards(file: &str) -> Vec<Dropped> {
     let mut found = Vec::new();
     for (key, value) in yaml::entries_as_written(file) {
         let name = key.to_ascii_lowercase();
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     fn flags(text: &str) -> Vec<(String, String)> {
-        read(text.as_bytes()).expect("readable").flags
+        read(text).expect("readable").flags
     }
 
     fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -204,7 +204,7 @@ mod tests {
                     client-transport-security:\n  cert-file: c.pem\n  client-cert-auth: true\n\
                     peer-transport-security:\n  cert-file: p.pem\n  allowed-cn:\n    - x\n    - z\n\
                     discovery:\nwhatever: 5\n";
-        let read = read(text.as_bytes()).expect("readable");
+        let read = read(text).expect("readable");
         let expected = pairs(&[
             ("name", "a"),
             ("snapshot-count", "10000"),
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn invalid_configuration_is_rejected() {
         for bad in ["[1, 2]", "name: {b: c}", "<<: 1", "a: [", "client-transport-security:\n  allowed-cn: x\n"] {
-            assert!(read(bad.as_bytes()).is_err(), "{bad}");
+            assert!(read(bad).is_err(), "{bad}");
         }
     }
 
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn unknown_sections_are_reported_and_can_be_merged() {
         let expected = FileFlags { flags: pairs(&[("name", "a")]), unknown: vec!["common".into()] };
-        assert_eq!(read(b"common: &c {name: a}\n<<: *c"), Ok(expected));
+        assert_eq!(read("common: &c {name: a}\n<<: *c"), Ok(expected));
         for text in ["<<: {name: b}\nname: a", "name: b\n<<: {name: a}", "<<: [{name: a}, {name: b}]"] {
             assert_eq!(flags(text), pairs(&[("name", "a")]), "{text}");
         }

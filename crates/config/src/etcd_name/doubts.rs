@@ -25,10 +25,9 @@ enum Open {
 }
 
 /// Returns a warning for each such line.
-pub(super) fn find(file: &[u8]) -> Vec<Note> {
-    let text = yaml::decode(file).unwrap_or_default();
+pub(super) fn find(text: &str) -> Vec<Note> {
     let (mut notes, mut open, mut documents) = (Vec::new(), Vec::new(), 0);
-    for (event, span) in Parser::new_from_str(&text).map_while(Result::ok) {
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let line = span.start.line();
         let mut doubt = |why: String| notes.push(Note::Doubtful { line, why });
         match event {

@@ -3,7 +3,7 @@
 //! Some settings have no effect, as in etcd: misspelt ones, flags beside a configuration file, and others. Whoever finds
 //! one makes a [`Dropped`] of it. [`check`] then compares it with the flags that the node has got in the end.
 
-use std::io::ErrorKind;
+use std::io::{Error, ErrorKind};
 
 use super::{Note, boolean, config_file, table};
 use crate::flags::guards::{self, GUARDS};
@@ -63,7 +63,8 @@ impl Dropped {
     }
 
     fn check_file(&self, flags: &Flags) -> Result<(), String> {
-        let file = match std::fs::read(&self.value) {
+        let read = std::fs::read(&self.value).and_then(|file| tailwater_text::decode(&file).map_err(Error::other));
+        let file = match read {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(format!("{} may have settings for TLS ({error}): {}", self.value, self.advice)),

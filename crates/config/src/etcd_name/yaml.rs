@@ -1,5 +1,4 @@
-//! Parses YAML as etcd does: YAML 1.1, with its many ways to spell a boolean, encoded in UTF-8 or in UTF-16 (as written
-//! by Windows tools).
+//! Parses YAML as etcd does: YAML 1.1, with its many ways to spell a boolean.
 
 use saphyr::{ScalarStyle, Yaml, YamlLoader};
 use saphyr_parser::{Event, Parser};
@@ -20,13 +19,12 @@ pub(super) enum Value {
 /// Reads the first document of a file.
 ///
 /// # Errors
-/// Fails if the encoding or the YAML syntax is invalid.
-pub(super) fn load(file: &[u8]) -> Result<Value, String> {
-    let text = decode(file)?;
+/// Fails if the YAML syntax is invalid.
+pub(super) fn load(text: &str) -> Result<Value, String> {
     let mut loader = YamlLoader::<Yaml<'_>>::default();
     loader.early_parse(false);
     loader.allow_duplicate_keys(true);
-    let loaded = Parser::new_from_str(&text).load(&mut loader, true);
+    let loaded = Parser::new_from_str(text).load(&mut loader, true);
     if let Some(error) = loaded.err().or_else(|| loader.error().cloned()) {
         return Err(format!("error converting YAML to JSON: {error}"));
     }
@@ -34,11 +32,10 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
 }
 
 /// Returns the entries of all documents, with every repeated key. An alias becomes an empty mapping.
-pub(super) fn entries_as_written(file: &[u8]) -> Vec<(String, Value)> {
-    let text = decode(file).unwrap_or_default();
+pub(super) fn entries_as_written(text: &str) -> Vec<(String, Value)> {
     // The items of the innermost open collection, and those of the collections around it.
     let (mut items, mut outer) = (Vec::new(), Vec::new());
-    for (event, _) in Parser::new_from_str(&text).map_while(Result::ok) {
+    for (event, _) in Parser::new_from_str(text).map_while(Result::ok) {
         let mut close = || std::mem::replace(&mut items, outer.pop().unwrap_or_default());
         let item = match event {
             Event::Scalar(text, ScalarStyle::Plain, _, None) => plain(&text),
@@ -69,26 +66,6 @@ fn paired(items: Vec<Value>) -> Vec<(String, Value)> {
         }
     }
     entries
-}
-
-/// Decodes the file and strips any byte order mark.
-pub(super) fn decode(file: &[u8]) -> Result<String, String> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units)
-            .map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
-    };
-    match file {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            let unreadable = |error: std::str::Utf8Error| {
-                let line = rest[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-                format!("line {line} is not UTF-8; save the file as UTF-8")
-            };
-            std::str::from_utf8(rest).map(str::to_owned).map_err(unreadable)
-        }
-    }
 }
 
 fn value(node: &Yaml<'_>) -> Result<Value, String> {
@@ -202,27 +179,14 @@ mod tests {
             ("http://127.0.0.1:1", text("http://127.0.0.1:1")),
             ("[1, a]", Value::List(vec![Value::Integer(1), text("a")])),
         ] {
-            assert_eq!(load(written.as_bytes()), Ok(read), "{written}");
+            assert_eq!(load(written), Ok(read), "{written}");
         }
     }
 
     #[test]
-    fn a_file_reads_the_same_however_it_was_saved() {
-        let text = "name: zoë\r\ndata-dir: d\r\n";
-        let wide = |bytes: fn(u16) -> [u8; 2], mark: [u8; 2]| {
-            mark.into_iter().chain(text.encode_utf16().flat_map(bytes)).collect::<Vec<u8>>()
-        };
-        let expected = load(text.as_bytes()).expect("readable");
+    fn the_line_ends_of_windows_are_read() {
+        let expected = load("name: zoë\ndata-dir: d\n").expect("readable");
         assert!(matches!(&expected, Value::Map(entries) if entries.len() == 2));
-        for file in [
-            wide(u16::to_le_bytes, [0xff, 0xfe]),
-            wide(u16::to_be_bytes, [0xfe, 0xff]),
-            [&[0xef, 0xbb, 0xbf], text.as_bytes()].concat(),
-            text.replace("\r\n", "\n").into_bytes(),
-        ] {
-            assert_eq!(load(&file).as_ref(), Ok(&expected));
-        }
-        let error = load(b"name: a\ndata-dir: zo\xeb\n").expect_err("Latin-1");
-        assert_eq!(error, "line 2 is not UTF-8; save the file as UTF-8");
+        assert_eq!(load("name: zoë\r\ndata-dir: d\r\n"), Ok(expected));
     }
 }
