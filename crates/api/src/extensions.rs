@@ -113,19 +113,3 @@ impl crate::cells::Detached {
         }
     }
 }
-
-/// Implements `Eq` and `Hash`, which are part of the released API. prost doesn't derive them for a message that
-/// contains repeated messages.
-macro_rules! eq_and_hash {
-    ($($name:ty),*) => {$(
-        impl Eq for $name {}
-
-        impl std::hash::Hash for $name {
-            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-                format!("{self:?}").hash(state);
-            }
-        }
-    )*};
-}
-
-eq_and_hash!(crate::archive::NotesRequest, crate::cells::LeaderRequest, crate::cells::leader_request::Request);

@@ -53,7 +53,7 @@ impl Cells {
     /// Returns the connection to the home cell's leader, if this cell is attached and isn't the home cell.
     pub(crate) fn home(&self) -> Option<Arc<dyn Plane>> {
         let table = self.current_table().filter(|table| !table.is_detached() && !self.is_home())?;
-        self.dial(&table[Slot::HOME]).or_else(|| self.state().home.lock().clone())
+        self.dial(&table[Slot::HOME])
     }
 
     fn current_table(&self) -> Option<Arc<CellTable>> {

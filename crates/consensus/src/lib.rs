@@ -1,7 +1,7 @@
 //! The raft replica: elections, replication, recovery and the read index. It keeps its log in `tailwater_raft_log`, and
 //! applies committed entries to `tailwater_state`. Other layers reach it through [`plane::Plane`].
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! This crate serves no watches or client lists, and none of its work grows with the number of watchers. Start at
 //! [`Consensus`]. It runs four threads: *replica* (drives raft-rs), *log* (appends to and syncs the raft log), *apply*
@@ -21,13 +21,12 @@
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
 //! * pass the claims of members with empty data directories to [`Consensus::admit`];
-//! * in a multi-cell cluster ([`Consensus::table`]), connect the member to the home cell ([`Consensus::connect_home`])
+//! * in a multi-cell cluster ([`Consensus::table`]), connect the member to the home cell ([`Consensus::connect_cells`])
 //!   and run [`Consensus::listen_to_home`] and [`Consensus::keep_order`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
 mod cells;
 mod config;
-mod deprecated;
 mod error;
 pub mod first_start;
 mod handle;
@@ -53,19 +52,13 @@ pub use replica::CatchUp;
 pub use replica::lease_ends::LeaseEnd;
 #[doc(hidden)]
 pub use replica::turns::tick_after;
-pub use start::{SourceReady, assemble, assemble_at};
+pub use start::{SourceReady, assemble};
 pub use status::{MirrorView, UpstreamLag};
 pub use tailwater_plane as plane;
 pub use tailwater_plane::{CLOCK_STEP_MS, ConsensusStatus, LeaseInfo, ProposeError, Reply};
-pub use tailwater_state::machine::EndedLease;
-
-// Re-exports that keep the released names of moved or renamed items working.
-#[expect(deprecated, reason = "it was released")]
-pub use tailwater_plane::{WritePlane, adapt};
 #[doc(hidden)]
 pub use tailwater_raft_log as raft_log;
-#[expect(deprecated, reason = "it was released")]
-pub use tailwater_state::Vouched;
+pub use tailwater_state::machine::EndedLease;
 pub use tailwater_state::machine::{ANY_USER, part_rows, quota_in_the_way, quota_rows, quotas_in, table_in};
 pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
@@ -76,4 +69,3 @@ pub use tailwater_state::{
     MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, ROOT, RestoredState, Right, Shown, StoredLease, StoredRow,
     StoredState, TXN_LEVELS_MAX, check_limits,
 };
-pub use {DivergedPeer as Stranger, LogHistory as Past, RejectReason as Misfit, RejectedMember as TurnedAway};

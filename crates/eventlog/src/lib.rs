@@ -1,6 +1,6 @@
 //! The event log: history on disk, the key index, and compaction.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! This crate doesn't deal with Raft, clients or watchers. Start at [`EventLog`].
 //!
@@ -23,7 +23,6 @@
 //!   `fold_point == compacted`.
 //! * At and above the compacted revision, records are complete and byte-for-byte identical on every member.
 
-mod deprecated;
 mod index;
 mod log;
 pub mod metrics;
@@ -41,8 +40,6 @@ pub use log::{
 pub use log::{Space, fuzzing};
 pub use source::LocalSource;
 // Re-exported here for compatibility with released versions.
-#[expect(deprecated, reason = "these names were released")]
-pub use deprecated::{FoldHold, FoldProgress};
 pub use tailwater_model::{
     Alarm, AlarmKind, AuthFacts, Background, CountedTree, Cursor, ELECTIONS_MAX, Envelope, Event, EventKind, Fact,
     Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk,

@@ -18,8 +18,8 @@ use crate::read::range::Plan;
 use crate::source::RelaySource;
 use crate::watch::delivery::{UNAVAILABLE, text};
 use crate::{
-    FanoutConfig, FanoutLoad, ListQuery, ListStream, RangeAnswer, RangeQuery, ReadError, SocketShare, StreamEnd,
-    TextMemory, WatchControl, WatchStream, metrics,
+    FanoutConfig, ListQuery, ListStream, RangeAnswer, RangeQuery, ReadError, SocketShare, StreamEnd, TextMemory,
+    WatchControl, WatchStream, metrics,
 };
 
 mod values;
@@ -341,15 +341,10 @@ impl Fanout {
 
     /// Opens a watch stream. The control half takes requests, and the stream half yields gRPC frames. Dropping either
     /// half ends the stream and frees its resources. Call this after [`Fanout::ready`].
+    ///
+    /// [`Fanout::load`] reports `peer`, the client's address, if the stream is slow.
     #[must_use]
-    pub fn open_stream(&self) -> (WatchControl, WatchStream) {
-        crate::watch::open(&self.hub, None)
-    }
-
-    /// Like [`Fanout::open_stream`], but also records the client's address, which [`Fanout::load`] reports if the
-    /// stream is slow.
-    #[must_use]
-    pub fn open_stream_for(&self, peer: Option<SocketAddr>) -> (WatchControl, WatchStream) {
+    pub fn open_stream(&self, peer: Option<SocketAddr>) -> (WatchControl, WatchStream) {
         crate::watch::open(&self.hub, peer)
     }
 
@@ -384,7 +379,7 @@ impl Fanout {
     ///
     /// A fanout doesn't measure its process's memory usage, so [`NodeLoad::resident_bytes`] is 0.
     #[must_use]
-    pub fn node_load(&self, slowest_max: usize) -> NodeLoad {
+    pub fn load(&self, slowest_max: usize) -> NodeLoad {
         self.hub.load(slowest_max).0
     }
 
@@ -393,12 +388,6 @@ impl Fanout {
     #[must_use]
     pub fn window_reach(&self) -> Duration {
         self.hub.window_reach()
-    }
-
-    /// Like [`Fanout::node_load`], but returns the legacy type.
-    #[must_use]
-    pub fn load(&self, slowest_max: usize) -> FanoutLoad {
-        FanoutLoad::new(self.hub.load(slowest_max))
     }
 
     /// Bytes that watch streams hold for their clients, including shared chunks. Exported as [`metrics::STREAM_BYTES`].

@@ -1,6 +1,6 @@
 //! A fanout follows a tail, keeps the live keys and recent history in memory, and serves reads and watches from there.
 //!
-//! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
 //!
 //! A fanout never proposes or votes, and it needs no disk. The entry point is [`Fanout`]. Each Watch RPC is one
 //! [`WatchStream`], and [`Fanout::source`] lets other fanouts follow this one.
@@ -34,7 +34,6 @@ pub use config::FanoutConfig;
 pub use handle::{Fanout, ReadSnapshot};
 #[doc(hidden)]
 pub use handle::{FanoutParts, assemble};
-pub use load::released::{FanoutLoad, StreamLoad};
 pub use load::sockets::SocketShare;
 pub use load::text_memory::TextMemory;
 pub use read::list::{ListChunk, ListEnd, ListQuery, ListStream};

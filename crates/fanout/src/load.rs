@@ -2,7 +2,6 @@
 
 pub(crate) mod census;
 pub(crate) mod held;
-pub(crate) mod released;
 pub(crate) mod sockets;
 pub(crate) mod text_memory;
 

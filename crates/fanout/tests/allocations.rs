@@ -56,7 +56,7 @@ fn delivery_allocates_little_and_by_response_rather_than_by_event() {
     let fanout = start(&world, FanoutConfig { stream_chunk_bytes: 64 << 10, ..config() });
     let mut streams: Vec<_> = (0..STREAMS)
         .map(|_| {
-            let (control, mut stream) = fanout.open_stream();
+            let (control, mut stream) = fanout.open_stream(None);
             control.create(watch(KeyRange::all(), 0), None);
             pull(&mut stream);
             (control, stream)
@@ -89,7 +89,7 @@ fn delivery_allocates_little_and_by_response_rather_than_by_event() {
 fn a_watcher_that_is_many_small_batches_behind_gets_one_piece() {
     let world = World::new();
     let fanout = start(&world, FanoutConfig { stream_chunk_bytes: 64 << 10, ..config() });
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     control.create(watch(KeyRange::all(), 0), None);
     pull(&mut stream);
     for _ in 0..BATCH {

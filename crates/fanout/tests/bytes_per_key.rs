@@ -104,7 +104,7 @@ fn a_key_costs_a_bounded_number_of_bytes_beside_its_value() {
     let source = Arc::new(Made { followed: AtomicI64::new(0) });
     let window_bytes_max = usize::try_from(WINDOW_BYTES).unwrap();
     let fanout = Fanout::start(FanoutConfig { window_bytes_max, ..FanoutConfig::default() }, source.clone());
-    while fanout.load(0).keys < usize::try_from(KEYS).unwrap() {
+    while fanout.load(0).keys < u64::try_from(KEYS).unwrap() {
         std::thread::sleep(Duration::from_millis(1));
     }
     let per_key = |bytes: i64| (bytes - empty) / KEYS - VALUE_BYTES;

@@ -1,6 +1,6 @@
 //! HTTP/2 for the client port. One task per connection serves many small calls and many busy streams.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! The API server does very little work per call. With a general-purpose HTTP/2 server, most of a call's cost was
 //! transport overhead: a task, a lock and several handoffs per stream, and a write per frame.

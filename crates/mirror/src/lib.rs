@@ -1,6 +1,6 @@
 //! Lets a cell mirror an existing etcd, take over its writes, and hand them back.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! The cell's leader watches every key of the *source* and proposes each revision, so the event log has etcd's own
 //! revisions. Fanouts and gateways follow the cell as usual, and are unaware of both the mirror and the move. The rules

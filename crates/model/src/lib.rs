@@ -1,6 +1,6 @@
 //! The types that storage, consensus and fanouts share. This crate does no disk or network IO.
 //!
-//! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
 //!
 //! * [`Revision`], [`Position`] and [`Cursor`] name a point in history. [`KeyRange`] and [`Scope`] name keys.
 //! * An [`Event`] is a single change to a key. It is encoded once, and then stored, sent and delivered as the same

@@ -1,6 +1,6 @@
 //! The write plane: how a node reaches the leader, whether the leader is local or remote.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! There are two operations. [`Plane::propose`] changes the state through the log, and [`Plane::ask_leader`] sends a
 //! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method.
@@ -17,13 +17,10 @@ pub mod route_health;
 #[doc(hidden)]
 pub mod settling;
 mod status;
-mod write_plane;
 
 pub use error::ProposeError;
 pub use plane::{Plane, Proposal, Reply, Request, Response, flow_of, reply};
 pub use status::{ConsensusStatus, LeaseInfo};
-#[expect(deprecated, reason = "it was released")]
-pub use write_plane::{WritePlane, adapt};
 
 /// The granularity, in milliseconds, at which a cell's metadata journal records the leader's clock.
 pub const CLOCK_STEP_MS: u64 = 100;

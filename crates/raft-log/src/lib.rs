@@ -1,7 +1,7 @@
 //! The raft log: entries and hard state, stored in append-only segments. It also serves as the write-ahead log for the
 //! state.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! The log has two halves. [`RaftLogView`] belongs to the thread that drives raft, and sees *staged* entries
 //! immediately. [`RaftLog`] belongs to the log thread, which writes and syncs. Each batch goes through these steps:
@@ -88,7 +88,6 @@
 //! A seal is written once the next segment is durable, and lets recovery detect that the newest segment was deleted.
 //! The trim point reveals missing segments at the start of the log, and the sequence numbers reveal gaps in between.
 
-mod deprecated;
 mod disk;
 mod error;
 mod format;

@@ -1,6 +1,6 @@
 //! Writes etcd snapshot files as a single stream, and reads them page by page.
 //!
-//! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
 //!
 //! A snapshot is a bbolt database followed by its 32-byte SHA-256 checksum. `etcdctl snapshot save` saves the stream
 //! from a server to a file, and `etcdutl` checks and restores that file. This makes snapshots the way to move data

@@ -1,6 +1,6 @@
 //! etcd's state machine, which applies committed commands to keys, leases, users, alarms and members.
 //!
-//! This crate is part of Tailwater's server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! This crate doesn't deal with elections, replication or threads. Start at [`machine::Machine`]. For each committed
 //! entry, the caller decodes its commands with [`entry`], calls `advance` and `apply`, and then writes and publishes
@@ -21,7 +21,6 @@
 
 mod answer;
 mod auth;
-mod deprecated;
 pub mod entry;
 pub mod lessor;
 mod limits;
@@ -31,8 +30,6 @@ mod stored;
 
 pub use answer::{Answer, Applied, ApplyError};
 pub use auth::{Auth, AuthError, Authenticated, LeaseKeys, LoginMark, ROOT, Right, Shown};
-#[expect(deprecated, reason = "these names were released")]
-pub use deprecated::Vouched;
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
     grows_auth,

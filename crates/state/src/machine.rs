@@ -69,10 +69,6 @@ pub use members::{Cell, conf_state_of, member_message};
 pub use rows_of::{part_rows, quota_rows, quotas_in, raise_row, table_in};
 pub use tenants::{ANY_USER, quota_in_the_way};
 
-/// See [`JOURNAL_LEVEL`].
-#[deprecated(note = "use `JOURNAL_LEVEL`")]
-pub const NOTES_LEVEL: u32 = JOURNAL_LEVEL;
-
 /// The machine's read access to storage: one event at a time, located through the key index.
 pub trait Values {
     /// Returns the event for `key` at this revision and sub-revision, or `None` if there is none.

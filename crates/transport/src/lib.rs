@@ -1,7 +1,7 @@
 //! Node-to-node communication over the peer URLs: raft messages (*peer*), proposals and barriers (*write plane*), and
 //! the log itself (*tail*).
 //!
-//! This crate is part of the Tailwater server. Other programs should use `tailwater-client` or `tailwater-api`.
+//! This crate is part of the Tailwater server. Other programs should use `tailwater-client`.
 //!
 //! This crate only delivers messages: raft messages to the local replica, proposals to the leader, and frames to
 //! readers of the tail.
@@ -11,7 +11,6 @@
 
 mod acceptor;
 mod backoff;
-mod deprecated;
 mod directory;
 mod endpoint;
 #[doc(hidden)]
@@ -38,9 +37,6 @@ mod write;
 
 pub use acceptor::{Acceptor, Caller, Permit};
 pub use backoff::Backoff;
-pub use deprecated::{CoreWordTeller, HashForwarder, SnapshotOpener, SourceFactory};
-#[expect(deprecated, reason = "these names were released")]
-pub use deprecated::{TurnedAway, VouchAnswerer, fetch_vouched};
 pub use directory::Directory;
 pub use endpoint::{Channel, ConnectError, LinkConfig, connect};
 pub use guard::{ClientsNeed, Guard, GuardedNode, Holders, Lack, NO_CREDENTIAL, Registered, Strangers};
@@ -53,7 +49,7 @@ pub use listener::{Listener, Listening};
 pub use pass::PassKey;
 pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
 pub use port::{PeerPort, PortInfo, PortServer};
-pub use standing::{Asker, StandingService, Start, ask_standing, ask_standing_as};
+pub use standing::{Asker, StandingService, Start, ask_standing};
 pub use tail::metrics as tail_metrics;
 #[doc(hidden)]
 pub use tail::{
@@ -61,11 +57,10 @@ pub use tail::{
     ask_maintenance,
 };
 pub use tail::{
-    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, Description,
-    DescriptionTeller, HashFailed, HeldCopy, LoginChecker, NodeDescription, NodeLoad, NodeReport, PrefixLoad, Reader,
-    RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, TailService, TailServiceConfig,
-    Topology, copy_member_state, describe, fetch_authenticated, fetch_hash, fetch_hash_kv, fetch_outline, fetch_report,
-    fetch_snapshot,
+    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, HashFailed, HeldCopy,
+    LoginChecker, NodeLoad, NodeReport, PrefixLoad, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream,
+    SnapshotMessages, TailService, TailServiceConfig, Topology, copy_member_state, fetch_hash, fetch_hash_kv,
+    fetch_outline, fetch_report, fetch_snapshot,
 };
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 #[doc(hidden)]

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
 use crate::{
-    Directory, Greeter, HashFailed, LinkConfig, PeerPort, PortInfo, Router, RouterConfig, WriteService,
+    Asker, Directory, Greeter, HashFailed, LinkConfig, PeerPort, PortInfo, Router, RouterConfig, WriteService,
     WriteServiceConfig, ask_standing, fetch_hash, fetch_snapshot, send_claim,
 };
 
@@ -116,10 +116,10 @@ fn route_to(leader: Arc<Leader>, first_url: Option<String>) -> Router {
     let peer_urls = first_url.into_iter().chain([url]).collect();
     directory.set_members(&[Member { id: LEADER, peer_urls, ..Default::default() }]);
     let greeter = Greeter::new(LEADER, directory.clone());
-    let service = WriteService::with_plane(leader, greeter, WriteServiceConfig::default());
+    let service = WriteService::new(leader, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory: directory.clone(), version: Arc::new(String::new) });
     tokio::spawn(port.add_service(service.into_server()).into_server().serve(listener, Door::plain()));
-    Router::with_plane(None, Greeter::new(MemberId(0), directory), RouterConfig::new(PATIENCE), Handle::current())
+    Router::new(None, Greeter::new(MemberId(0), directory), RouterConfig::new(PATIENCE), Handle::current())
 }
 
 /// If an error page counted as an accepted stream, the router would send writes on that stream and never try another
@@ -165,7 +165,7 @@ async fn a_proxy_without_a_route_is_not_an_older_release() {
     let link = LinkConfig::default();
     for reply in [Reply::Grpc(Code::Unimplemented, ""), Reply::Empty(404), Reply::Page(404)] {
         let url = serve(reply).await;
-        assert!(ask_standing(&url, PATIENCE, &link).await.is_err(), "{reply:?}");
+        assert!(ask_standing(&Asker::default(), &url, PATIENCE, &link).await.is_err(), "{reply:?}");
         assert!(send_claim(ClaimRequest::default(), &url, PATIENCE, &link).await.is_err(), "{reply:?}");
     }
 }

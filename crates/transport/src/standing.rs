@@ -154,19 +154,12 @@ impl Founding for StandingService {
     }
 }
 
-/// Asks the member at a peer URL about its data directory. Returns `None` if its release doesn't support the request.
+/// Asks the member at a peer URL about its data directory, and tells it who asks. Returns `None` if its release doesn't
+/// support the request.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
-pub async fn ask_standing(url: &str, timeout: Duration, link: &LinkConfig) -> Result<Option<Standing>, DescribeFailed> {
-    ask_standing_as(&Asker::default(), url, timeout, link).await
-}
-
-/// Like [`ask_standing`], but also identifies the caller.
-///
-/// # Errors
-/// See [`DescribeFailed`].
-pub async fn ask_standing_as(
+pub async fn ask_standing(
     asker: &Asker,
     url: &str,
     timeout: Duration,
@@ -193,7 +186,7 @@ mod tests {
     use tailwater_tls::Door;
 
     use super::*;
-    use crate::{PeerPort, PortInfo, describe, fetch_members};
+    use crate::{PeerPort, PortInfo, fetch_members, fetch_report};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -226,15 +219,15 @@ mod tests {
         let service = service.on_question(move |asker| heard.try_send(asker).expect("each is taken before the next"));
         let url = serve(PeerPort::without_group("no group yet").add_service(service.into_server()));
         let link = LinkConfig::default();
-        let told = ask_standing(&url, PATIENCE, &link).await.expect("an answer");
+        let told = ask_standing(&Asker::default(), &url, PATIENCE, &link).await.expect("an answer");
         assert_eq!(told, Some(standing(State::Holds)));
         assert_eq!(askers.recv().await, Some(Asker::default()), "it didn't say who it is");
         for start in [Start::Begun, Start::Waits, Start::Refused] {
             let asker = Asker { name: "b".into(), peer_urls: vec!["http://b:2380".into()], start };
-            ask_standing_as(&asker, &url, PATIENCE, &link).await.expect("an answer");
+            ask_standing(&asker, &url, PATIENCE, &link).await.expect("an answer");
             assert_eq!(askers.recv().await, Some(asker));
         }
-        let refused = describe(&url, 0, PATIENCE, &link).await.expect_err("there is no group to describe");
+        let refused = fetch_report(&url, 0, PATIENCE, &link).await.expect_err("there is no group to describe");
         assert_eq!(refused.to_string(), "no group yet");
         let refused = fetch_members(&url, PATIENCE, &link).await.expect_err("there are no members to list");
         assert!(refused.to_string().contains("503"), "{refused}");
@@ -244,7 +237,7 @@ mod tests {
     async fn an_older_release_reports_no_standing() {
         let info = PortInfo { directory: Arc::new(Directory::new(1)), version: Arc::new(String::new) };
         let url = serve(PeerPort::new(info));
-        let told = ask_standing(&url, PATIENCE, &LinkConfig::default()).await.expect("an answer");
+        let told = ask_standing(&Asker::default(), &url, PATIENCE, &LinkConfig::default()).await.expect("an answer");
         assert_eq!(told, None);
     }
 }

@@ -5,7 +5,6 @@
 
 mod barriers;
 mod codec;
-mod deprecated;
 pub(crate) mod fuzzing;
 mod leader_stream;
 mod leader_watch;

@@ -1,5 +1,4 @@
 //! Tests three members in one process, with real replicas, real sockets and one router each.
-#![expect(deprecated, reason = "these tests also show that code for the released `WritePlane` still works")]
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -11,8 +10,9 @@ use futures_util::future::join_all;
 use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::tail;
 use tailwater_api::write::{self, command::Command};
-use tailwater_consensus::{Answer, Applied, Consensus, ConsensusConfig, ProposeError, WritePlane};
-use tailwater_model::{LeaseId, Member, MemberId};
+use tailwater_consensus::plane::{Plane, Proposal, Request};
+use tailwater_consensus::{Answer, Applied, Consensus, ConsensusConfig, ProposeError};
+use tailwater_model::{LeaseId, Member, MemberId, Position};
 use tailwater_testkit::{PATIENCE, free_port};
 use tailwater_transport::{
     Directory, LinkConfig, PeerPort, Peers, PeersConfig, PortInfo, PortServer, Router, RouterConfig, WriteService,
@@ -53,7 +53,7 @@ impl Node {
         // Nobody follows the tail here.
         drop(source);
         peers.attach(Arc::new(consensus.clone()));
-        let replica: Arc<dyn WritePlane> = Arc::new(consensus.clone());
+        let replica: Arc<dyn Plane> = Arc::new(consensus.clone());
         let service = WriteService::new(replica.clone(), peers.greeter().clone(), WriteServiceConfig::default());
         let info = PortInfo { directory, version: Arc::new(|| "{}".into()) };
         let server = PeerPort::new(info)
@@ -129,25 +129,29 @@ async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = cell(dir.path()).await;
     // These proposals are sent before the first election, so they wait for a leader.
-    let first = join_all(nodes.iter().map(|node| node.router.propose(put(format!("first-{}", node.id))))).await;
+    let first =
+        join_all(nodes.iter().map(|node| node.router.propose(Proposal::internal(put(format!("first-{}", node.id))))))
+            .await;
     let mut revisions: Vec<_> = first.iter().map(|applied| revision(applied.as_ref().expect("answered"))).collect();
     revisions.sort_unstable();
     assert_eq!(revisions, [2, 3, 4]);
 
     let grant = Command::LeaseGrant(etcd::LeaseGrantRequest { ttl: 100, id: 5 });
-    nodes[0].router.propose(grant).await.expect("granted");
+    nodes[0].router.propose(Proposal::internal(grant)).await.expect("granted");
     for node in &nodes {
-        assert_eq!(node.router.lease_keep_alive(LeaseId(5)).await.expect("renewed"), Some(100));
+        let renewed = node.router.ask_leader(Request::KeepAlive(vec![LeaseId(5)])).await.expect("renewed");
+        assert_eq!(Vec::<Option<i64>>::try_from(renewed).expect("the TTLs"), [Some(100)]);
     }
 
     let mut writes = Vec::new();
     for node in &nodes {
-        writes.extend((0..1000).map(|i| node.router.propose(put(format!("{}-{i}", node.id)))));
+        writes.extend((0..1000).map(|i| node.router.propose(Proposal::internal(put(format!("{}-{i}", node.id))))));
     }
     let written = join_all(writes).await;
     let last = written.iter().map(|applied| applied.as_ref().expect("answered").position).max().expect("some");
     for node in &nodes {
-        assert!(node.router.barrier().await.expect("passed") >= last, "a read sees what was answered before");
+        let passed = node.router.ask_leader(Request::Barrier).await.expect("passed");
+        assert!(Position::try_from(passed).expect("a position") >= last, "a read sees what was answered before");
     }
 
     let leads = leader(&nodes).await;
@@ -159,7 +163,7 @@ async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
             let mut acknowledged = Vec::new();
             let mut unknown = 0;
             for i in 0..200 {
-                match routers[i % 2].propose(put(format!("during-{i}"))).await {
+                match routers[i % 2].propose(Proposal::internal(put(format!("during-{i}")))).await {
                     Ok(applied) => acknowledged.push(revision(&applied)),
                     Err(ProposeError::LeaderChanged | ProposeError::Timeout) => unknown += 1,
                     Err(error) => panic!("refused: {error:?}"),
@@ -173,7 +177,7 @@ async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
     let (acknowledged, unknown) = writing.await.expect("no panic");
     assert!(acknowledged.is_sorted(), "one after the other");
     assert!(unknown <= 2, "one write at a time: at most what was on its way when the leader went");
-    let after = nodes[0].router.propose(put("after")).await.expect("answered");
+    let after = nodes[0].router.propose(Proposal::internal(put("after"))).await.expect("answered");
     let proposed = acknowledged.len() as i64;
     // The initial revision, the first 3 writes, the 3000 bulk writes, the acknowledged writes, and the last write.
     let least = 1 + 3 + 3000 + proposed + 1;
@@ -188,13 +192,13 @@ async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
 async fn leadership_moves_at_the_request_of_any_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let nodes = cell(dir.path()).await;
-    nodes[0].router.propose(put("a")).await.expect("answered");
+    nodes[0].router.propose(Proposal::internal(put("a"))).await.expect("answered");
     let leads = leader(&nodes).await;
     let mut others = nodes.iter().filter(|node| node.id != leads);
     let (asks, next) = (others.next().expect("another"), others.next().expect("a third"));
-    asks.router.move_leader(next.id).await.expect("moved");
+    asks.router.ask_leader(Request::MoveLeader(next.id)).await.expect("moved");
     assert_eq!(leader(&nodes).await, next.id);
-    asks.router.propose(put("b")).await.expect("answered");
+    asks.router.propose(Proposal::internal(put("b"))).await.expect("answered");
     for node in nodes {
         node.stop().await;
     }
@@ -204,7 +208,7 @@ async fn leadership_moves_at_the_request_of_any_member() {
 async fn change(router: &Router, command: Command) -> Vec<Member> {
     let start = Instant::now();
     loop {
-        match router.propose(command.clone()).await {
+        match router.propose(Proposal::internal(command.clone())).await {
             Ok(Applied { answer: Answer::Members(members), .. }) => return members,
             Ok(applied) => panic!("a change of membership is answered with {applied:?}"),
             Err(error) => assert!(start.elapsed() < PATIENCE, "{error:?}"),
@@ -218,7 +222,7 @@ async fn a_member_joins_catches_up_votes_and_leaves() {
     let dir = tempfile::tempdir().expect("a directory");
     let nodes = cell(dir.path()).await;
     for i in 0..100 {
-        nodes[0].router.propose(put(format!("{i}"))).await.expect("answered");
+        nodes[0].router.propose(Proposal::internal(put(format!("{i}")))).await.expect("answered");
     }
     let leads = leader(&nodes).await;
     let follower = nodes.iter().find(|node| node.id != leads).expect("a follower");
@@ -235,7 +239,8 @@ async fn a_member_joins_catches_up_votes_and_leaves() {
     // Omit the leader from the list, so that the new member only learns of it from the leader's own messages.
     let heard: Vec<_> = list.members.into_iter().filter(|member| member.id != leads).collect();
     let fourth = Node::start(dir.path(), 4, &heard, false, listener).await;
-    let write = fourth.router.propose(put("from the new one")).await.expect("answered by the leader");
+    let write =
+        fourth.router.propose(Proposal::internal(put("from the new one"))).await.expect("answered by the leader");
     let start = Instant::now();
     while fourth.router.status().applied < write.position {
         assert!(start.elapsed() < PATIENCE, "it does not catch up");
@@ -245,17 +250,17 @@ async fn a_member_joins_catches_up_votes_and_leaves() {
     assert!(members.iter().all(|member| !member.is_learner));
     // The response may arrive before the leader's raft knows of the new voter.
     let start = Instant::now();
-    while let Err(error) = fourth.router.move_leader(MemberId(4)).await {
+    while let Err(error) = fourth.router.ask_leader(Request::MoveLeader(MemberId(4))).await {
         assert!(start.elapsed() < PATIENCE, "a voter can lead: {error:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    fourth.router.move_leader(leads).await.expect("moved back");
+    fourth.router.ask_leader(Request::MoveLeader(leads)).await.expect("moved back");
 
     let members = change(&follower.router, Command::MemberRemove(write::MemberRemove { id: 4 })).await;
     assert_eq!(members.len(), 3);
     let reason = tokio::time::timeout(PATIENCE, fourth.consensus.stopped()).await.expect("it learns of it");
     assert!(reason.is_some_and(|reason| reason.contains("removed")));
-    nodes[0].router.propose(put("after")).await.expect("answered");
+    nodes[0].router.propose(Proposal::internal(put("after"))).await.expect("answered");
     fourth.stop().await;
     for node in nodes {
         node.stop().await;

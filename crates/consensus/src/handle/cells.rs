@@ -27,20 +27,10 @@ impl Consensus {
         table.as_ref().is_none_or(|table| table.slot_of(self.shared.config.cluster_id) == Some(Slot::HOME))
     }
 
-    /// Sets the connection to the home cell's leader.
-    pub fn connect_home(&self, home: Arc<dyn Plane>) {
-        *self.shared.cells.home.lock() = Some(home);
-    }
-
-    /// Sets the function that connects to the leader of any cell, including the home cell. Only the first call has an
-    /// effect. The caller must then run [`Consensus::contact_cells`].
-    pub fn connect_cells(&self, dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static) {
-        self.connect_cells_with(None, dial);
-    }
-
-    /// Like [`Consensus::connect_cells`], with the settings that the plan of a move compares.
+    /// Sets the function that connects to the leader of any cell, and the settings that the plan of a move compares.
+    /// Only the first call has an effect. The caller must then run [`Consensus::contact_cells`].
     #[doc(hidden)]
-    pub fn connect_cells_with(
+    pub fn connect_cells(
         &self,
         settings: Option<Settings>,
         dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static,

@@ -32,7 +32,6 @@ pub(crate) struct Host {
 /// The part of a member's shared state that concerns other cells.
 pub(crate) struct CellsState {
     pub(crate) table: watch::Sender<Option<Arc<CellTable>>>,
-    pub(crate) home: Mutex<Option<Arc<dyn Plane>>>,
     pub(crate) next_turn: AtomicU64,
     /// The leases requested by each caller of `Cells::hear_home`, keyed by the caller's sequence number.
     pub(crate) wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
@@ -66,7 +65,6 @@ impl CellsState {
         Self {
             order,
             table: watch::Sender::new(machine.table().cloned()),
-            home: Mutex::default(),
             next_turn: AtomicU64::new(0),
             wanted: Mutex::default(),
             served: tokio::sync::Mutex::default(),

@@ -33,10 +33,12 @@ fn stalled_streams_hold_no_more_than_the_bound() {
     world.settle(&fanout);
     assert!(most > 0 && most <= BOUND, "streams held {most} bytes");
     let load = fanout.load(3);
-    assert_eq!((load.streams, load.watchers, load.slowest.len()), (STREAMS, STREAMS, 3));
-    assert!(load.lag_revisions > 0 && load.streams_behind > STREAMS / 2, "{load:?}");
-    assert_eq!(load.slowest[0].backlog_revisions, load.lag_revisions);
-    assert!(matches!(&load.slowest[0].range, KeyRange::Key(key) if key.starts_with(b"k")));
+    assert_eq!((load.streams, load.watchers, load.slowest.len()), (STREAMS as u64, STREAMS as u64, 3));
+    assert!(load.lag_revisions > 0 && fanout.load(STREAMS).slowest.len() > STREAMS / 2, "{load:?}");
+    let slowest = load.slowest[0].clone();
+    assert_eq!(slowest.backlog_revisions.unsigned_abs(), load.lag_revisions);
+    let range = KeyRange::from_etcd(slowest.range_start, slowest.range_end);
+    assert!(matches!(&range, KeyRange::Key(key) if key.starts_with(b"k")));
     // Prefixes are counted shortly after the first call to `load`.
     let begun = std::time::Instant::now();
     let prefixes = loop {

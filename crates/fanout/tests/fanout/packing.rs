@@ -44,7 +44,7 @@ impl Node {
     }
 
     fn window_bytes(&self) -> usize {
-        usize::try_from(self.fanout.node_load(0).window_bytes).unwrap()
+        usize::try_from(self.fanout.load(0).window_bytes).unwrap()
     }
 
     /// Returns how many revisions back a list needs no source.
@@ -245,7 +245,7 @@ fn a_running_fanout_packs_by_itself() {
     let rng = &mut StdRng::seed_from_u64(5);
     let world = World::new();
     let fanout = crate::support::start(&world, FanoutConfig { window_bytes_max: WINDOW_BYTES, ..config() });
-    let has_room = || fanout.node_load(0).window_bytes < (WINDOW_BYTES - 20_000) as u64;
+    let has_room = || fanout.load(0).window_bytes < (WINDOW_BYTES - 20_000) as u64;
     for number in 0..500 {
         world.commit(&update(number % 50, rng));
         world.settle(&fanout);

@@ -232,7 +232,7 @@ fn scoped_relay_serves_and_reports_only_its_ranges() {
     client.poll_until("progress", |client| client.progress.last() == Some(&revision));
     assert_eq!(relay.snapshot().cursor.revision.0, revision);
     // A watcher outside the scope ends the stream like a shutdown does, so the client resumes elsewhere.
-    let (control, mut stream) = relay.open_stream();
+    let (control, mut stream) = relay.open_stream(None);
     control.create(watch(KeyRange::all(), 0), None);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert_eq!(std::pin::Pin::new(&mut stream).poll_next(&mut context), std::task::Poll::Ready(None));
@@ -257,7 +257,7 @@ fn new_history_is_served_only_after_its_transfer() {
     old.settle(&fanout);
     let reader = fanout.source();
     let cursor = begin(&fanout);
-    let (_control, mut stream) = fanout.open_stream();
+    let (_control, mut stream) = fanout.open_stream(None);
     choice.go(1);
     wait_until("the other history is there", || fanout.snapshot().cursor.history.0 == 2);
     let answer = fanout.range_here(query(KeyRange::all(), 2)).unwrap();

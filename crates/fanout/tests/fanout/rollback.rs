@@ -64,7 +64,7 @@ fn rest(stream: &mut WatchStream) -> (Vec<WatchResponse>, i32) {
 
 /// Starts a watch at each revision, and returns the IDs of those that are cancelled as compacted.
 fn cancelled_of(fanout: &Fanout, starts: &[i64]) -> Vec<i64> {
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     for start in starts {
         control.create(watch(KeyRange::all(), *start), None);
     }
@@ -123,7 +123,7 @@ fn watchers_are_told_to_list_again() {
     let choice = Choice::new(vec![old.clone(), new.clone()]);
     let fanout = Fanout::start(FanoutConfig { stream_chunk_bytes: 1 << 10, ..config() }, choice.clone());
     old.settle(&fanout);
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     // Use enough watchers that their responses don't fit in one piece.
     let watchers = 300;
     (0..watchers).for_each(|_| control.create(watch(KeyRange::all(), 0), None));

@@ -161,7 +161,7 @@ fn past_then_live(window: usize, value: usize) {
     while fanout.snapshot().cursor.revision < Revision(99) {
         std::thread::sleep(Duration::from_millis(1));
     }
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     control.create(watch(2), None);
     let mut responses = pull(&mut stream, 98);
     for revision in 100..150 {
@@ -199,7 +199,7 @@ fn events_larger_than_a_piece_arrive_whole() {
 #[test]
 fn shared_chunks_hide_previous_versions_at_the_compacted_revision() {
     let (source, fanout) = start(1 << 20);
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     control.create(watch(2), None);
     pull(&mut stream, 0);
     for revision in 2..5 {

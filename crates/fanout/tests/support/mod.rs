@@ -416,7 +416,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(world: &Arc<World>, fanout: &Fanout) -> Self {
-        let (control, stream) = fanout.open_stream();
+        let (control, stream) = fanout.open_stream(None);
         Self {
             world: world.clone(),
             control,

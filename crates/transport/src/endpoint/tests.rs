@@ -4,7 +4,7 @@ use tailwater_tls::{Door, ServerTls, TlsConfig};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::{DescribeFailed, Directory, PeerPort, PortInfo, ask_standing, describe, fetch_text, send_claim};
+use crate::{Asker, DescribeFailed, Directory, PeerPort, PortInfo, ask_standing, fetch_report, fetch_text, send_claim};
 
 const LIMIT: Duration = Duration::from_secs(1);
 const TOO_LONG: Duration = Duration::from_millis(1500);
@@ -32,9 +32,10 @@ fn with_tls() -> (LinkConfig, Door, tempfile::TempDir) {
 }
 
 async fn assert_answers(url: &str, link: &LinkConfig) {
+    let asker = Asker::default();
     let answers = tokio::join!(
-        describe(url, 0, LIMIT, link),
-        ask_standing(url, LIMIT, link),
+        fetch_report(url, 0, LIMIT, link),
+        ask_standing(&asker, url, LIMIT, link),
         send_claim(Default::default(), url, LIMIT, link)
     );
     assert!(matches!(answers, (Err(DescribeFailed::ClientUrl(_)), Ok(None), Ok(_))), "{answers:?}");
@@ -71,7 +72,8 @@ async fn a_frozen_node_is_given_up_at_its_first_silent_step() {
     let ((link, _, _dir), (_frozen, port)) = (with_tls(), listen().await);
     for scheme in ["http", "https"] {
         let begun = tokio::time::Instant::now();
-        let failed = describe(&format!("{scheme}://127.0.0.1:{port}"), 0, LIMIT, &link).await.expect_err("no answer");
+        let failed =
+            fetch_report(&format!("{scheme}://127.0.0.1:{port}"), 0, LIMIT, &link).await.expect_err("no answer");
         assert!(
             matches!(failed, DescribeFailed::Silent | DescribeFailed::Connect(ConnectError::Silent { .. })),
             "{failed}"

@@ -14,21 +14,6 @@ use crate::Channel;
 use crate::LinkConfig;
 use crate::endpoint::{Received, connect_once};
 
-/// Asks the node at a peer URL to authenticate a client against its state at `at` or later. Returns `None` if the user
-/// is unknown or the credentials are wrong.
-///
-/// # Errors
-/// Fails if the node is unreachable, can't check the credentials, or doesn't respond in time.
-pub async fn fetch_authenticated(
-    url: &str,
-    cluster_id: u64,
-    (at, shown): (Position, Shown),
-    timeout: Duration,
-    link: &LinkConfig,
-) -> Result<Option<Authenticated>, HashFailed> {
-    LoginLink::open(url, cluster_id, timeout, link).await?.check(at, shown).await
-}
-
 /// A connection to a node of this cluster, for checking credentials. Clones share it.
 #[derive(Clone)]
 #[doc(hidden)]
@@ -62,10 +47,11 @@ impl LoginLink {
         Self { jwt: true, ..self }
     }
 
-    /// See [`fetch_authenticated`].
+    /// Asks the node to authenticate a client against its state at `at` or later. Returns `None` if the user is unknown
+    /// or the credentials are wrong.
     ///
     /// # Errors
-    /// The same.
+    /// Fails if the node is unreachable, can't check the credentials, or doesn't respond in time.
     pub async fn check(&self, at: Position, shown: Shown) -> Result<Option<Authenticated>, HashFailed> {
         let shown = match shown {
             Shown::Password { name, password } => Wire::Login(wire::Login { name, password }),

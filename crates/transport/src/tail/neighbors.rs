@@ -19,7 +19,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 const GROUPS_MAX: usize = 64;
 const GROUP_NODES_MAX: usize = 8;
 const URL_BYTES_MAX: usize = 512;
-/// The header that carries a list. A field would take `Copy` from the released type of the question.
+/// The header that carries a list.
 const OFFER_HEADER: &str = "tailwater-neighbors-bin";
 /// Proxies limit the size of headers.
 const OFFER_BYTES_MAX: usize = 2 << 10;

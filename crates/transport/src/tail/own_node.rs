@@ -1,6 +1,5 @@
 //! What a node tells the readers of its tail, and does for them.
 
-use std::any::Any;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ pub type Answering<T, E = Status> = Option<BoxFuture<'static, Result<T, E>>>;
 
 /// The member or relay that runs a [`TailService`](super::TailService).
 #[doc(hidden)]
-pub trait OwnNode: Any + Send + Sync {
+pub trait OwnNode: Send + Sync {
     /// Creates an independent source for one reader.
     fn source(&self) -> Arc<dyn Source>;
 

@@ -15,11 +15,11 @@ use tailwater_model::{
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::description::NodeReport;
 use super::held_copy::HeldCopy;
 use super::metrics;
 use super::neighbors::Neighbors;
 use super::ranking::{Routes, UpstreamPolicy};
-use super::released::NodeDescription;
 use super::server::CoreWord;
 use super::uplink::{Sources, Uplink, Wishes};
 use crate::LinkConfig;
@@ -45,7 +45,7 @@ pub struct RemoteSourceConfig {
     /// The ranges to follow, which must not overlap. Empty means all keys.
     pub ranges: Vec<KeyRange>,
     /// The name, roles and URLs that this node announces to its sources. The ID and ranges come from the fields above.
-    pub announced: NodeDescription,
+    pub announced: NodeReport,
     /// Whether to request redacted secrets instead of the auth secrets
     /// ([`tailwater_consensus::Auth::without_secrets`]). Default false.
     pub without_secrets: bool,
@@ -82,7 +82,7 @@ impl RemoteSourceConfig {
             reader_id,
             cluster_id: 0,
             ranges: Vec::new(),
-            announced: NodeDescription::default(),
+            announced: NodeReport::default(),
             without_secrets: false,
             silence_max: Duration::from_secs(3),
             core_age_max: Duration::from_secs(3),
@@ -270,16 +270,10 @@ impl RemoteSource {
         self
     }
 
-    /// Tries to get the first transfer from one of `urls`. The tail and later transfers come from the usual sources.
-    #[must_use]
-    pub fn copying_from(self, urls: Vec<String>) -> Self {
-        self.copying_from_best(Sources::new(urls, UpstreamPolicy::default(), BTreeMap::new()))
-    }
-
-    /// Like [`RemoteSource::copying_from`].
+    /// Tries to get the first transfer from one of `sources`. The tail and later transfers come from the usual sources.
     #[doc(hidden)]
     #[must_use]
-    pub fn copying_from_best(self, sources: Sources) -> Self {
+    pub fn copying_from(self, sources: Sources) -> Self {
         let Shared { runtime, config, donors, copy, .. } = &self.shared;
         *donors.lock() =
             (!sources.urls.is_empty()).then(|| Arc::new(Uplink::start(runtime.handle(), sources, config.wishes(copy))));

@@ -164,7 +164,7 @@ impl TailService {
     /// Creates the service of `node`. If `log` is given, members can copy it.
     #[doc(hidden)]
     #[must_use]
-    pub fn of_node(config: TailServiceConfig, node: Arc<dyn OwnNode>, log: Option<EventLog>) -> Self {
+    pub fn new(config: TailServiceConfig, node: Arc<dyn OwnNode>, log: Option<EventLog>) -> Self {
         metrics::register_service(log.is_some());
         let semaphore = |permits: usize| Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)));
         let inner = Inner {
@@ -190,7 +190,7 @@ impl TailService {
         Self { inner: Arc::new(inner) }
     }
 
-    pub(crate) fn node(&self) -> &dyn OwnNode {
+    fn node(&self) -> &dyn OwnNode {
         &*self.inner.node
     }
 

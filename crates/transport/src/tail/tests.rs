@@ -1,5 +1,4 @@
 #![allow(clippy::unwrap_used)]
-#![expect(deprecated, reason = "these tests also cover the released setters")]
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,6 +12,7 @@ use tailwater_model::{
 use tailwater_testkit::{free_port, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
+use self::plain_node::PlainNode;
 use super::*;
 
 mod choosing;
@@ -21,6 +21,7 @@ mod describing;
 mod following;
 mod leader;
 mod pieces;
+mod plain_node;
 
 const HISTORY: HistoryId = HistoryId(77);
 
@@ -113,6 +114,7 @@ impl Writer {
 struct Node {
     address: SocketAddr,
     service: TailService,
+    own: Arc<PlainNode>,
     runtime: Option<Runtime>,
 }
 
@@ -128,8 +130,8 @@ impl Node {
         word: impl Fn() -> CoreWord + Send + Sync + 'static,
     ) -> Self {
         let source = writer.source();
-        let log = Some(writer.log.clone());
-        let service = TailService::new(config, Box::new(move || Arc::new(source.clone())), log, Box::new(word));
+        let own = Arc::new(PlainNode::new(move || Arc::new(source.clone()), word));
+        let service = TailService::new(config, own.clone(), Some(writer.log.clone()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = std::net::TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -140,7 +142,7 @@ impl Node {
         let address = listener.local_addr().unwrap();
         let router = tonic::transport::Server::builder().add_service(service.clone().into_grpc());
         runtime.spawn(router.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
-        Self { address, service, runtime: Some(runtime) }
+        Self { address, service, own, runtime: Some(runtime) }
     }
 
     fn url(&self) -> String {

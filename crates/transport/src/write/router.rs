@@ -98,7 +98,7 @@ impl Router {
     /// listed in `greeter`'s directory. Streams run on `handle`. Without a replica, the router tries the members in
     /// turn until it finds one that knows the leader.
     #[must_use]
-    pub fn with_plane(replica: Option<Arc<dyn Plane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
+    pub fn new(replica: Option<Arc<dyn Plane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
             metrics::counter!(name).increment(0);
         }

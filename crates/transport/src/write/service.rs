@@ -69,7 +69,7 @@ struct Shared {
 impl WriteService {
     /// Creates a service backed by this member's replica.
     #[must_use]
-    pub fn with_plane(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
+    pub fn new(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
         Self::serving(replica, greeter, config, false)
     }
 

@@ -1,5 +1,4 @@
 //! Tests routers against leaders, with real sockets on loopback.
-#![expect(deprecated, reason = "these tests also show that code for the released `WritePlane` still works")]
 
 mod codec;
 
@@ -13,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tailwater_api::etcdserverpb as etcd;
-use tailwater_api::write::{Caller, command::Command};
+use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{
-    Answer, Applied, ApplyError, AuthError, Consensus, ConsensusConfig, ConsensusStatus, LeaseInfo, NoPeers,
-    ProposeError, Reply, Right, WritePlane,
+    Answer, Applied, ApplyError, Consensus, ConsensusConfig, ConsensusStatus, LeaseInfo, NoPeers, ProposeError, Reply,
 };
 use tailwater_model::{LeaseId, Member, MemberId, Position};
 use tailwater_testkit::{PATIENCE, free_port, time_limit, until};
@@ -70,10 +69,10 @@ impl Replica {
     }
 }
 
-impl WritePlane for Replica {
-    fn propose_as(&self, _caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+impl Plane for Replica {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         let mut count = 0;
-        if let Command::Put(put) = command
+        if let Command::Put(put) = proposal.command.into_owned()
             && !self.refuses.load(Ordering::SeqCst)
         {
             let mut proposals = self.proposals.lock();
@@ -88,33 +87,14 @@ impl WritePlane for Replica {
         (is_put && self.is_full.load(Ordering::SeqCst)).then(|| Command::Alarm(no_space(GATEWAY)))
     }
 
-    fn barrier(&self) -> Reply<'_, Position> {
-        let count = self.barriers.fetch_add(1, Ordering::SeqCst) + 1;
-        Box::pin(self.answer(Position(count as u64)))
-    }
-
-    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        Box::pin(self.answer((id.0 > 0).then_some(id.0)))
-    }
-
-    fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        Box::pin(self.answer(None))
-    }
-
-    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        let is_known = caller.user == "u" && right == Right::Write && id == Some(LeaseId(-4));
-        Box::pin(async move {
-            self.answer(()).await?;
-            if is_known { Ok(()) } else { Err(ApplyError::Auth(AuthError::PermissionDenied).into()) }
-        })
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        Box::pin(self.answer(vec![LeaseId(5)]))
-    }
-
-    fn move_leader(&self, _to: MemberId) -> Reply<'_, ()> {
-        Box::pin(self.answer(()))
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        let response = match request {
+            Request::Barrier => Response::Barrier(Position(self.barriers.fetch_add(1, Ordering::SeqCst) as u64 + 1)),
+            Request::Leases => Response::Leases(vec![LeaseId(5)]),
+            Request::MoveLeader(_) => Response::MoveLeader,
+            other => panic!("no test sends {other:?} to this replica"),
+        };
+        Box::pin(self.answer(response))
     }
 
     fn status(&self) -> ConsensusStatus {
@@ -139,11 +119,11 @@ struct Served {
 }
 
 impl Served {
-    fn start(id: u64, replica: Arc<dyn WritePlane>) -> Self {
+    fn start(id: u64, replica: Arc<dyn Plane>) -> Self {
         Self::start_in(CLUSTER, id, replica)
     }
 
-    fn start_in(cluster_id: u64, id: u64, replica: Arc<dyn WritePlane>) -> Self {
+    fn start_in(cluster_id: u64, id: u64, replica: Arc<dyn Plane>) -> Self {
         Self::serve(cluster_id, id, |greeter| WriteService::new(replica, greeter, WriteServiceConfig::default()))
     }
 
@@ -177,12 +157,28 @@ fn router(replica: Option<Arc<Replica>>, members: &[&Served], change: impl FnOnc
     directory.set_members(&members);
     let mut config = RouterConfig::new(PATIENCE);
     change(&mut config);
-    let replica = replica.map(|replica| -> Arc<dyn WritePlane> { replica });
+    let replica = replica.map(|replica| -> Arc<dyn Plane> { replica });
     Router::new(replica, Greeter::new(GATEWAY, directory), config, Handle::current())
 }
 
 fn put(key: impl Into<Bytes>) -> Command {
     Command::Put(etcd::PutRequest { key: key.into(), value: "v".into(), ..Default::default() })
+}
+
+async fn ask<T: TryFrom<Response, Error = ProposeError>>(router: &Router, request: Request) -> Result<T, ProposeError> {
+    router.ask_leader(request).await?.try_into()
+}
+
+async fn barrier(router: &Router) -> Result<Position, ProposeError> {
+    ask(router, Request::Barrier).await
+}
+
+async fn renew(router: &Router, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, ProposeError> {
+    ask(router, Request::KeepAlive(ids)).await
+}
+
+async fn time_to_live(router: &Router, id: LeaseId) -> Result<Option<LeaseInfo>, ProposeError> {
+    ask(router, Request::TimeToLive { id, keys: true }).await
 }
 
 fn group_of_one(dir: &Path, id: u64) -> Consensus {
@@ -212,27 +208,27 @@ async fn a_remote_leader_handles_writes_barriers_and_leases() {
     let leader = Served::start(2, Arc::new(consensus.clone()));
     let router = router(Some(Replica::with_leader(2)), &[&leader], |_| {});
 
-    let first = router.propose(put("a")).await.expect("answered");
+    let first = router.propose(Proposal::internal(put("a"))).await.expect("answered");
     assert_eq!(revision(&first), 2);
-    assert!(router.barrier().await.expect("passed") >= first.position);
+    assert!(barrier(&router).await.expect("passed") >= first.position);
     let grant = Command::LeaseGrant(etcd::LeaseGrantRequest { ttl: 60, id: 77 });
-    router.propose(grant.clone()).await.expect("granted");
-    let exists = router.propose(grant).await.expect_err("it exists");
+    router.propose(Proposal::internal(grant.clone())).await.expect("granted");
+    let exists = router.propose(Proposal::internal(grant)).await.expect_err("it exists");
     assert!(matches!(exists, ProposeError::Refused(ApplyError::LeaseExists)), "{exists:?}");
-    assert_eq!(router.lease_keep_alive(LeaseId(77)).await.expect("renewed"), Some(60));
-    assert_eq!(router.lease_keep_alive(LeaseId(78)).await.expect("answered"), None);
+    assert_eq!(renew(&router, vec![LeaseId(77)]).await.expect("renewed"), [Some(60)]);
+    assert_eq!(renew(&router, vec![LeaseId(78)]).await.expect("answered"), [None]);
     let ids = || (0..100).map(|at| LeaseId(77 + at % 2)).collect::<Vec<_>>();
     let renewed: Vec<_> = (0..100).map(|at| (at % 2 == 0).then_some(60)).collect();
-    assert_eq!(router.lease_keep_alive_all(ids()).await.expect("answered"), renewed, "in order");
+    assert_eq!(renew(&router, ids()).await.expect("answered"), renewed, "in order");
     assert_eq!(consensus.lease_keep_alive_all(ids()).await.expect("answered"), renewed);
     let with_lease = etcd::PutRequest { key: "b".into(), lease: 77, ..Default::default() };
-    let second = router.propose(Command::Put(with_lease)).await.expect("answered");
+    let second = router.propose(Proposal::internal(Command::Put(with_lease))).await.expect("answered");
     assert_eq!(revision(&second), 3);
-    let lease = router.lease_time_to_live(LeaseId(77), true).await.expect("answered").expect("it exists");
+    let lease = time_to_live(&router, LeaseId(77)).await.expect("answered").expect("it exists");
     assert_eq!((lease.granted_ttl, lease.keys), (60, vec![Bytes::from("b")]));
-    assert_eq!(router.lease_time_to_live(LeaseId(78), true).await.expect("answered"), None);
+    assert_eq!(time_to_live(&router, LeaseId(78)).await.expect("answered"), None);
     let large = etcd::PutRequest { key: "c".into(), value: vec![0; 2 << 20].into(), ..Default::default() };
-    let large = router.propose(Command::Put(large)).await.expect_err("too large");
+    let large = router.propose(Proposal::internal(Command::Put(large))).await.expect_err("too large");
     assert!(matches!(large, ProposeError::TooLarge), "{large:?}");
 
     leader.stop().await;
@@ -247,12 +243,13 @@ async fn a_member_whose_storage_is_full_refuses_writes_and_raises_the_alarm_at_t
     let leader = Served::start(2, Arc::new(consensus.clone()));
     let full = Replica::with_leader(2);
     let router = router(Some(full.clone()), &[&leader], |_| {});
-    router.propose(put("a")).await.expect("answered");
+    router.propose(Proposal::internal(put("a"))).await.expect("answered");
     full.is_full.store(true, Ordering::SeqCst);
-    let refused = router.propose(put("b")).await.expect_err("full");
+    let refused = router.propose(Proposal::internal(put("b"))).await.expect_err("full");
     assert!(matches!(refused, ProposeError::Refused(ApplyError::NoSpace)), "{refused:?}");
     let get = etcd::AlarmRequest { action: etcd::alarm_request::AlarmAction::Get as i32, ..Default::default() };
-    let Answer::Alarm(raised) = router.propose(Command::Alarm(get)).await.expect("answered").answer else {
+    let Answer::Alarm(raised) = router.propose(Proposal::internal(Command::Alarm(get))).await.expect("answered").answer
+    else {
         panic!("an alarm is answered with alarms")
     };
     assert_eq!(raised.alarms.iter().map(|alarm| alarm.member_id).collect::<Vec<_>>(), [GATEWAY.0]);
@@ -270,14 +267,14 @@ async fn a_relay_forwards_each_command_exactly_once() {
     let router = router(None, &[&relay], |_| {});
     router.set_leader(MemberId(50));
     for key in ["a", "b", "c"] {
-        router.propose(put(key)).await.expect("answered");
+        router.propose(Proposal::internal(put(key))).await.expect("answered");
     }
     assert_eq!(replica.keys(), ["a", "b", "c"]);
-    assert!(router.barrier().await.expect("passed") >= Position(1));
-    assert_eq!(router.leases().await.expect("answered"), [LeaseId(5)]);
+    assert!(barrier(&router).await.expect("passed") >= Position(1));
+    assert_eq!(ask::<Vec<LeaseId>>(&router, Request::Leases).await.expect("answered"), [LeaseId(5)]);
     // The relay is responsible for finding the new leader.
     replica.set_leader(3);
-    router.propose(put("d")).await.expect("answered");
+    router.propose(Proposal::internal(put("d"))).await.expect("answered");
     assert_eq!((replica.keys().len(), successor.keys()), (3, vec![Bytes::from("d")]));
     for served in [leader, other, relay] {
         served.stop().await;
@@ -295,7 +292,7 @@ async fn calls_under_way_finish_on_their_old_route_and_later_ones_take_the_new()
     replica.holds.send_replace(true);
     let slow = tokio::spawn({
         let router = router.clone();
-        async move { router.propose(put("slow")).await }
+        async move { router.propose(Proposal::internal(put("slow"))).await }
     });
     until("it was sent", async || replica.keys().len() == 1).await;
     router.redirect(MemberId(51));
@@ -303,7 +300,7 @@ async fn calls_under_way_finish_on_their_old_route_and_later_ones_take_the_new()
     tokio::time::sleep(Duration::from_millis(1500)).await;
     replica.holds.send_replace(false);
     slow.await.expect("no panic").expect("answered");
-    router.propose(put("later")).await.expect("answered");
+    router.propose(Proposal::internal(put("later"))).await.expect("answered");
     assert_eq!(replica.keys(), ["slow", "later"]);
     assert_eq!(relays_routers.map(|router| router.batches_sent()), [1, 1]);
     for served in [leader, old, new] {
@@ -318,9 +315,9 @@ async fn a_thousand_proposals_share_few_messages_and_each_is_applied_once() {
     let consensus = group_of_one(dir.path(), 2);
     let leader = Served::start(2, Arc::new(consensus.clone()));
     let router = router(Some(Replica::with_leader(2)), &[&leader], |_| {});
-    router.propose(put("first")).await.expect("answered");
+    router.propose(Proposal::internal(put("first"))).await.expect("answered");
     let before = router.batches_sent();
-    let proposals = (0..1000).map(|i| router.propose(put(format!("key-{i}"))));
+    let proposals = (0..1000).map(|i| router.propose(Proposal::internal(put(format!("key-{i}")))));
     let mut revisions: Vec<_> =
         join_all(proposals).await.into_iter().map(|applied| revision(&applied.expect("answered"))).collect();
     revisions.sort_unstable();
@@ -328,7 +325,7 @@ async fn a_thousand_proposals_share_few_messages_and_each_is_applied_once() {
     assert_eq!(revisions, each_once);
     let batches = router.batches_sent() - before;
     assert!(batches <= 100, "1000 proposals in {batches} messages");
-    let last = router.propose(put("last")).await.expect("answered");
+    let last = router.propose(Proposal::internal(put("last"))).await.expect("answered");
     assert_eq!(revision(&last), 1003, "nothing was proposed twice");
     leader.stop().await;
     tokio::task::spawn_blocking(move || consensus.stop()).await.expect("stopped");
@@ -345,14 +342,14 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
 
     let propose = |key: String| {
         let router = router.clone();
-        tokio::spawn(async move { router.propose(put(key)).await })
+        tokio::spawn(async move { router.propose(Proposal::internal(put(key))).await })
     };
     let sent: Vec<_> = (0..10).map(|i| propose(format!("sent-{i}"))).collect();
     until("the leader has them all", async || two.keys().len() == 10).await;
     // A barrier can be retried, so it does not fail along with the proposals.
     let barrier = tokio::spawn({
         let router = router.clone();
-        async move { router.barrier().await }
+        async move { barrier(&router).await }
     });
     until("it was asked", async || two.barriers.load(Ordering::SeqCst) == 1).await;
     first.stop().await;
@@ -390,7 +387,7 @@ async fn timed_unsent_requests_go_to_the_next_leader() {
     let proposals: Vec<_> = (0..5)
         .map(|i| {
             let router = router.clone();
-            tokio::spawn(async move { router.propose(put(format!("{i}"))).await })
+            tokio::spawn(async move { router.propose(Proposal::internal(put(format!("{i}")))).await })
         })
         .collect();
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -415,8 +412,8 @@ async fn falls_back_to_an_open_connection_if_the_leader_refuses_new_ones() {
     let nobody = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     directory.set_members(&[member_at(2, format!("http://{nobody}"))]);
     let shared = directory.share(MemberId(2), open.clone());
-    router.propose(put("a")).await.expect("answered");
-    router.barrier().await.expect("passed");
+    router.propose(Proposal::internal(put("a"))).await.expect("answered");
+    barrier(&router).await.expect("passed");
     assert_eq!(two.keys(), ["a"]);
     // A new connection is shared before the old one is released.
     let next = directory.share(MemberId(2), open);
@@ -437,7 +434,7 @@ async fn a_non_leader_rejects_requests_without_effect() {
     let with_replica = router(Some(local.clone()), &[&served[0], &served[1]], |_| {});
     let proposal = tokio::spawn({
         let router = with_replica.clone();
-        async move { router.propose(put("a")).await }
+        async move { router.propose(Proposal::internal(put("a"))).await }
     });
     tokio::time::sleep(Duration::from_millis(150)).await;
     assert!(!proposal.is_finished());
@@ -445,10 +442,10 @@ async fn a_non_leader_rejects_requests_without_effect() {
     proposal.await.expect("no panic").expect("answered");
     // Without a replica, the router learns the leader from the rejection.
     let without = router(None, &[&served[0], &served[1]], |_| {});
-    without.propose(put("b")).await.expect("answered");
+    without.propose(Proposal::internal(put("b"))).await.expect("answered");
     assert_eq!(without.status().leader, MemberId(3));
-    assert_eq!(without.leases().await.expect("answered"), [LeaseId(5)]);
-    without.move_leader(MemberId(2)).await.expect("answered");
+    assert_eq!(ask::<Vec<LeaseId>>(&without, Request::Leases).await.expect("answered"), [LeaseId(5)]);
+    without.ask_leader(Request::MoveLeader(MemberId(2))).await.expect("answered");
     assert!(two.keys().is_empty());
     assert_eq!(three.keys(), ["a", "b"]);
     for served in served {
@@ -463,14 +460,14 @@ async fn members_are_tried_in_turn_while_no_leader_is_known() {
     let (two, three) = (Replica::with_leader(0), Replica::with_leader(3));
     let served = [Served::start(2, two.clone()), Served::start(3, three.clone())];
     let router = router(None, &[&served[0], &served[1]], |_| {});
-    router.propose(put("a")).await.expect("answered");
+    router.propose(Proposal::internal(put("a"))).await.expect("answered");
     assert_eq!(three.keys(), ["a"]);
     assert!(router.turns() <= 2, "asked {} times", router.turns());
     // Once the leader is forgotten, both members are tried again.
     router.set_leader(MemberId(0));
     three.set_leader(0);
     two.set_leader(2);
-    router.propose(put("b")).await.expect("answered");
+    router.propose(Proposal::internal(put("b"))).await.expect("answered");
     assert_eq!(two.keys(), ["b"]);
     assert!(router.turns() <= 5, "asked {} times", router.turns());
     for served in served {
@@ -483,14 +480,14 @@ async fn the_local_replica_is_asked_while_it_leads() {
     let (local, three) = (Replica::with_leader(1), Replica::with_leader(3));
     let served = Served::start(3, three.clone());
     let router = router(Some(local.clone()), &[&served], |_| {});
-    router.propose(put("a")).await.expect("answered");
-    router.barrier().await.expect("passed");
+    router.propose(Proposal::internal(put("a"))).await.expect("answered");
+    barrier(&router).await.expect("passed");
     assert_eq!((local.keys().len(), local.barriers.load(Ordering::SeqCst)), (1, 1));
     // The replica has lost leadership but doesn't report that yet. Requests that it rejects go to the new leader.
     local.refuses.store(true, Ordering::SeqCst);
     let proposal = tokio::spawn({
         let router = router.clone();
-        async move { router.propose(put("b")).await }
+        async move { router.propose(Proposal::internal(put("b"))).await }
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     local.set_leader(3);
@@ -505,7 +502,7 @@ async fn without_a_leader_requests_wait_and_then_fail() {
     let local = Replica::with_leader(0);
     let router = router(Some(local), &[], |config| config.request_timeout = Duration::from_millis(200));
     let start = Instant::now();
-    let (proposal, barrier) = tokio::join!(router.propose(put("a")), router.barrier());
+    let (proposal, barrier) = tokio::join!(router.propose(Proposal::internal(put("a"))), barrier(&router));
     assert!(matches!(proposal, Err(ProposeError::NoLeader)), "{proposal:?}");
     assert!(matches!(barrier, Err(ProposeError::NoLeader)), "{barrier:?}");
     assert!(start.elapsed() >= Duration::from_millis(200));
@@ -520,7 +517,7 @@ async fn requests_to_an_unresponsive_leader_time_out() {
         config.request_timeout = Duration::from_millis(500);
         config.requests_max = 8;
     });
-    let outcomes = join_all((0..10).map(|i| router.propose(put(format!("{i}"))))).await;
+    let outcomes = join_all((0..10).map(|i| router.propose(Proposal::internal(put(format!("{i}")))))).await;
     let count =
         |is: fn(&ProposeError) -> bool| outcomes.iter().filter(|outcome| outcome.as_ref().is_err_and(is)).count();
     assert_eq!(count(|error| matches!(error, ProposeError::TooManyRequests)), 2, "eight may wait: {outcomes:?}");
@@ -538,7 +535,7 @@ async fn requests_to_a_former_leader_fail_before_the_timeout() {
     let router = router(Some(local.clone()), &[&served], |_| {});
     let proposal = tokio::spawn({
         let router = router.clone();
-        async move { router.propose(put("a")).await }
+        async move { router.propose(Proposal::internal(put("a"))).await }
     });
     until("it was sent", async || two.keys().len() == 1).await;
     // Until there is a new leader, the old one may still respond.
@@ -562,7 +559,7 @@ async fn barriers_share_requests_but_never_join_one_in_flight() {
     two.holds.send_replace(true);
     let barrier = || {
         let router = router.clone();
-        tokio::spawn(async move { router.barrier().await })
+        tokio::spawn(async move { barrier(&router).await })
     };
     let first = barrier();
     until("the first is asked", async || two.barriers.load(Ordering::SeqCst) == 1).await;
@@ -584,16 +581,8 @@ async fn a_leader_of_another_cluster_is_never_asked() {
     let router = router(Some(Replica::with_leader(2)), &[&served], |config| {
         config.request_timeout = Duration::from_millis(400);
     });
-    let outcome = router.propose(put("a")).await.expect_err("refused");
+    let outcome = router.propose(Proposal::internal(put("a"))).await.expect_err("refused");
     assert!(matches!(outcome, ProposeError::NoLeader | ProposeError::Timeout), "{outcome:?}");
     assert!(two.keys().is_empty());
     served.stop().await;
-}
-
-#[tokio::test]
-async fn a_released_write_plane_refuses_a_floor_that_it_would_drop() {
-    let replica = Replica::with_leader(GATEWAY.0);
-    let router = router(Some(replica.clone()), &[], |_| {});
-    let refused = router.propose_above(tailwater_model::Revision(64), None, put("a")).await.expect_err("refused");
-    assert!(refused.to_string().contains("several cells") && replica.keys().is_empty(), "{refused}");
 }

@@ -250,7 +250,7 @@ impl Cluster {
         };
         let run = self.runs * 100 + id;
         let chosen = Chosen { salt: run, proposer_id: run, history_id: run, seed: run };
-        let (consensus, parts, ready) = assemble(config, Arc::new(disk.clone()), Arc::new(wire), chosen)?;
+        let (consensus, parts, ready) = assemble(config, Arc::new(disk.clone()), Arc::new(wire), chosen, 0)?;
         let (parts, source, reason) = (Some(parts), ready.poll(), None);
         self.nodes.insert(
             id,

@@ -256,7 +256,7 @@ async fn open(
     };
     let mut request = announcing_level(request);
     // Omit the `gateway` role, so that no gateway treats this node as a replica yet.
-    let NodeReport { name, client_urls, .. } = shared.config.announced.clone().into();
+    let NodeReport { name, client_urls, .. } = shared.config.announced.clone();
     let reader = NodeReport {
         id: shared.config.reader_id,
         name,

@@ -22,7 +22,7 @@ fn member(writer: &Writer, id: u64, leader: &Arc<AtomicU64>, transfers_max: usiz
         CoreWord { path: vec![id], ..Default::default() }
     });
     let (counted, leader) = (asked.clone(), leader.clone());
-    node.service.report_with(move || {
+    node.own.describe_with(move || {
         counted.fetch_add(1, Ordering::SeqCst);
         let node = NodeReport { id: MemberId(id), path: vec![id], ready: true, ..Default::default() };
         ClusterReport { node, leader: Some(MemberId(leader.load(Ordering::SeqCst))), ..Default::default() }

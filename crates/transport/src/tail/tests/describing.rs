@@ -33,12 +33,12 @@ async fn relay(node: SocketAddr) -> (String, mpsc::Receiver<oneshot::Sender<()>>
 async fn a_connection_is_reused_until_it_breaks_goes_silent_or_is_old() {
     let writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
-    node.service.describe_with(Box::new(Description::default));
+    node.own.describe_with(ClusterReport::default);
     let (url, mut switches) = relay(node.address).await;
     let client = DescribeClient::new(&LinkConfig::default());
     let mut ask_over_one_new_connection = async || {
         for _ in 0..3 {
-            client.describe(&url, 0, PATIENCE).await.unwrap();
+            client.report(&url, 0, PATIENCE).await.unwrap();
         }
         assert_eq!(switches.len(), 1);
         switches.try_recv().unwrap()
@@ -46,7 +46,7 @@ async fn a_connection_is_reused_until_it_breaks_goes_silent_or_is_old() {
     drop(ask_over_one_new_connection().await);
 
     ask_over_one_new_connection().await.send(()).unwrap();
-    assert!(matches!(client.describe(&url, 0, Duration::from_millis(50)).await, Err(DescribeFailed::Silent)));
+    assert!(matches!(client.report(&url, 0, Duration::from_millis(50)).await, Err(DescribeFailed::Silent)));
 
     let _open = ask_over_one_new_connection().await;
     tokio::time::pause();
@@ -61,12 +61,12 @@ fn after_a_failure_a_slow_lookup_delays_no_question_but_serves_a_later_one() {
     let node = Node::start(&writer, TailServiceConfig::default());
     Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
         let (url, client) = (node.url().replace("127.0.0.1", "localhost"), DescribeClient::new(&LinkConfig::default()));
-        client.describe(&url, 0, PATIENCE).await.unwrap_err();
-        node.service.describe_with(Box::new(Description::default));
+        client.report(&url, 0, PATIENCE).await.unwrap_err();
+        node.own.describe_with(ClusterReport::default);
         let ask_without_lookups = async || {
             let (_hold, held) = oneshot::channel::<()>();
             tokio::task::spawn_blocking(|| held.blocking_recv());
-            client.describe(&url, 0, Duration::from_millis(500)).await
+            client.report(&url, 0, Duration::from_millis(500)).await
         };
         assert!(matches!(ask_without_lookups().await, Err(DescribeFailed::Silent)));
         tailwater_testkit::until("a late connection answers", async || ask_without_lookups().await.is_ok()).await;

@@ -82,10 +82,10 @@ fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
     let other = Node::start_with(&writer, TailServiceConfig::default(), word);
     let ready = Arc::new(AtomicBool::new(false));
     let told = ready.clone();
-    other.service.describe_with(Box::new(move || {
-        let node = NodeDescription { path: vec![2], ready: told.load(Ordering::SeqCst), ..Default::default() };
-        Description { node, leader: Some(MemberId(9)), ..Default::default() }
-    }));
+    other.own.describe_with(move || {
+        let node = NodeReport { path: vec![2], ready: told.load(Ordering::SeqCst), ..Default::default() };
+        ClusterReport { node, leader: Some(MemberId(9)), ..Default::default() }
+    });
     let remote = remote(&[&old, &other]);
     let path = || remote.core_word().map(|word| word.path).unwrap_or_default();
     let (mut cursor, begun) = (begin(), Instant::now());
@@ -125,10 +125,10 @@ fn finds_members_that_still_have_a_leader() {
     let node = Node::start(&writer, TailServiceConfig::default());
     let leader = Arc::new(AtomicU64::new(3));
     let told = leader.clone();
-    node.service.describe_with(Box::new(move || {
+    node.own.describe_with(move || {
         let leader = Some(MemberId(told.load(Ordering::SeqCst))).filter(|leader| leader.0 != 0);
-        Description { node: NodeDescription { id: MemberId(2), ..Default::default() }, leader, ..Default::default() }
-    }));
+        ClusterReport { node: NodeReport { id: MemberId(2), ..Default::default() }, leader, ..Default::default() }
+    });
     let member = |id, url: String| Member { id: MemberId(id), peer_urls: vec![url], ..Default::default() };
     // The last member's address now belongs to a different member.
     let members = [member(1, node.url()), member(2, node.url()), member(4, node.url())];
@@ -507,10 +507,10 @@ fn only_nodes_that_need_auth_secrets_get_them() {
     let node = Node::start(&writer, TailServiceConfig::default());
     let level = Arc::new(AtomicU64::new(2));
     let told = level.clone();
-    node.service.describe_with(Box::new(move || {
+    node.own.describe_with(move || {
         let format_level = u32::try_from(told.load(Ordering::SeqCst)).unwrap();
-        Description { node: NodeDescription { format_level, ..Default::default() }, ..Default::default() }
-    }));
+        ClusterReport { node: NodeReport { format_level, ..Default::default() }, ..Default::default() }
+    });
     let user = tailwater_api::authpb::User { name: "u".into(), password: "the hash".into(), ..Default::default() };
     let auth = tailwater_model::AuthFacts {
         users: vec![prost::Message::encode_to_vec(&user).into()],

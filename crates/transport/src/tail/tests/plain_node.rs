@@ -1,0 +1,99 @@
+//! A node that serves a source, and little else. The system tests include this file too.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tailwater_api::tail as wire;
+use tailwater_consensus::plane::route_health::RouteVerdict;
+use tailwater_consensus::{Authenticated, Shown};
+use tailwater_eventlog::StoreHash;
+use tailwater_model::{FreshnessReport, Position, Revision, Source};
+
+use super::{Answering, ClusterReport, CoreWord, HashFailed, Neighbors, OwnNode, SnapshotMessages};
+
+type Getter<T> = Box<dyn Fn() -> T + Send + Sync>;
+
+pub(super) struct PlainNode {
+    source: Getter<Arc<dyn Source>>,
+    word: Getter<CoreWord>,
+    description: OnceLock<Getter<ClusterReport>>,
+}
+
+impl PlainNode {
+    pub(super) fn new(
+        source: impl Fn() -> Arc<dyn Source> + Send + Sync + 'static,
+        word: impl Fn() -> CoreWord + Send + Sync + 'static,
+    ) -> Self {
+        Self { source: Box::new(source), word: Box::new(word), description: OnceLock::new() }
+    }
+
+    /// Sets the answer to Describe requests, which fail until then.
+    pub(super) fn describe_with(&self, report: impl Fn() -> ClusterReport + Send + Sync + 'static) {
+        assert!(self.description.set(Box::new(report)).is_ok(), "the description is already set");
+    }
+}
+
+impl OwnNode for PlainNode {
+    fn source(&self) -> Arc<dyn Source> {
+        (self.source)()
+    }
+
+    fn core_word(&self) -> CoreWord {
+        (self.word)()
+    }
+
+    fn description(&self) -> Option<ClusterReport> {
+        self.description.get().map(|report| report())
+    }
+
+    fn note_older_node(&self, _: IpAddr) {}
+
+    fn freshness(&self) -> Option<FreshnessReport> {
+        None
+    }
+
+    fn quota_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    fn settings(&self, _: &[u64]) -> Option<wire::CellSettings> {
+        None
+    }
+
+    fn neighbors(&self) -> Option<&Neighbors> {
+        None
+    }
+
+    fn store(&self) -> Option<wire::StoreLoad> {
+        None
+    }
+
+    fn window(&self) -> Option<Duration> {
+        None
+    }
+
+    fn route(&self) -> Option<RouteVerdict> {
+        None
+    }
+
+    fn hash(&self, _: Revision) -> Answering<StoreHash, HashFailed> {
+        None
+    }
+
+    fn snapshot(&self) -> Answering<SnapshotMessages> {
+        None
+    }
+
+    fn maintain(&self, _: wire::MaintainRequest) -> Answering<wire::MaintainResponse> {
+        None
+    }
+
+    fn check_login(&self, _: Position, _: Shown) -> Answering<Option<Authenticated>> {
+        None
+    }
+
+    fn check_jwt(&self, _: Position, _: Shown) -> Answering<Option<Authenticated>> {
+        None
+    }
+}
