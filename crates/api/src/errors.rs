@@ -9,10 +9,8 @@ pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a futu
 /// The lease has expired or never existed.
 pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 /// A lease with the requested ID exists.
-#[doc(hidden)]
 pub const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 /// The request exceeds `--max-request-bytes`.
-#[doc(hidden)]
 pub const REQUEST_TOO_LARGE: &str = "etcdserver: request is too large";
 /// The server is overloaded.
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
@@ -24,11 +22,9 @@ pub const NO_LEADER: &str = "etcdserver: no leader";
 pub const NO_DESCRIPTION: &str = "this node does not know yet what it is";
 /// The response to every call on a member with `--roles=consensus`. Released commands look for this text without its
 /// last two words.
-#[doc(hidden)]
 pub const NO_CLIENTS: &str =
     "tailwater: this member serves no clients (--roles=consensus); use a node with the role gateway or fanout";
 /// Only the leader can transfer leadership.
-#[doc(hidden)]
 pub const NOT_LEADER: &str = "etcdserver: not leader";
 /// Prefix of the warnings in a mirror job's output. `tailwater move` asks the operator to confirm each such line.
 pub const WARNING_PREFIX: &str = "Warning: ";
@@ -53,7 +49,6 @@ pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, re
 /// A cell was asked for keys that another cell holds, or the table of cells has changed. The call had no effect.
 pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";
 /// A change to the table of cells has to wait for a move.
-#[doc(hidden)]
 pub const MOVE_UNDER_WAY: &str = "keys are moving between two cells; wait until `tailwater cells show` lists no move, \
                                   or stop it with `tailwater cells move --cancel`";
 /// Prefix of every error from a detached cell. A cell stays detached until an operator intervenes.

@@ -64,7 +64,6 @@ impl crate::cells::Table {
     }
 
     /// The number of cells plus the steps of all moves. It rises whenever keys get another owner, except in a repair.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes(&self) -> usize {
         self.cells.len().saturating_add(usize::try_from(self.step).unwrap_or(usize::MAX))
@@ -72,7 +71,6 @@ impl crate::cells::Table {
 
     /// Returns the table without any trace of moves. A restored cell doesn't need them, because it has no history and
     /// only its own keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_moves(self) -> Self {
         Self { step: 0, moving: None, last_move: None, moved: Vec::new(), ..self }

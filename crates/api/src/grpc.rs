@@ -21,14 +21,11 @@ use http_body_util::BodyExt as _;
 /// Size of the prefix before each message: a compression flag and the big-endian length.
 pub const PREFIX_BYTES: usize = 5;
 /// Metadata that selects the member for Status, HashKV and Defragment. Its value is the member ID in hex.
-#[doc(hidden)]
 pub const MEMBER: &str = "tailwater-member";
 /// Metadata that makes MemberList return the members' own client URLs, even if none has any. Its value doesn't matter.
-#[doc(hidden)]
 pub const OWN_URLS: &str = "tailwater-own-urls";
 /// Metadata that makes Snapshot return something other than the cluster's current state: `stale`, `memory` or
 /// `detached`.
-#[doc(hidden)]
 pub const SNAPSHOT: &str = "tailwater-snapshot";
 
 /// Appends the prefix of an uncompressed message of `len` bytes.
@@ -195,7 +192,6 @@ where
     }
 
     /// The body that the messages are read from.
-    #[doc(hidden)]
     pub fn body_mut(&mut self) -> &mut B {
         &mut self.body
     }

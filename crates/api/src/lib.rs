@@ -22,7 +22,6 @@ pub mod compare;
 pub mod errors;
 mod extensions;
 pub mod grpc;
-#[doc(hidden)]
 pub mod origin;
 pub mod wire;
 

@@ -66,7 +66,6 @@ impl Consensus {
 
     /// Like [`Consensus::receive`], but handles the messages on this thread if that is quick. It may then call the
     /// transport, so the caller must hold none of the transport's locks.
-    #[doc(hidden)]
     pub fn receive_batch(&self, messages: Vec<Bytes>) {
         for message in messages {
             self.accept(message);
@@ -136,7 +135,6 @@ impl Consensus {
     }
 
     /// Returns a watch channel for the current leader, as reported by [`Consensus::status`].
-    #[doc(hidden)]
     #[must_use]
     pub fn leader_changes(&self) -> watch::Receiver<MemberId> {
         self.shared.leader.subscribe()
@@ -144,7 +142,6 @@ impl Consensus {
 
     /// Calls `observe` after each tick, on the replica thread, so the caller needs no timer of its own. `observe` must
     /// not block.
-    #[doc(hidden)]
     pub fn observe_ticks(&self, observe: impl FnMut() + Send + 'static) {
         self.shared.observe_ticks(Box::new(observe));
     }
@@ -167,7 +164,6 @@ impl Consensus {
 
     /// Reports that all streams from `member` have ended, and that it hasn't come back. If it is the leader, this member
     /// asks for an election.
-    #[doc(hidden)]
     pub fn report_disconnected(&self, member: MemberId) {
         self.shared.inbox.lock().disconnected.insert(member);
         self.shared.wake();
@@ -209,7 +205,6 @@ impl Consensus {
     ///
     /// # Errors
     /// The same.
-    #[doc(hidden)]
     pub async fn hand_over(&self, candidates: &[MemberId]) -> Result<MemberId, ProposeError> {
         if self.status().leader != self.shared.config.member_id {
             return Err(ProposeError::NoLeader);
@@ -283,7 +278,6 @@ impl Consensus {
     }
 
     /// Returns how long the raft log's current write and sync have taken so far, in whole ticks.
-    #[doc(hidden)]
     #[must_use]
     pub fn current_sync(&self) -> std::time::Duration {
         let Shared { ticks, writing_since, config, .. } = &*self.shared;

@@ -50,18 +50,15 @@ pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
 pub use recovery::restored::bootstrap_restored;
 pub use replica::CatchUp;
 pub use replica::lease_ends::LeaseEnd;
-#[doc(hidden)]
 pub use replica::turns::tick_after;
 pub use start::{SourceReady, assemble};
 pub use status::{MirrorView, UpstreamLag};
 pub use tailwater_plane as plane;
 pub use tailwater_plane::{CLOCK_STEP_MS, ConsensusStatus, LeaseInfo, ProposeError, Reply};
-#[doc(hidden)]
 pub use tailwater_raft_log as raft_log;
 pub use tailwater_state::machine::EndedLease;
 pub use tailwater_state::machine::{ANY_USER, part_rows, quota_in_the_way, quota_rows, quotas_in, table_in};
 pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
-#[doc(hidden)]
 pub use tailwater_state::machine::{MOVES_LEVEL, fuzzing, measuring};
 pub use tailwater_state::revision_clock;
 pub use tailwater_state::{

@@ -122,13 +122,11 @@ impl Parts {
     }
 
     /// Limits the memory for the answers of the latest writes, so that a small world fills it.
-    #[doc(hidden)]
     pub fn limit_outcomes(&mut self, bytes_max: usize) {
         self.applier.outcomes.bytes_max = bytes_max;
     }
 
     /// Plants a bug for the simulator: leases get no allowance for a late tick.
-    #[doc(hidden)]
     pub fn assume_punctual_ticks(&mut self) {
         self.driver.shared.lessor.lock().assume_punctual_ticks();
     }

@@ -101,7 +101,6 @@ impl KeyIndex {
     }
 
     /// Returns a copy that later changes don't affect. It shares the tree's nodes, so it costs nothing to take.
-    #[doc(hidden)]
     #[must_use]
     pub fn snapshot(&self) -> Self {
         Self { tree: Arc::new(Mutex::new(self.tree.lock().clone())), newest: self.newest, ..Self::default() }
@@ -145,7 +144,6 @@ impl KeyIndex {
     }
 
     /// Whether a live key in `range` was put after revision `since`, which may be compacted.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_live_after(&self, range: &KeyRange, since: Revision) -> bool {
         let is_later = |history: &KeyHistory| history.live_at(Revision(i64::MAX)).is_some_and(|it| it.revision > since);
@@ -184,7 +182,6 @@ impl KeyIndex {
     }
 
     /// The number of puts included in [`KeyIndex::bytes_put`].
-    #[doc(hidden)]
     #[must_use]
     pub fn count_puts(&self, range: &KeyRange, since: Revision) -> u64 {
         let tree = self.tree.lock();

@@ -28,7 +28,6 @@ mod log;
 pub mod metrics;
 mod source;
 
-#[doc(hidden)]
 pub use index::counted_bytes;
 pub use index::{KeyIndex, KeyMeta};
 pub use log::{
@@ -36,7 +35,6 @@ pub use log::{
     Installed, LogCopy, LogState, MergeHold, MergeProgress, RestoredPut, Staged, Staging, StateRow, StoreHash,
     WriteBatch, prioritize_background, storage_files_max,
 };
-#[doc(hidden)]
 pub use log::{Space, fuzzing};
 pub use source::LocalSource;
 // Re-exported here for compatibility with released versions.

@@ -44,7 +44,6 @@ mod engine;
 mod files;
 mod format;
 mod found;
-#[doc(hidden)]
 pub mod fuzzing;
 mod generation;
 mod generations;
@@ -327,7 +326,6 @@ impl EventLog {
     ///
     /// # Errors
     /// See [`EventLog::merge_step`].
-    #[doc(hidden)]
     pub fn try_merge_step(&self, events_max: usize) -> Result<MergeProgress, StorageError> {
         let current = self.current();
         match current.merging.try_lock().filter(|_| !current.engine.is_base_behind()) {

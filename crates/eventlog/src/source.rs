@@ -203,7 +203,6 @@ impl EventLog {
     ///
     /// # Errors
     /// See [`History::read`].
-    #[doc(hidden)]
     pub fn history(
         &self,
         ranges: &[KeyRange],

@@ -151,14 +151,12 @@ impl Fanout {
 
     /// Returns a channel that signals when [`Fanout::is_ready`], or anything in [`Fanout::snapshot`] other than the
     /// cursor, may have changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<()> {
         self.hub.changes.subscribe()
     }
 
     /// Returns how long ago this fanout last saw its cell lose the leader, if it ever did.
-    #[doc(hidden)]
     #[must_use]
     pub fn since_leader_lost(&self) -> Option<Duration> {
         self.hub.leader_lost_at.lock().map(|lost| self.hub.now().saturating_duration_since(lost))
@@ -251,7 +249,6 @@ impl Fanout {
     }
 
     /// Returns the newest version of a key that this fanout holds. Its value may not be in memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn newest(&self, key: &[u8]) -> Option<Arc<tailwater_model::Event>> {
         let published = self.hub.published.load();
@@ -278,26 +275,22 @@ impl Fanout {
 
     /// Sets whether a watch may start below the compacted revision when its range has had no events since its start
     /// revision. When this is off, such a watch is cancelled, as in etcd. `--resume-quiet-watches`, default true.
-    #[doc(hidden)]
     pub fn set_resumes_quiet_watches(&self, resumes: bool) {
         self.hub.resumes_quiet_watches.store(resumes, Ordering::Relaxed);
     }
 
     /// Sets the minimum time between a stream's follow-ups ([`WatchControl::follow_up`]). Zero turns them off.
     /// `--watch-progress-pace`, default 2 ms.
-    #[doc(hidden)]
     pub fn set_progress_pace(&self, pace: Duration) {
         self.hub.wakeups.set_pace(pace);
     }
 
     /// Changes [`FanoutConfig::progress_interval`], also for open streams.
-    #[doc(hidden)]
     pub fn set_progress_interval(&self, interval: Duration) {
         self.hub.set_progress_interval(interval);
     }
 
     /// Changes [`FanoutConfig::fragment_bytes_max`].
-    #[doc(hidden)]
     pub fn set_fragment_bytes_max(&self, bytes: usize) {
         self.hub.fragment_bytes_max.store(bytes, Ordering::Relaxed);
     }
@@ -312,7 +305,6 @@ impl Fanout {
     ///
     /// # Errors
     /// See [`ReadError`].
-    #[doc(hidden)]
     pub fn range_here(&self, query: RangeQuery) -> Result<RangeAnswer, ReadError> {
         self.check(&query.range)?;
         Plan::new(&self.hub, query, 0)?.read(&self.hub)
@@ -367,7 +359,6 @@ impl Fanout {
     }
 
     /// Whether a watch from `start` is known to go on, rather than be cancelled as compacted.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_resume(&self, range: &KeyRange, start: Revision) -> bool {
         crate::watch::delivery::quiet::can_resume(&self.hub, range, start)
@@ -384,7 +375,6 @@ impl Fanout {
     }
 
     /// Returns roughly how old the window's oldest event is, or zero if it has none.
-    #[doc(hidden)]
     #[must_use]
     pub fn window_reach(&self) -> Duration {
         self.hub.window_reach()

@@ -28,11 +28,9 @@ mod source;
 mod store;
 mod watch;
 
-#[doc(hidden)]
 pub use crate::hub::Clock;
 pub use config::FanoutConfig;
 pub use handle::{Fanout, ReadSnapshot};
-#[doc(hidden)]
 pub use handle::{FanoutParts, assemble};
 pub use load::sockets::SocketShare;
 pub use load::text_memory::TextMemory;

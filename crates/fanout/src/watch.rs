@@ -171,7 +171,6 @@ impl WatchControl {
     /// For the next [`crate::FOLLOW_UP_PERIOD`], sends progress whenever the revision advances, as long as the stream
     /// has exactly one watcher. Call this before [`WatchControl::progress`], so that no revision is missed between the
     /// two calls.
-    #[doc(hidden)]
     pub fn follow_up(&self) {
         let Shared { hub, inbox, .. } = &*self.shared;
         hub.wakeups.begin_follow_ups(inbox, hub.now());
@@ -179,7 +178,6 @@ impl WatchControl {
 
     /// Whether the stream has exactly one watcher, and that watcher has asked for progress notifications.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_one_with_progress_notify(&self) -> bool {
         self.shared.delivery.lock().is_one_with_progress_notify()
     }
@@ -187,20 +185,17 @@ impl WatchControl {
     /// Requests progress for a stream that is about to end. Stream-wide progress may be delayed or never sent if a
     /// watcher is behind or starts at a future revision. In that case, each watcher with an ID up to `last_id` gets its
     /// own progress notification.
-    #[doc(hidden)]
     pub fn last_progress(&self, last_id: i64) {
         self.shared.delivery.lock().request_last_progress(last_id);
     }
 
     /// Sends a progress notification to each watcher that has `progress_notify`.
-    #[doc(hidden)]
     pub fn notify_progress(&self) {
         self.shared.delivery.lock().notify_progress();
     }
 
     /// Returns a function that tells whether all watchers could resume if the stream ended now. Its argument says whether
     /// [`WatchControl::notify_progress`] would be called first.
-    #[doc(hidden)]
     pub fn resume_check(&self) -> impl Fn(bool) -> bool + Send + Sync + use<> {
         let shared = self.shared.clone();
         move |gets_last_progress| {
@@ -210,20 +205,17 @@ impl WatchControl {
     }
 
     /// Sends stream-wide progress after each compaction, so that the reader always has a revision to resume from.
-    #[doc(hidden)]
     pub fn follow_compactions(&self) {
         self.shared.hub.wakeups.follow_compactions(self.shared.inbox.stream());
     }
 
     /// Wakes the stream whenever the cell loses or gains its leader, or permissions change.
-    #[doc(hidden)]
     pub fn require_leader(&self) {
         self.shared.hub.wakeups.require_leader(self.shared.inbox.stream());
     }
 
     /// Whether a running watcher has this ID and exactly this range.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_watching(&self, watch_id: i64, range: &KeyRange) -> bool {
         self.shared.delivery.lock().is_watching(watch_id, range)
     }

@@ -196,7 +196,6 @@ where
     }
 
     /// Allows pings that come sooner than [`Config::pings_apart`], up to 50 in a second.
-    #[doc(hidden)]
     pub fn stop_only_ping_floods(&mut self) {
         self.sending.strikes.stop_only_floods();
     }

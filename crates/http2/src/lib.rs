@@ -39,7 +39,6 @@ mod wake;
 pub use body::{Abandoned, Incoming};
 pub use connection::{Config, Connection, ConnectionError};
 pub use frame::Reason;
-#[doc(hidden)]
 pub use postpone::{await_request, send_back};
 pub use stream::{Call, Service};
 

@@ -66,7 +66,6 @@ impl Side {
 impl Mirror {
     /// Whether this member can read from the etcd that its cell follows. Waits indefinitely if that etcd is not
     /// responding.
-    #[doc(hidden)]
     pub async fn reaches_source(&self) -> bool {
         let state = self.shared.state();
         let Ok(etcd) = self.shared.connect_source(&state).await else { return false };
@@ -86,7 +85,6 @@ impl Mirror {
     }
 
     /// Returns only the problems that [`Self::describe`] names.
-    #[doc(hidden)]
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let sides = [Side::Source, Side::Standby].into_iter().filter(|_| self.shared.state().involves_etcd());

@@ -35,5 +35,4 @@ pub const LIST_MEMORY_BYTES: usize = 256 << 20;
 /// The default for `--watch-progress-notify-interval`.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// The default for `--watch-progress-pace`.
-#[doc(hidden)]
 pub const PROGRESS_PACE: Duration = Duration::from_millis(2);

@@ -27,7 +27,6 @@ pub const REUSE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The revision of the last delete in each key interval, covering all revisions above a floor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DeleteSummary {
     /// Each interval extends from its key to the next interval's key. Revision 0 means that the interval has had no
     /// deletes.

@@ -54,7 +54,6 @@ impl Fact {
 
     /// Keeps those of a source's current facts that belong in every frame that it reads from history. Without the table
     /// of cells, a reader would send the deletes that clean up after a move to its watchers.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_catch_up(mut facts: Vec<Self>) -> Vec<Self> {
         facts.retain(|fact| matches!(fact, Self::Cells(table) if table.has_moves()));

@@ -109,7 +109,6 @@ pub trait History: Send + Sync {
     ///
     /// # Errors
     /// See [`History::state_at`].
-    #[doc(hidden)]
     fn changed_state_at(&self, query: &StateQuery, _until: Revision) -> Result<StateChunk, HistoryError> {
         self.state_at(query)
     }

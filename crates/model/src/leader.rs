@@ -15,7 +15,6 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 const LATER_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The leader that a source has last named on one stream.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ToldLeader {
     told: Option<Fact>,
@@ -44,7 +43,6 @@ impl ToldLeader {
 /// Only a leader can confirm that the reader is up to date, and the newest entry then has that leader's term. A reader
 /// that has heard something else is wrong. Its source may send no corrections, as in releases up to 0.5.0. Or the
 /// reader has ignored them, because it has heard of a higher term in which nobody was elected.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct HeardLeader {
     /// Whether a leader was named, and the term.

@@ -50,7 +50,6 @@ mod tree;
 pub mod usage;
 
 pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
-#[doc(hidden)]
 pub use cells::{Keys, OpenMove};
 pub use cursor::Cursor;
 pub use deletes::{DeleteSummary, REUSE_PERIOD};
@@ -59,10 +58,8 @@ pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;
 pub use freshness::{Freshness, FreshnessReport};
 pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
-#[doc(hidden)]
 pub use leader::{HeardLeader, ToldLeader};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
-#[doc(hidden)]
 pub use lock::Lock;
 pub use priority::Background;
 pub use range::{KeyRange, readable};
@@ -75,8 +72,6 @@ pub use storage_error::StorageError;
 pub use tail::{Bookmark, Tail, TailConfig, TailError};
 pub use term_table::TermTable;
 pub use terms::ELECTIONS_MAX;
-#[doc(hidden)]
 pub use transfer::{StoredChunk, TransferPoint};
-#[doc(hidden)]
 pub use tree::LastChange;
 pub use tree::{CountedTree, TreeIter, TreeKey};

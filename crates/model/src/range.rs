@@ -84,7 +84,6 @@ impl KeyRange {
     }
 
     /// Names the range for an operator.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe(&self) -> String {
         let start = readable(self.start());

@@ -44,7 +44,6 @@ pub trait Source: History {
 
     /// Returns the newest [`Fact::Leader`], unless this source has another history. It must be at least as new as any
     /// that [`Source::follow`] has returned, so a source whose transfers can begin at an older state overrides this.
-    #[doc(hidden)]
     fn leader(&self, history: HistoryId) -> Option<Fact> {
         let (_, facts) = self.transfer_begin().ok().filter(|(at, _)| at.history == history)?;
         facts.into_iter().find(|fact| matches!(fact, Fact::Leader(..)))
@@ -99,7 +98,6 @@ pub trait Source: History {
     ///
     /// # Errors
     /// See [`SourceError`].
-    #[doc(hidden)]
     fn transfer_keys(
         &self,
         range: &KeyRange,
@@ -113,7 +111,6 @@ pub trait Source: History {
     /// Like [`Source::transfer`], but returns the keys in whichever order is fastest to read. Keys that have changed
     /// since `begun` may be missing, because the tail delivers them. Returns `None` if this source can only read in key
     /// order.
-    #[doc(hidden)]
     fn transfer_stored(
         &self,
         range: &KeyRange,
@@ -139,7 +136,6 @@ pub trait Source: History {
 
     /// Like [`Source::follow`], but for a reader in an async task. Returns only frames that are in memory. If it
     /// returns `None`, the reader must call `follow` on a thread that may block.
-    #[doc(hidden)]
     fn poll_follow(&self, cursor: Cursor, bytes_max: usize, cx: &Context<'_>) -> Poll<Option<Vec<Arc<Frame>>>> {
         let _ = (cursor, bytes_max, cx);
         Poll::Ready(None)

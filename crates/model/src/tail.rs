@@ -202,7 +202,6 @@ impl Tail {
     }
 
     /// Total size of the frames in memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn hot_bytes(&self) -> usize {
         self.shared.hot.lock().bytes
@@ -235,14 +234,12 @@ impl Tail {
     }
 
     /// Returns the alarms that are raised at the end of the tail.
-    #[doc(hidden)]
     #[must_use]
     pub fn alarms(&self) -> Vec<Alarm> {
         self.shared.hot.lock().facts.alarms()
     }
 
     /// Returns the newest [`Fact::Leader`], unless this tail has another history.
-    #[doc(hidden)]
     #[must_use]
     pub fn leader(&self, history: HistoryId) -> Option<Fact> {
         let hot = self.shared.hot.lock();
@@ -282,7 +279,6 @@ impl Tail {
     }
 
     /// Like [`Tail::wait_noticing`], for an async task. Returns `None` instead of an error.
-    #[doc(hidden)]
     pub fn poll_noticing(
         &self,
         cursor: Cursor,

@@ -10,7 +10,6 @@ use crate::Revision;
 
 /// The progress of a single range's transfer. The default value marks the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct TransferPoint {
     /// The live keys that were last changed at or below this revision have been sent.
     pub sent_to: Revision,
@@ -21,7 +20,6 @@ pub struct TransferPoint {
 
 /// A chunk of the live keys, in any order.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct StoredChunk {
     /// One put for each key, as a stored row.
     pub rows: Vec<Bytes>,

@@ -127,7 +127,6 @@ impl<V> CountedTree<V> {
     /// Returns the key with which the last `count` entries of `range` begin, live or not. Returns `None` if the range
     /// has no entries before those. `count` must not be 0.
     #[must_use]
-    #[doc(hidden)]
     pub fn start_of_last(&self, range: &KeyRange, count: usize) -> Option<TreeKey<'_>> {
         let end = match range {
             KeyRange::Key(_) => return None,
@@ -196,7 +195,6 @@ impl<V: Clone> CountedTree<V> {
 
     /// Like [`CountedTree::upsert`], and records that `key` changes at `revision`. `revision_of` returns the revision of
     /// any value's last change. A tree that is searched for changes must get all of its entries this way.
-    #[doc(hidden)]
     pub fn upsert_at(
         &mut self,
         key: &[u8],

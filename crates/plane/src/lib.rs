@@ -10,11 +10,8 @@
 
 mod error;
 mod plane;
-#[doc(hidden)]
 pub mod route;
-#[doc(hidden)]
 pub mod route_health;
-#[doc(hidden)]
 pub mod settling;
 mod status;
 

@@ -39,7 +39,6 @@ pub trait Plane: Send + Sync {
     fn alarm_instead_of(&self, command: &Command) -> Option<Command>;
 
     /// Returns `None` if this plane doesn't handle request IDs.
-    #[doc(hidden)]
     fn settler(&self) -> Option<&dyn Settler> {
         None
     }

@@ -321,7 +321,6 @@ impl RaftLog {
     ///
     /// # Errors
     /// Fails with `Io` if a disk operation fails.
-    #[doc(hidden)]
     pub fn mark_closed_as_recovering(disk: &dyn Disk) -> Result<(), RaftLogError> {
         note_recovering(disk, Promised::default())
     }

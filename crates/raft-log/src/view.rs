@@ -312,7 +312,6 @@ impl RaftLogView {
     }
 
     /// Whether all entries above `index` are in memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_cached_above(&self, index: u64) -> bool {
         let shared = self.shared.lock();

@@ -56,7 +56,6 @@ mod tests;
 mod writer;
 
 pub use bolt::{Limits, ReadAt, ReadError, WriteError};
-#[doc(hidden)]
 pub use digest::Sha256;
 pub use reader::{Change, History, Leases, SnapshotError, SnapshotReader};
 pub use schema::{Auth, ConfState, Downgrade, Facts, Member, RowError, RowKey, RowRevision};

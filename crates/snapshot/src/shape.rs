@@ -29,7 +29,6 @@ impl Shape {
     ///
     /// # Errors
     /// The same.
-    #[doc(hidden)]
     pub fn measure<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<(Self, u64), SnapshotError> {
         let compacted = facts.compacted().unwrap_or(0).max(0);
         // Revision 1 never has a record, so its absence is not a gap.

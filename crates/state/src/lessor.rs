@@ -111,7 +111,6 @@ impl Lessor {
     }
 
     /// Plants a bug for the simulator: leases get no allowance for a late tick.
-    #[doc(hidden)]
     pub fn assume_punctual_ticks(&mut self) {
         self.spare_ticks = SPARE_TICKS - 1;
     }

@@ -14,7 +14,6 @@ mod attached_keys;
 mod auth;
 mod cells;
 mod encode;
-#[doc(hidden)]
 pub mod fuzzing;
 mod journal;
 mod kv;
@@ -51,9 +50,7 @@ use crate::revision_clock::PendingRaise;
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 pub use attached_keys::AttachedKeys;
-#[doc(hidden)]
 pub use cells::FLOOR_STEP_MAX;
-#[doc(hidden)]
 pub use cells::RangeCopy;
 pub use cells::Verdict;
 use encode::PREFIXES;
@@ -255,7 +252,6 @@ impl Machine {
 
     /// Whether, since the last call, the cell has started running without the rest of its cluster. If so, clients may
     /// have seen revisions that the cell will reuse for other events.
-    #[doc(hidden)]
     pub fn take_revisions_reused(&mut self) -> bool {
         std::mem::take(&mut self.revisions_reused)
     }
@@ -296,14 +292,12 @@ impl Machine {
     }
 
     /// Whether this cell holds a lease, or a copy of it.
-    #[doc(hidden)]
     pub fn has_lease(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
     /// Returns a handle through which other threads can read every lease's keys. It stays up to date as this machine
     /// changes.
-    #[doc(hidden)]
     pub fn attached_keys(&self) -> AttachedKeys {
         self.attached.clone()
     }

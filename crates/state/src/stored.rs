@@ -61,7 +61,6 @@ impl StoredState {
     ///
     /// # Errors
     /// Fails if a row can't be decoded.
-    #[doc(hidden)]
     pub fn table_of(state: LogState, rows: &[(Bytes, Bytes)]) -> Result<Option<Table>, StorageError> {
         Ok(Machine::load(KeyIndex::default(), state, rows.iter().cloned())?.table_of_own_keys())
     }

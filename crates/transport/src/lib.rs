@@ -13,7 +13,6 @@ mod acceptor;
 mod backoff;
 mod directory;
 mod endpoint;
-#[doc(hidden)]
 pub mod fuzzing;
 mod guard;
 mod healing;
@@ -42,7 +41,6 @@ pub use endpoint::{Channel, ConnectError, LinkConfig, connect};
 pub use guard::{ClientsNeed, Guard, GuardedNode, Holders, Lack, NO_CREDENTIAL, Registered, Strangers};
 pub use healing::{HealingService, send_claim};
 pub use hello::{Greeter, PROTOCOL_VERSION, RefusalReason};
-#[doc(hidden)]
 pub use http_client::TextClient;
 pub use http_client::{FetchError, MemberList, fetch_members, fetch_text};
 pub use listener::{Listener, Listening};
@@ -51,7 +49,6 @@ pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
 pub use port::{PeerPort, PortInfo, PortServer};
 pub use standing::{Asker, StandingService, Start, ask_standing};
 pub use tail::metrics as tail_metrics;
-#[doc(hidden)]
 pub use tail::{
     Answering, Followed, LoginLink, Maintainer, Neighbors, OwnNode, SettingsClient, Sources, UpstreamPolicy,
     ask_maintenance,
@@ -63,8 +60,6 @@ pub use tail::{
     fetch_outline, fetch_report, fetch_snapshot,
 };
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
-#[doc(hidden)]
 pub use workers::LinkWorkers;
-#[doc(hidden)]
 pub use write::Reach;
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

@@ -59,7 +59,6 @@ pub trait PeerSink: Send + Sync {
     fn receive(&self, message: &[u8]);
 
     /// Delivers messages that arrived together. Must not block, but may send messages.
-    #[doc(hidden)]
     fn receive_batch(&self, messages: Vec<Bytes>) {
         for message in &messages {
             self.receive(message);
@@ -70,7 +69,6 @@ pub trait PeerSink: Send + Sync {
     fn report_unreachable(&self, member: MemberId);
 
     /// See [`Consensus::report_disconnected`].
-    #[doc(hidden)]
     fn report_disconnected(&self, _member: MemberId) {}
 
     /// Whether `member` was permanently removed from the cell.
@@ -262,19 +260,16 @@ impl Peers {
     }
 
     /// Sets whether the replica hears of members whose streams have ended. `--early-election`.
-    #[doc(hidden)]
     pub fn set_reports_disconnects(&self, reports: bool) {
         self.inner.reports_disconnects.store(reports, Ordering::Relaxed);
     }
 
     /// Sets the election timeout that new streams announce. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn announce_election_timeout(&self, timeout: Duration) {
         self.inner.election_timeout.get_or_init(|| timeout);
     }
 
     /// Lets the append lanes move to `workers`.
-    #[doc(hidden)]
     pub fn send_appends_on(&self, workers: &LinkWorkers) {
         self.inner.append_tasks.allow(workers);
     }
@@ -362,7 +357,6 @@ impl Peers {
     }
 
     /// Returns how far [`Peers::copy_member_state`] has come, while it runs.
-    #[doc(hidden)]
     #[must_use]
     pub fn copy_progress(&self) -> Option<Progress> {
         self.inner.copied.lock().clone()

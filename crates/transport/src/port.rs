@@ -130,7 +130,6 @@ pub struct PortServer {
 
 impl PortServer {
     /// Lets connections move to `workers`, unless they only carry raft's messages.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_workers(self, workers: Option<LinkWorkers>) -> Self {
         Self { workers, ..self }

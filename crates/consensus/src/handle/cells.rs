@@ -29,7 +29,6 @@ impl Consensus {
 
     /// Sets the function that connects to the leader of any cell, and the settings that the plan of a move compares.
     /// Only the first call has an effect. The caller must then run [`Consensus::contact_cells`].
-    #[doc(hidden)]
     pub fn connect_cells(
         &self,
         settings: Option<Settings>,
@@ -66,7 +65,6 @@ impl Consensus {
     }
 
     /// Records a call from a node whose release doesn't support moves.
-    #[doc(hidden)]
     pub fn note_older_node(&self, address: IpAddr) {
         self.cells().note_older_node(address);
     }

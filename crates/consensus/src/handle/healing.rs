@@ -55,7 +55,6 @@ pub enum ClaimError {
 }
 
 /// Who gives a learner its vote.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promotion {
     /// The learner replaces a lost voter, so the leader promotes it once it has caught up.
@@ -77,7 +76,6 @@ pub(super) fn level_reason(members: &[String]) -> String {
 
 impl Consensus {
     /// Returns `None` unless the member is a learner.
-    #[doc(hidden)]
     #[must_use]
     pub fn pending_promotion(&self, id: MemberId) -> Option<Promotion> {
         let cell = self.shared.cell.lock();

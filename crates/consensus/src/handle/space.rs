@@ -37,7 +37,6 @@ impl Consensus {
     }
 
     /// Whether this member raised NOSPACE itself, and now has enough free space to clear it.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_end_alarm(&self) -> bool {
         self.shared.quota.may_end_alarm(&self.events) && self.shared.mirror.borrow().state.takes_writes()
@@ -46,27 +45,23 @@ impl Consensus {
     /// Returns the command that clears this member's alarm, if that is still allowed after `confirmed` is applied.
     /// `confirmed` must come from a new barrier, because an operator may have raised the alarm again while this member
     /// was offline.
-    #[doc(hidden)]
     pub async fn end_of_alarm(&self, confirmed: Position) -> Option<Command> {
         let may_end = self.await_applied(confirmed).await && self.may_end_alarm();
         may_end.then(|| self.shared.quota.alarm(AlarmAction::Deactivate))
     }
 
     /// Lets the txn of Kubernetes' compactor pass the quota and the members' own alarms.
-    #[doc(hidden)]
     pub fn exempt_compactor(&self) {
         self.shared.quota.exempts_compactor.store(true, Ordering::Relaxed);
     }
 
     /// Returns the size to which this store may grow, if that is above its quota.
-    #[doc(hidden)]
     #[must_use]
     pub fn allowance(&self) -> Option<u64> {
         Some(self.shared.quota.limit()).filter(|limit| *limit > self.shared.config.quota_bytes)
     }
 
     /// Returns the store's size, and how long its writes and syncs have taken.
-    #[doc(hidden)]
     #[must_use]
     pub fn store_load(&self) -> StoreLoad {
         let shared = &self.shared;
@@ -81,7 +76,6 @@ impl Consensus {
     }
 
     /// Whether this member has so much garbage that it slows writes down while it leads.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_throttled(&self) -> bool {
         garbage::is_throttled(self.events.space().on_disk, self.shared.config.quota_bytes)

@@ -34,7 +34,6 @@ pub enum Unproved {
 ///
 /// # Errors
 /// Fails if the raft log's directory can't be written.
-#[doc(hidden)]
 pub fn start_recovering(data_dir: &Path) -> Result<(), StartError> {
     let disk = RealDisk::new(data_dir.join("raft")).map_err(raft_log_error)?;
     RaftLog::mark_closed_as_recovering(&disk).map_err(raft_log_error)

@@ -30,7 +30,6 @@ use crate::replica::wall_clock;
 ///
 /// # Errors
 /// Fails if the directory can't be read or written.
-#[doc(hidden)]
 pub fn bootstrap_restored(data_dir: &Path, founding: &Founding) -> Result<(), StartError> {
     let (events, index) = open_state(data_dir)?;
     let mut machine = Machine::open(&events, index)?;

@@ -14,7 +14,6 @@ pub(crate) type Listener = Box<dyn Fn(&EndedLease, &LeaseEnd) + Send + Sync>;
 /// Why a lease ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum LeaseEnd {
     /// The lease wasn't renewed in time.
     Expired,
@@ -38,7 +37,6 @@ impl LeaseEnd {
 impl Consensus {
     /// Makes the apply thread call `listener` for each lease that this member ends as leader. `listener` must not
     /// block. Only the first listener is kept.
-    #[doc(hidden)]
     pub fn on_lease_end(&self, listener: impl Fn(&EndedLease, &LeaseEnd) + Send + Sync + 'static) {
         self.shared.lease_ends.get_or_init(|| Box::new(listener));
     }

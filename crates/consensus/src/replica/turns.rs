@@ -89,7 +89,6 @@ pub(crate) fn run(mut driver: Driver, wake: &Parker) -> Result<(), String> {
 /// A late tick doesn't shift the schedule, or leases would end ever later. But ticks that a pause has swallowed aren't
 /// made up for, so that it can't trigger any timeouts. The lessor relies on the result: from any moment, the next n + 2
 /// ticks take at least n intervals.
-#[doc(hidden)]
 #[must_use]
 pub fn tick_after<T: Ord + Add<D, Output = T>, D>(due: T, interval: D, ended: T) -> T {
     (due + interval).max(ended)

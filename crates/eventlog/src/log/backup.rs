@@ -112,7 +112,6 @@ impl EventLog {
     }
 
     /// Makes all running backups fail, so that merging into the base can continue. Returns their number.
-    #[doc(hidden)]
     #[must_use]
     pub fn end_backups(&self) -> usize {
         self.home.holds.end_backups()

@@ -67,7 +67,6 @@ impl DeletedFiles {
 impl EventLog {
     /// Frees a part of the deleted files, or all of them if merges have no limit. Returns whether more remains. After the
     /// first call, large files are freed only here, once [`EventLog::measure_disk`] has noticed them.
-    #[doc(hidden)]
     #[must_use]
     pub fn free_deleted_files(&self) -> bool {
         let current = self.current();

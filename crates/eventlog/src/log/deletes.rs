@@ -64,14 +64,12 @@ impl Deletes {
 impl EventLog {
     /// Returns the delete summary, which includes all deletes written before this call.
     #[must_use]
-    #[doc(hidden)]
     pub fn deletes(&self) -> DeleteSummary {
         self.current().deletes.lock().summary.clone()
     }
 
     /// Returns the delete summary for another member's copy of this state; see [`super::Staging::add_deletes`].
     #[must_use]
-    #[doc(hidden)]
     pub fn copy_deletes(&self) -> wire::StoredDeletes {
         let current = self.current();
         // Read the counters first, so that the summary is at least as recent as they are.
@@ -89,7 +87,6 @@ impl EventLog {
     }
 
     /// Records that revisions already seen by clients may now be reused for other events. The next write persists this.
-    #[doc(hidden)]
     pub fn note_reused_revisions(&self) {
         let current = self.current();
         let compacted = current.state().compacted;

@@ -96,7 +96,6 @@ impl Founder {
     }
 
     /// Records that the store starts above every revision that clients have seen, so none is reused.
-    #[doc(hidden)]
     pub fn note_unused_revisions(&mut self) {
         self.deletes = Some(DeleteSummary::default());
     }

@@ -12,7 +12,6 @@ impl EventLog {
     ///
     /// # Errors
     /// Fails if a storage error occurs.
-    #[doc(hidden)]
     pub fn automatic_alarms(&self, own: MemberId) -> Result<Vec<MemberId>, StorageError> {
         let engine = &self.current.load().engine;
         let others = read(engine, format::OTHER_ALARMS_KEY)?.unwrap_or_default();
@@ -24,7 +23,6 @@ impl EventLog {
     ///
     /// # Errors
     /// Fails if a storage error occurs.
-    #[doc(hidden)]
     pub fn set_automatic_alarms(&self, own: MemberId, members: &[MemberId]) -> Result<(), StorageError> {
         let engine = &self.current.load().engine;
         let others = members.iter().filter(|id| **id != own).flat_map(|id| id.0.to_le_bytes());
@@ -34,14 +32,12 @@ impl EventLog {
 
     /// Returns the size to which this store may grow, even if its quota is lower. Returns `None` if that wasn't decided
     /// yet, or if a release that knows no allowance has written to the store since.
-    #[doc(hidden)]
     #[must_use]
     pub fn allowance(&self) -> Option<u64> {
         *self.current.load().allowance.lock()
     }
 
     /// Sets what [`EventLog::allowance`] returns.
-    #[doc(hidden)]
     pub fn set_allowance(&self, bytes: u64) {
         *self.current.load().allowance.lock() = Some(bytes);
     }

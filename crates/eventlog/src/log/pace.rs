@@ -63,13 +63,11 @@ impl Pace {
 
 impl EventLog {
     /// Limits merges to this many bytes of rows a second, before compression. `None` lifts the limit.
-    #[doc(hidden)]
     pub fn limit_merges(&self, bytes_per_second: Option<u64>) {
         self.current.load().engine.pace.bytes_per_second.store(bytes_per_second.unwrap_or(0), Relaxed);
     }
 
     /// Returns how long to pause after a step of the merge into the base.
-    #[doc(hidden)]
     #[must_use]
     pub fn merge_pause(&self) -> Duration {
         self.current.load().engine.pace.pause(Instant::now())

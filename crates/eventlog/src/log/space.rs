@@ -19,7 +19,6 @@ use crate::{EventKind, KeyRange, Revision};
 const UNCOUNTED_STATE_BYTES: i64 = 1 << 20;
 
 /// Size measurements for the state, in bytes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// The size that counts against the quota.
@@ -118,7 +117,6 @@ pub(super) fn state_growth(engine: &Engine, changes: &[(Vec<u8>, Option<Vec<u8>>
 
 impl EventLog {
     /// Returns the state's size measurements. This call is cheap.
-    #[doc(hidden)]
     #[must_use]
     pub fn space(&self) -> Space {
         self.current.load().sizes.space()
@@ -144,7 +142,6 @@ impl EventLog {
     }
 
     /// Whether RocksDB delays or stops writes until its background work has caught up.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stalled(&self) -> bool {
         self.current.load().engine.is_stalled()
@@ -154,13 +151,11 @@ impl EventLog {
     ///
     /// # Errors
     /// Fails if a storage error occurs.
-    #[doc(hidden)]
     pub fn set_room(&self, free_bytes: u64) -> Result<(), StorageError> {
         self.current().engine.fit_levels(free_bytes)
     }
 
     /// Counts the versions of `key` that haven't been compacted away.
-    #[doc(hidden)]
     #[must_use]
     pub fn count_versions(&self, key: &[u8]) -> usize {
         let current = self.current.load();
@@ -169,7 +164,6 @@ impl EventLog {
     }
 
     /// Returns what the uncompacted deletes in `range` count, once its live keys are deleted too. Visits each key.
-    #[doc(hidden)]
     #[must_use]
     pub fn delete_bytes(&self, range: &KeyRange) -> u64 {
         let tree = self.current().tree.lock().clone();
@@ -182,7 +176,6 @@ impl EventLog {
     }
 
     /// Returns a number that changes each time [`Space::counted`] has dropped all that a compaction frees.
-    #[doc(hidden)]
     #[must_use]
     pub fn finished_compactions(&self) -> u64 {
         self.current.load().sizes.index.compactions.load(Acquire)
@@ -193,7 +186,6 @@ impl EventLog {
     ///
     /// # Errors
     /// Fails if a storage error occurs.
-    #[doc(hidden)]
     pub fn reclaim(&self, is_worthwhile: impl Fn(Space) -> bool) -> Result<(), StorageError> {
         let current = self.current();
         let dropped = current.sizes.index.dropped.load(Relaxed);
@@ -220,7 +212,6 @@ impl EventLog {
     }
 
     /// Makes a running [`EventLog::reclaim`] return soon. Call this after the last flush, because later ones fail.
-    #[doc(hidden)]
     pub fn cancel_file_merges(&self) {
         self.current().engine.cancel_file_merges();
     }

@@ -245,7 +245,6 @@ impl Staging {
     }
 
     /// Returns about how many bytes of rows the copy has, including those of earlier attempts.
-    #[doc(hidden)]
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -366,7 +365,6 @@ impl Staging {
     ///
     /// # Errors
     /// Fails if a storage error occurs.
-    #[doc(hidden)]
     pub fn add_deletes(&mut self, stored: &tailwater_api::tail::StoredDeletes) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.engine.family(Family::State), format::DELETES_KEY, super::deletes::row(stored));

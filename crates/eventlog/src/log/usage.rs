@@ -20,7 +20,6 @@ impl EventLog {
     }
 
     /// Like [`EventLog::usage`], but only for the keys that `is_counted` accepts.
-    #[doc(hidden)]
     #[must_use]
     pub fn usage_where(&self, prefix: Bytes, is_counted: impl Fn(&[u8]) -> bool) -> UsageResponse {
         let range = KeyRange::prefixed(prefix.clone());

@@ -16,7 +16,6 @@ const VISITED_KEYS: usize = 4096;
 impl Fanout {
     /// Loads some of the values that are likely to be needed, from the key after `after` on. Returns where to continue,
     /// or `None` if all are loaded or memory is short.
-    #[doc(hidden)]
     #[must_use]
     pub fn load_values(&self, after: Option<&Bytes>) -> Option<Bytes> {
         let hub = &self.hub;
@@ -30,7 +29,6 @@ impl Fanout {
 
     /// Drops about `bytes` of values, from the key after `after` on, and returns how many bytes it found. Sets `after` to
     /// the last key visited, or to `None` at the end of the keys.
-    #[doc(hidden)]
     pub fn drop_values(&self, after: &mut Option<Bytes>, bytes: usize) -> usize {
         let Some(bytes_min) = self.hub.config.unread_value_bytes_min else { return 0 };
         let all = KeyRange::all();

@@ -11,7 +11,6 @@ use tailwater_model::defaults;
 
 /// How long a stream receives follow-ups after a request. This covers the interval until kube-apiserver can send its
 /// next request.
-#[doc(hidden)]
 pub const FOLLOW_UP_PERIOD: Duration = Duration::from_millis(120);
 /// Each stream adds this much to the minimum time between rounds, so a node sends at most 20,000 follow-ups a second.
 const PACE_PER_STREAM: Duration = Duration::from_micros(50);

@@ -74,7 +74,6 @@ impl OpenMove {
     }
 }
 
-#[doc(hidden)]
 impl CellTable {
     /// Whether a move has ever begun. From then on, a cell may hold keys and history that it must not serve.
     #[must_use]

@@ -12,7 +12,6 @@ use crate::{KeyRange, Revision};
 
 /// The revision of the last change. Only one thread may raise it.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct LastChange(AtomicI64);
 
 impl LastChange {
@@ -46,7 +45,6 @@ impl Clone for LastChange {
 impl<V> CountedTree<V> {
     /// Like [`CountedTree::get_entry`], and records that `key` changes at `revision`.
     #[must_use]
-    #[doc(hidden)]
     pub fn get_to_change(&self, key: &[u8], revision: Revision) -> Option<(&V, bool)> {
         let mut child = &self.root;
         loop {
@@ -60,7 +58,6 @@ impl<V> CountedTree<V> {
 
     /// Iterates over the entries in `range` that changed at or after `since`, and over their neighbours in the same leaf.
     #[must_use]
-    #[doc(hidden)]
     pub fn near_changes(&self, range: &KeyRange, since: Revision) -> TreeIter<'_, V> {
         self.range(range).changed_since(since)
     }

@@ -15,7 +15,6 @@ type Table = BTreeMap<LeaseId, BTreeSet<Bytes>>;
 
 /// Maps each lease to its attached keys. Leases without keys are omitted. Clones share the table, and the machine holds
 /// the lock for only one key at a time.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct AttachedKeys(Arc<RwLock<Table>>);
 

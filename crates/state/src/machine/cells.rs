@@ -29,7 +29,6 @@ pub use range_copy::RangeCopy;
 
 /// A floor may be at most this far above the current revision, so that a faulty node can't exhaust the revision
 /// numbers.
-#[doc(hidden)]
 pub const FLOOR_STEP_MAX: i64 = 1 << 48;
 
 /// The machine's substate for a multi-cell cluster.

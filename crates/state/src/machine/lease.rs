@@ -41,7 +41,6 @@ pub enum LeaseChange {
 /// A lease that a command has removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct EndedLease {
     /// The lease.
     pub id: LeaseId,
@@ -53,13 +52,11 @@ pub struct EndedLease {
 
 impl Machine {
     /// Starts collecting the leases that end, until [`Machine::take_ended_leases`] is called.
-    #[doc(hidden)]
     pub fn collect_ended_leases(&mut self) {
         self.ended_leases = Some(Vec::new());
     }
 
     /// Returns the leases that have ended since [`Machine::collect_ended_leases`], and stops collecting them.
-    #[doc(hidden)]
     pub fn take_ended_leases(&mut self) -> Vec<EndedLease> {
         self.ended_leases.take().unwrap_or_default()
     }

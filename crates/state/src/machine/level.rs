@@ -37,7 +37,6 @@ pub const FORMAT_LEVEL: u32 = 11;
 /// The level that introduced the choice of a weaker order between cells.
 pub const ORDER_LEVEL: u32 = 11;
 /// The level that introduced moves of key ranges between cells.
-#[doc(hidden)]
 pub const MOVES_LEVEL: u32 = 10;
 /// From this level onwards, no put can take a prefix past the hard limits (ceilings) of its quota.
 pub(super) const CEILINGS_LEVEL: u32 = 9;
@@ -98,7 +97,6 @@ impl Machine {
     }
 
     /// The level that the cell reaches automatically, once all members support it.
-    #[doc(hidden)]
     pub fn due_level(&self) -> u32 {
         if self.tenants.is_empty() { USUAL_LEVEL } else { CEILINGS_LEVEL }
     }

@@ -53,7 +53,6 @@ impl Applying {
     }
 
     /// Returns the gRPC message for a txn that updates an existing key the way Kubernetes does.
-    #[doc(hidden)]
     #[must_use]
     pub fn update_request(key: &Bytes, value: Bytes) -> Bytes {
         let operation = |request| vec![pb::RequestOp { request: Some(request) }];
@@ -82,7 +81,6 @@ impl Applying {
     ///
     /// # Panics
     /// Panics unless the txn writes one key.
-    #[doc(hidden)]
     pub fn update(&mut self, mut request: Bytes) {
         let mut decoder = FrameDecoder::new(usize::MAX);
         let message = loop {

@@ -18,7 +18,6 @@ const URLS_MAX: usize = 16;
 impl Peers {
     /// Returns the URL in `urls` at which another process is running as member `id`. Ignores the process whose URLs are
     /// `own_urls`.
-    #[doc(hidden)]
     pub async fn find_twin(
         &self,
         id: MemberId,
@@ -39,7 +38,6 @@ impl Peers {
     }
 
     /// Waits until another member refuses this one because its twin is already running. Returns the twin's URL.
-    #[doc(hidden)]
     pub async fn refused_for_twin(&self) -> String {
         let mut twin = self.inner.twin.subscribe();
         let found = twin.wait_for(Option::is_some).await.expect("this transport holds the sender");

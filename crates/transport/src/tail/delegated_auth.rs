@@ -16,7 +16,6 @@ use crate::endpoint::{Received, connect_once};
 
 /// A connection to a node of this cluster, for checking credentials. Clones share it.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct LoginLink {
     channel: Channel,
     received: Received,

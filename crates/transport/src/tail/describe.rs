@@ -146,7 +146,6 @@ impl DescribeClient {
     ///
     /// # Errors
     /// See [`DescribeFailed`].
-    #[doc(hidden)]
     pub async fn report_in_full(
         &self,
         url: &str,

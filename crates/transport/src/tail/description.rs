@@ -138,7 +138,6 @@ impl NodeReport {
     pub const UNKNOWN_AGE: Duration = Duration::from_secs(u32::MAX as u64);
 
     /// Whether the node is a member of a cell.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.roles.iter().any(|role| role == "consensus")

@@ -107,7 +107,6 @@ pub async fn fetch_snapshot(
 ///
 /// # Errors
 /// Fails if the node is unreachable or rejects the request.
-#[doc(hidden)]
 pub async fn ask_maintenance(
     url: &str,
     request: wire::MaintainRequest,

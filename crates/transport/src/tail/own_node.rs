@@ -18,11 +18,9 @@ use super::neighbors::Neighbors;
 use super::server::{CoreWord, SnapshotMessages};
 
 /// The future answer to another node's request. `None` if this node doesn't serve such requests, or not yet.
-#[doc(hidden)]
 pub type Answering<T, E = Status> = Option<BoxFuture<'static, Result<T, E>>>;
 
 /// The member or relay that runs a [`TailService`](super::TailService).
-#[doc(hidden)]
 pub trait OwnNode: Send + Sync {
     /// Creates an independent source for one reader.
     fn source(&self) -> Arc<dyn Source>;

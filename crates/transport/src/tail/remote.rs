@@ -197,7 +197,6 @@ impl RemoteSource {
     }
 
     /// Like [`RemoteSource::new`], but uses `sources` in place of [`RemoteSourceConfig::urls`].
-    #[doc(hidden)]
     pub fn with_sources(config: RemoteSourceConfig, sources: Sources) -> std::io::Result<Self> {
         assert!(!sources.urls.is_empty(), "a remote source needs at least one URL");
         metrics::register_reader();
@@ -242,7 +241,6 @@ impl RemoteSource {
     /// Allows [`Source::transfer`] to return keys in any order, to repeat keys, and to omit keys that have changed
     /// since the transfer began. A member reads its disk much faster that way. The reader must request the chunks in
     /// sequence.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_any_order(mut self) -> Self {
         self.shared.takes_any_order = true;
@@ -263,7 +261,6 @@ impl RemoteSource {
     }
 
     /// Adds the neighbors that heartbeats name to `neighbors`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_neighbors(mut self, neighbors: Neighbors) -> Self {
         self.shared.neighbors = neighbors;
@@ -271,7 +268,6 @@ impl RemoteSource {
     }
 
     /// Tries to get the first transfer from one of `sources`. The tail and later transfers come from the usual sources.
-    #[doc(hidden)]
     #[must_use]
     pub fn copying_from(self, sources: Sources) -> Self {
         let Shared { runtime, config, donors, copy, .. } = &self.shared;
@@ -281,7 +277,6 @@ impl RemoteSource {
     }
 
     /// Returns the source that has last served the tail. Returns `None` before the first heartbeat.
-    #[doc(hidden)]
     #[must_use]
     pub fn followed(&self) -> Option<Followed> {
         self.shared.followed.lock().clone()
@@ -306,20 +301,17 @@ impl RemoteSource {
     }
 
     /// Returns the quota of the member that [`CoreWord::store_bytes`] is from, if the source reports it.
-    #[doc(hidden)]
     #[must_use]
     pub fn quota_bytes(&self) -> Option<u64> {
         self.shared.contact.lock().quota_bytes
     }
 
     /// Sets the sources to use while none of the configured ones answers.
-    #[doc(hidden)]
     pub fn set_fallbacks(&self, urls: Vec<String>) {
         self.shared.uplink.set_fallbacks(urls);
     }
 
     /// Whether the latest heartbeat came from `relay`, and said that its calls don't reach the leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_broken_relay(&self, relay: MemberId) -> bool {
         self.shared.contact.lock().broken_relay == Some(relay)
@@ -327,7 +319,6 @@ impl RemoteSource {
 
     /// Records how this node's calls fare while it follows `source`. If they don't reach the leader, the reader looks
     /// for a source through which they do.
-    #[doc(hidden)]
     pub fn set_route(&self, source: &Followed, verdict: RouteVerdict) {
         *self.shared.route.lock() = verdict;
         let broken = verdict.is_broken.then(|| source.url.clone());
@@ -335,14 +326,12 @@ impl RemoteSource {
     }
 
     /// Returns what [`RemoteSource::set_route`] has last recorded.
-    #[doc(hidden)]
     #[must_use]
     pub fn route(&self) -> RouteVerdict {
         *self.shared.route.lock()
     }
 
     /// Whether the current source is one of the fallbacks.
-    #[doc(hidden)]
     #[must_use]
     pub fn uses_fallback(&self) -> bool {
         self.shared.uplink.uses_fallback()

@@ -112,7 +112,6 @@ pub type LoginChecker = Box<
 >;
 
 /// Runs a maintenance task on this member, or forwards it.
-#[doc(hidden)]
 pub type Maintainer = Box<
     dyn Fn(wire::MaintainRequest) -> Pin<Box<dyn Future<Output = Result<wire::MaintainResponse, Status>> + Send>>
         + Send
@@ -162,7 +161,6 @@ pub struct TailService {
 
 impl TailService {
     /// Creates the service of `node`. If `log` is given, members can copy it.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(config: TailServiceConfig, node: Arc<dyn OwnNode>, log: Option<EventLog>) -> Self {
         metrics::register_service(log.is_some());
@@ -230,7 +228,6 @@ impl TailService {
     }
 
     /// Waits until [`TailService::is_transferring`] is true. Only one caller may wait at a time.
-    #[doc(hidden)]
     pub async fn transfer_begun(&self) {
         while !self.is_transferring() {
             self.inner.transferring.notified().await;
@@ -243,20 +240,17 @@ impl TailService {
     }
 
     /// Waits until the rate limit has delayed a history read since the last call. Only one caller may wait at a time.
-    #[doc(hidden)]
     pub async fn history_held_back(&self) {
         self.inner.history_rate.held_back.notified().await;
     }
 
     /// Returns the bytes of all history reads so far.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_bytes(&self) -> u64 {
         self.inner.history_rate.taken_bytes.load(Ordering::Relaxed)
     }
 
     /// Overrides [`TailServiceConfig::history_bytes_per_second`].
-    #[doc(hidden)]
     pub fn set_history_rate(&self, bytes_per_second: u64) {
         self.inner.history_rate.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }

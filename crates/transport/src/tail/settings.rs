@@ -10,7 +10,6 @@ use crate::LinkConfig;
 
 /// A client that reuses its connections.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct SettingsClient(DescribeClient);
 
 impl SettingsClient {

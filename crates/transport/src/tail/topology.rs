@@ -42,7 +42,6 @@ impl Topology {
     }
 
     /// Returns the length of [`Topology::reports`].
-    #[doc(hidden)]
     #[must_use]
     pub fn count(&self) -> usize {
         self.inner.lock().readers.values().map(|reader| reader.id).collect::<BTreeSet<_>>().len()

@@ -125,19 +125,16 @@ impl Router {
     }
 
     /// Makes the router use `changes`, rather than polling its replica, to detect a new leader.
-    #[doc(hidden)]
     pub fn look_after(&self, changes: tokio::sync::watch::Receiver<MemberId>) {
         self.inner.leader.look_after(changes, &self.inner.handle);
     }
 
     /// Lets a router without a replica give its writes request IDs. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn learn_log_from(&self, log: impl Fn() -> KnownLog + Send + Sync + 'static) {
         self.inner.log.get_or_init(|| Box::new(log));
     }
 
     /// Changes [`RouterConfig::request_timeout`] for later requests.
-    #[doc(hidden)]
     pub fn set_request_timeout(&self, timeout: Duration) {
         self.inner.request_timeout_ms.store(millis(timeout), Ordering::Relaxed);
     }
@@ -148,13 +145,11 @@ impl Router {
     }
 
     /// Sends new requests to another node, while the leader stays the same. Those under way finish on their old route.
-    #[doc(hidden)]
     pub fn redirect(&self, to: MemberId) {
         self.inner.leader.redirect(to);
     }
 
     /// Returns what the streams have found out since the last call.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_reach(&self) -> Reach {
         let streams = self.inner.streams.lock();
@@ -162,7 +157,6 @@ impl Router {
     }
 
     /// Returns whether `node` accepts a new stream. This sends it no request, and leaves the open streams alone.
-    #[doc(hidden)]
     pub async fn probe(&self, node: MemberId) -> bool {
         leader_stream::probe(node, &self.inner.stream_config()).await
     }

@@ -67,7 +67,6 @@ impl Machine {
     }
 
     /// Fails if one of this cell's quotas covers keys in `range`, which another cell is about to get.
-    #[doc(hidden)]
     pub fn check_no_quota(&self, range: &KeyRange) -> Result<(), ApplyError> {
         let Some(cells) = &self.cells.membership else { return Ok(()) };
         let Some(own) = cells.slot else { return Ok(()) };

@@ -25,7 +25,6 @@ pub struct RangeCopy {
 
 impl Machine {
     /// Takes a snapshot of the key index, together with the step of the move that it belongs to.
-    #[doc(hidden)]
     pub fn range_copy(&self) -> RangeCopy {
         RangeCopy {
             index: self.index.snapshot(),
