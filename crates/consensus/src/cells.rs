@@ -28,12 +28,12 @@ use tailwater_api::cells::{
 };
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Position, Slot};
+use tailwater_plane::{Plane, ProposeError};
+use tailwater_state::ApplyError;
 use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, Machine, ORDER_LEVEL, REPAIRS_LEVEL};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::member::Cells;
-use crate::plane::{self, Plane};
-use crate::{ApplyError, ProposeError};
 
 /// How often a leader polls for the home state. The keys of an expired lease outlive the lease by about this long.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
@@ -82,7 +82,7 @@ impl Cells {
         }
     }
 
-    /// See [`plane::Request::Cells`].
+    /// See [`tailwater_plane::Request::Cells`].
     pub(crate) async fn ask_cells(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
         let mut response = LeaderResponse::default();
         match request.request.ok_or(ApplyError::OtherCell)? {
@@ -190,7 +190,7 @@ impl Cells {
         // Callers must not mistake the home cell's errors for local ones, or they would start looking for this cell's
         // new leader.
         let answer = home
-            .ask_leader(plane::Request::Cells(request.into()))
+            .ask_leader(tailwater_plane::Request::Cells(request.into()))
             .await
             .and_then(Box::<LeaderResponse>::try_from)
             .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));

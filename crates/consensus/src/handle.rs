@@ -10,6 +10,7 @@ use raft::eraftpb::Message;
 use raft_prost::Message as _;
 use tailwater_eventlog::{EventLog, Staged};
 use tailwater_model::{MemberId, Position};
+use tailwater_plane::{ConsensusStatus, ProposeError};
 use tailwater_raft_log::RaftLogView;
 use tokio::sync::{oneshot, watch};
 
@@ -19,7 +20,7 @@ use crate::replica::apply::ApplyJob;
 use crate::replica::core::CatchUp;
 use crate::replica::queue::Sender;
 use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Inbox, Shared};
-use crate::{ConsensusStatus, InstallError, PeerTransport, ProposeError};
+use crate::{InstallError, PeerTransport};
 
 mod cells;
 mod divergence;

@@ -1,5 +1,5 @@
 //! The raft replica: elections, replication, recovery and the read index. It keeps its log in `tailwater_raft_log`, and
-//! applies committed entries to `tailwater_state`. Other layers reach it through [`plane::Plane`].
+//! applies committed entries to `tailwater_state`. Other layers reach it through [`Plane`](tailwater_plane::Plane).
 //!
 //! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
@@ -15,7 +15,7 @@
 //!   this member as removed ([`Consensus::report_removed`]);
 //! * have members check that their committed logs agree before they exchange anything else ([`Consensus::log_history`],
 //!   [`Consensus::compare`]);
-//! * reject members that don't support the cell's format level ([`ConsensusStatus::format_level`]), and report the
+//! * reject members that don't support the cell's format level ([`tailwater_plane::ConsensusStatus::format_level`]), and report the
 //!   level that each member supports ([`PeerTransport::format_level`]);
 //! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
@@ -53,16 +53,3 @@ pub use replica::lease_ends::LeaseEnd;
 pub use replica::turns::tick_after;
 pub use start::{SourceReady, assemble};
 pub use status::{MirrorView, UpstreamLag};
-pub use tailwater_plane as plane;
-pub use tailwater_plane::{CLOCK_STEP_MS, ConsensusStatus, LeaseInfo, ProposeError, Reply};
-pub use tailwater_raft_log as raft_log;
-pub use tailwater_state::machine::EndedLease;
-pub use tailwater_state::machine::{ANY_USER, part_rows, quota_in_the_way, quota_rows, quotas_in, table_in};
-pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
-pub use tailwater_state::machine::{MOVES_LEVEL, fuzzing, measuring};
-pub use tailwater_state::revision_clock;
-pub use tailwater_state::{
-    AUTH_BYTES_MAX, Answer, Applied, ApplyError, Auth, AuthError, Authenticated, LeaseKeys, LimitError, LoginMark,
-    MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, ROOT, RestoredState, Right, Shown, StoredLease, StoredRow,
-    StoredState, TXN_LEVELS_MAX, check_limits,
-};

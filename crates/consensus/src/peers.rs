@@ -6,8 +6,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use raft_prost::Message as _;
 use tailwater_model::{Member, MemberId};
-
-use crate::FORMAT_LEVEL;
+use tailwater_state::machine::FORMAT_LEVEL;
 
 /// Delivers raft messages to other members. It may lose, delay, duplicate or reorder them, which raft tolerates. It
 /// must not block, and each peer's queue must be bounded in bytes, so that a stalled peer loses its own messages and

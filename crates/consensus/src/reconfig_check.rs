@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use tailwater_model::{Member, MemberId};
+use tailwater_plane::ProposeError;
 
+use crate::PeerTransport;
 use crate::replica::core::Change;
-use crate::{PeerTransport, ProposeError};
 
 /// How long a peer must have been connected to count as healthy: etcd's `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);

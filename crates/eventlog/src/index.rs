@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-
-use crate::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
+use tailwater_model::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
 
 mod history;
 

@@ -38,9 +38,3 @@ pub use log::{
 pub use log::{Space, fuzzing};
 pub use source::LocalSource;
 // Re-exported here for compatibility with released versions.
-pub use tailwater_model::{
-    Alarm, AlarmKind, AuthFacts, Background, CountedTree, Cursor, ELECTIONS_MAX, Envelope, Event, EventKind, Fact,
-    Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk,
-    Member, MemberId, Position, Revision, RowError, Scope, Source, SourceError, StateChunk, StateQuery, StorageError,
-    Tail, TailConfig, TailError, Term, TreeIter, TreeKey,
-};

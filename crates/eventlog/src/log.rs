@@ -31,8 +31,9 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use tailwater_model::{Event, HistoryId, KeyRange, LiveChunk, Position, Revision, StorageError, Term};
 
-use crate::{Event, HistoryId, KeyIndex, KeyRange, LiveChunk, Position, Revision, StorageError, Term};
+use crate::KeyIndex;
 
 mod backup;
 mod base;
@@ -378,7 +379,7 @@ impl EventLog {
 }
 
 /// Gives RocksDB's flush and compaction threads a lower priority than latency-sensitive threads; see
-/// [`crate::Background`]. All databases in the process share these threads. Call this before opening any database.
+/// [`tailwater_model::Background`]. All databases in the process share these threads. Call this before opening any database.
 ///
 /// # Errors
 /// Fails if the RocksDB environment can't be created.

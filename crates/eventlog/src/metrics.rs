@@ -1,7 +1,6 @@
 //! This crate's metrics. None of them have labels.
 
-pub use tailwater_model::metrics::TAIL_HOT_BYTES;
-
+use tailwater_model::metrics::TAIL_HOT_BYTES;
 /// Counter, rows: events written to the log.
 pub const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";
 

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_model::{Bookmark, DeleteSummary, StoredChunk, TransferPoint};
-
-use crate::log::{Generation, LiveRevisions, Places};
-use crate::{
-    Cursor, Event, EventLog, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId, HistoryPoint,
-    KeyRange, LiveChunk, Revision, Source, SourceError, StateChunk, StateQuery, StorageError, Tail, TailError,
+use tailwater_model::{
+    Bookmark, Cursor, DeleteSummary, Event, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId,
+    HistoryPoint, KeyRange, LiveChunk, Revision, Source, SourceError, StateChunk, StateQuery, StorageError,
+    StoredChunk, Tail, TailError, TransferPoint,
 };
+
+use crate::EventLog;
+use crate::log::{Generation, LiveRevisions, Places};
 
 /// A source that reads this process's event log. Each reader needs its own clone, which tracks the notices (facts
 /// without a position) that the reader has received.

@@ -4,7 +4,8 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
-use tailwater_eventlog::{Envelope, Event, EventKind, KeyIndex, LeaseId, Revision};
+use tailwater_eventlog::KeyIndex;
+use tailwater_model::{Envelope, Event, EventKind, LeaseId, Revision};
 
 const KEYS: i64 = 50_000;
 /// Length of each key, typical for Kubernetes.

@@ -37,6 +37,5 @@ pub use load::text_memory::TextMemory;
 pub use read::list::{ListChunk, ListEnd, ListQuery, ListStream};
 pub use read::{ListPermit, RangeAnswer, RangeQuery, ReadError, SortBy};
 pub use source::member_source::MemberSource;
-pub use tailwater_model::PrefixLoad;
 pub use watch::follow_ups::FOLLOW_UP_PERIOD;
 pub use watch::{CreateWatch, StreamEnd, WatchControl, WatchFilter, WatchStream};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tailwater_api::mirror::{Action, Empty, Job, MoveRequest, Outcome, Phase, step::Change};
-use tailwater_consensus::ProposeError;
+use tailwater_plane::ProposeError;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -9,9 +9,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tailwater_api::mirror::{State, Step, step::Change};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{Consensus, MirrorView, ProposeError};
+use tailwater_consensus::{Consensus, MirrorView};
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Position, Term};
+use tailwater_plane::ProposeError;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tailwater_api::archive::NotesResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::settling::Settler;
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
-use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply};
 use tailwater_model::{LeaseId, Position};
+use tailwater_plane::settling::Settler;
+use tailwater_plane::{ConsensusStatus, LeaseInfo, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
+use tailwater_state::{Applied, ApplyError};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 

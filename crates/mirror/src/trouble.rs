@@ -1,7 +1,7 @@
 //! Errors that interrupt the mirror's work with an etcd.
 
-use tailwater_consensus::ProposeError;
 use tailwater_model::HistoryError;
+use tailwater_plane::ProposeError;
 use tailwater_snapshot::SnapshotError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 

@@ -61,7 +61,6 @@ pub use reader::{Change, History, Leases, SnapshotError, SnapshotReader};
 pub use schema::{Auth, ConfState, Downgrade, Facts, Member, RowError, RowKey, RowRevision};
 pub use shape::Shape;
 pub use status::SnapshotStatus;
-pub use tailwater_api::leasepb::Lease;
 pub use writer::{SnapshotPlan, SnapshotPlanner, SnapshotWriter, TRAILER_BYTES};
 
 /// The TTL that our snapshots record for a lease whose real TTL is unknown.

@@ -2,11 +2,10 @@
 
 use proptest::prelude::*;
 use prost::Message;
+use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;
 
-use crate::{
-    Change, Facts, Lease, Limits, RowRevision, SnapshotError, SnapshotPlanner, SnapshotReader, SnapshotWriter,
-};
+use crate::{Change, Facts, Limits, RowRevision, SnapshotError, SnapshotPlanner, SnapshotReader, SnapshotWriter};
 
 /// A history row: its revision, the key's number, and the value's length or `None` for a delete.
 type Event = (RowRevision, u8, Option<usize>);

@@ -1,9 +1,9 @@
 //! Golden tests: read a file that etcd wrote, and check our own output byte for byte.
 
 use sha2::{Digest, Sha256};
+use tailwater_api::leasepb::Lease;
 use tailwater_snapshot::{
-    Change, Facts, Lease, Limits, RowRevision, SnapshotError, SnapshotPlanner, SnapshotReader, SnapshotStatus,
-    SnapshotWriter,
+    Change, Facts, Limits, RowRevision, SnapshotError, SnapshotPlanner, SnapshotReader, SnapshotStatus, SnapshotWriter,
 };
 
 /// A file from `etcdctl snapshot save` with etcd 3.6.16. Seven keys were put in turn, `k3` was deleted, and the history

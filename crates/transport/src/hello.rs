@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use tailwater_api::peer::{Hello, Refusal, refusal::Reason};
-use tailwater_consensus::FORMAT_LEVEL;
 use tailwater_model::MemberId;
+use tailwater_state::machine::FORMAT_LEVEL;
 use tonic::{Code, Status};
 
 use crate::Directory;

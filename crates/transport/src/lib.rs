@@ -55,11 +55,10 @@ pub use tail::{
 };
 pub use tail::{
     ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, HashFailed, HeldCopy,
-    LoginChecker, NodeLoad, NodeReport, PrefixLoad, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SlowStream,
-    SnapshotMessages, TailService, TailServiceConfig, Topology, copy_member_state, fetch_hash, fetch_hash_kv,
-    fetch_outline, fetch_report, fetch_snapshot,
+    LoginChecker, NodeReport, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SnapshotMessages, TailService,
+    TailServiceConfig, Topology, copy_member_state, fetch_hash, fetch_hash_kv, fetch_outline, fetch_report,
+    fetch_snapshot,
 };
-pub use tailwater_consensus::first_start::{Founder, Standing, State};
 pub use workers::LinkWorkers;
 pub use write::Reach;
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

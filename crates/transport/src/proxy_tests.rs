@@ -11,9 +11,9 @@ use tailwater_api::origin::is_unanswered;
 use tailwater_api::peer::ClaimRequest;
 use tailwater_api::tenants::{LeaderRequest, Quota, QuotasRequest, leader_request, quotas_request};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
-use tailwater_consensus::{Answer, Applied, ConsensusStatus, ProposeError};
 use tailwater_model::{Member, MemberId, Position, Revision};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Request, Response};
+use tailwater_state::{Answer, Applied};
 use tailwater_testkit::PATIENCE;
 use tailwater_tls::Door;
 use tokio::runtime::Handle;
@@ -86,12 +86,12 @@ struct Leader {
 }
 
 impl Plane for Leader {
-    fn propose<'a>(&'a self, _: Proposal<'a>) -> tailwater_consensus::Reply<'a, Applied> {
+    fn propose<'a>(&'a self, _: Proposal<'a>) -> tailwater_plane::Reply<'a, Applied> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         Box::pin(ready(Ok(Applied { position: Position(1), answer: Answer::Done })))
     }
 
-    fn ask_leader(&self, _: Request) -> tailwater_consensus::Reply<'_, Response> {
+    fn ask_leader(&self, _: Request) -> tailwater_plane::Reply<'_, Response> {
         Box::pin(ready(match self.calls.fetch_add(1, Ordering::SeqCst) {
             0 => Err(ProposeError::LeaderChanged),
             _ => Ok(Response::Tenants(Box::default())),

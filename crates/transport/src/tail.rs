@@ -45,7 +45,6 @@ pub use ranking::UpstreamPolicy;
 pub use remote::{Followed, RemoteSource, RemoteSourceConfig};
 pub use server::{CoreWord, LoginChecker, Maintainer, SnapshotMessages, TailService, TailServiceConfig};
 pub use settings::SettingsClient;
-pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};
 pub use uplink::Sources;
 

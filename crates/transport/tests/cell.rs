@@ -10,9 +10,10 @@ use futures_util::future::join_all;
 use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::tail;
 use tailwater_api::write::{self, command::Command};
-use tailwater_consensus::plane::{Plane, Proposal, Request};
-use tailwater_consensus::{Answer, Applied, Consensus, ConsensusConfig, ProposeError};
+use tailwater_consensus::{Consensus, ConsensusConfig};
 use tailwater_model::{LeaseId, Member, MemberId, Position};
+use tailwater_plane::{Plane, Proposal, ProposeError, Request};
+use tailwater_state::{Answer, Applied};
 use tailwater_testkit::{PATIENCE, free_port};
 use tailwater_transport::{
     Directory, LinkConfig, PeerPort, Peers, PeersConfig, PortInfo, PortServer, Router, RouterConfig, WriteService,

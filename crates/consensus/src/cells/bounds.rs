@@ -5,13 +5,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tailwater_api::cells::{Bound, LeaderResponse, leader_request};
 use tailwater_model::{Revision, Slots};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::Cells;
 use crate::metrics::CELLS_UNORDERED;
 use crate::replica::cells::order::{Outcome, Request, TIMEOUT_TICKS};
 use crate::replica::enqueue::Floor;
-use crate::{ApplyError, ProposeError};
 
 /// What the log and the metric say about the cells that are given up.
 #[derive(Default)]

@@ -7,11 +7,12 @@ use futures_util::future::{join_all, join3};
 use tailwater_api::cells::{Cell, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
 use tailwater_api::cells::{leader_request::Request, step::Change};
 use tailwater_model::{CellTable, MemberId, Revision, Slot, Slots};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 use tailwater_state::machine::{REPAIRS_LEVEL, Verdict};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Cells;
-use crate::{ApplyError, ProposeError, plane};
 
 const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of rounds between saves of the other cells' log positions. A new leader only knows the saved positions.
@@ -197,7 +198,8 @@ impl Cells {
         };
         let patience = if is_slow { self.config().request_timeout } else { self.contact_timeout() };
         let leader = self.dial(cell).ok_or(ProposeError::Timeout)?;
-        let asking = leader.ask_leader(plane::Request::Cells(LeaderRequest { request: Some(request) }.into()));
+        let asking =
+            leader.ask_leader(tailwater_plane::Request::Cells(LeaderRequest { request: Some(request) }.into()));
         Ok(*Box::try_from(timeout(patience, asking).await.map_err(|_| ProposeError::Timeout)??)?)
     }
 }

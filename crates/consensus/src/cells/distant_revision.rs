@@ -5,10 +5,10 @@
 
 use tailwater_api::cells::{Attach, Contact, Inspect, Join, Point, Step, Table, step::Change};
 use tailwater_model::Revision;
+use tailwater_plane::ProposeError;
 use tailwater_state::machine::FLOOR_STEP_MAX;
 
 use super::{Cells, refused};
-use crate::ProposeError;
 
 /// No cell is raised to a higher revision, so that a faulty node still can't exhaust the revision numbers.
 const TARGET_MAX: i64 = 1 << 53;

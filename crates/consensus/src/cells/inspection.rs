@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use futures_util::future::{join_all, try_join_all};
 use tailwater_api::cells::{Cell, Inspect, Inspected, Links, leader_request::Request, step::Change};
 use tailwater_model::{CellTable, Slot};
+use tailwater_plane::{Proposal, ProposeError};
+use tailwater_state::ApplyError;
 
 use super::{Cells, command, refused};
-use crate::plane::Proposal;
-use crate::{ApplyError, ProposeError};
 
 /// The status of all cells at one moment.
 pub(super) struct Inspection {

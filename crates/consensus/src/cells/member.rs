@@ -5,13 +5,13 @@ use std::sync::Arc;
 use tailwater_api::cells::{Cell, Close, step::Change};
 use tailwater_eventlog::{EventLog, LogState};
 use tailwater_model::{HistoryError, MemberId, Position, Revision, Term};
+use tailwater_plane::{ConsensusStatus, Plane, ProposeError};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
 
 use super::{command, refused};
-use crate::plane::Plane;
 use crate::replica::cells::CellsState;
-use crate::{Consensus, ConsensusConfig, ConsensusStatus, ProposeError};
+use crate::{Consensus, ConsensusConfig};
 
 /// A member's part in a cluster of several cells.
 pub(crate) struct Cells {

@@ -3,10 +3,11 @@
 use tailwater_api::cells::{CopyReport, Measure, MoveRequest, MoveResponse, MoveStep, Span};
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change, step};
 use tailwater_model::{CellTable, KeyRange, Slot};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 
 use super::inspection::{earlier_release, from_cell, unreachable};
 use super::{Cells, refused};
-use crate::{ApplyError, ProposeError};
 
 /// How often compactions may restart the report on a range that changes.
 const RESTARTS_MAX: u32 = 10;

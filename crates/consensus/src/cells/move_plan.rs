@@ -9,13 +9,14 @@ use tailwater_api::cells::{Cell, MoveRequest, Prepare, RangeMove, Release, Repai
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 use tailwater_text::size;
 
 use super::inspection::earlier_release;
 use super::move_risks::{self, Findings, Part, Side};
 use super::plan::{Repaired, allows, planned};
 use super::{Cells, refused};
-use crate::{ApplyError, ProposeError};
 
 /// What the move costs the clients of the moved keys.
 const PRICE: [&str; 5] = [

@@ -12,10 +12,11 @@ use tailwater_eventlog::{EventLog, counted_bytes};
 use tailwater_model::{
     AlarmKind, Event, EventKind, HistoryError, HistoryPoint, KeyRange, LeaseId, LiveChunk, Revision,
 };
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 use tailwater_state::machine::{MOVES_LEVEL, Machine, RangeCopy};
 
 use super::{Cells, refused};
-use crate::{ApplyError, ProposeError};
 
 /// The size of the keys and values in one carry. It bounds how long a carry delays the target's other writes.
 const CARRY_BYTES: usize = 1 << 20;

@@ -10,13 +10,13 @@ use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::{Carry, CopyReport, EventPlace, Freeze, MoveProgress, ReadChanges, Span, Sweep, Switch};
 use tailwater_api::cells::{move_request::Task, move_step::Change};
 use tailwater_model::{CellTable, KeyRange, OpenMove};
+use tailwater_plane::ProposeError;
 use tailwater_text::size;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::move_calls::Failure;
 use super::move_lag::Lag;
 use super::{Cells, refused};
-use crate::ProposeError;
 
 /// How long the range may stay frozen before it is thawed.
 const FROZEN_MAX: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tailwater_plane::ProposeError;
 use tokio::time::Instant;
 
 use super::{Cells, refused};
-use crate::ProposeError;
 
 /// How long a node counts as running after its last call.
 const REMEMBERED: Duration = Duration::from_secs(10);

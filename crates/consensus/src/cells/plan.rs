@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tailwater_api::cells::{Cell, RepairRequest, RepairResponse};
 use tailwater_model::CellTable;
+use tailwater_plane::ProposeError;
 
 use super::refused;
-use crate::ProposeError;
 
 /// How far revisions jump in a repair. A lost cell may have sent its clients revisions that no other cell has seen, so
 /// the jump must go well past those.

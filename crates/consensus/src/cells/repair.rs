@@ -5,12 +5,13 @@ use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, Order, Repair
 use tailwater_api::cells::{leader_request::Request, repair_request::Action, step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, OpenMove, Slot};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 
 use super::distant_revision::check_within_reach;
 use super::inspection::{is_cell, revision_of, table_of, unreachable};
 use super::plan::{JUMP, Repaired, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
 use super::{Cells, refused};
-use crate::{ApplyError, ProposeError};
 
 impl Cells {
     pub(super) async fn repair(&self, request: RepairRequest) -> Repaired {

@@ -9,12 +9,12 @@ use futures_util::future::try_join_all;
 use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, RepairRequest, RepairResponse, Table};
 use tailwater_api::cells::{MovedRange, range_move::Phase, repair_request::Action, step::Change};
 use tailwater_model::{CellTable, KeyRange, Slot};
+use tailwater_plane::ProposeError;
 
 use super::distant_revision::check_within_reach;
 use super::inspection::{Inspection, revision_of, table_of};
 use super::plan::{JUMP, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
 use super::{Cells, refused};
-use crate::ProposeError;
 
 /// The revision jump when all cells are lost. It is larger, because there may have been many repairs since they were
 /// backed up.

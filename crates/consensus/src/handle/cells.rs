@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use tailwater_api::cells::{Cell, Settings};
 use tailwater_model::{CellTable, Slot, Slots};
+use tailwater_plane::Plane;
 use tokio::sync::watch;
 
 use super::Consensus;
 use crate::cells::Cells;
-use crate::plane::Plane;
 use crate::replica::cells::Host;
 
 impl Consensus {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tailwater_api::write::{MemberReplace, command::Command};
 use tailwater_model::{Member, MemberId};
+use tailwater_plane::ProposeError;
 use tailwater_state::machine::{HEALING_LEVEL, member_message};
 
 use super::Consensus;
-use crate::ProposeError;
 use crate::first_start::{Standing, State};
 use crate::replica::core::SILENT_TIMEOUTS;
 

@@ -7,11 +7,11 @@ use prost::Message as _;
 use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
+use tailwater_plane::ProposeError;
 use tailwater_state::machine::{ARCHIVED, JOURNAL_LEVEL, NOTE, REPAIRS_LEVEL, archived, note_key};
 use tailwater_state::restored_digest;
 
 use super::Consensus;
-use crate::ProposeError;
 
 /// Approximate size of a response. The data is read on the thread that also handles heartbeats.
 const PAGE_BYTES: usize = 128 << 10;
@@ -23,7 +23,7 @@ const REPORTS_MAX: usize = 4;
 const ASKED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Consensus {
-    /// See [`crate::plane::Request::Journal`].
+    /// See [`tailwater_plane::Request::Journal`].
     pub(crate) async fn read_journal(&self, request: NotesRequest) -> Result<NotesResponse, ProposeError> {
         let refused = |refusal: String| Ok(NotesResponse { refusal, ..NotesResponse::default() });
         self.barrier().await?;

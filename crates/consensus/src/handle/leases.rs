@@ -4,17 +4,17 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
+use tailwater_plane::{LeaseInfo, ProposeError};
+use tailwater_state::Right;
 use tailwater_state::lessor::Renewal;
 use tokio::sync::oneshot;
 
 use super::Consensus;
-use crate::LeaseInfo;
 use crate::replica::apply::ApplyJob;
 use crate::replica::driver::checkpoint_request;
 use crate::replica::enqueue::timeout_ticks;
 use crate::replica::question::Question;
 use crate::replica::shared::{INBOX_ITEMS_MAX, Shared};
-use crate::{ProposeError, Right};
 
 impl Consensus {
     /// Renews a lease; see [`Consensus::lease_keep_alive_all`].

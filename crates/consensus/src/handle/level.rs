@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use tailwater_model::{Member, MemberId};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 
 use super::Consensus;
-use crate::{ApplyError, ProposeError};
 
 /// A request for a level expires after this many election timeouts, unless it is repeated.
 const WISH_TIMEOUTS: u64 = 2;

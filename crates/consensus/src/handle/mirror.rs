@@ -5,13 +5,15 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::mirror::{Lease, Phase};
 use tailwater_model::Revision;
+use tailwater_plane::ProposeError;
+use tailwater_state::Auth;
 use tailwater_state::machine::MIRROR_AUTH_LEVEL;
 use tokio::sync::watch;
 
 use super::Consensus;
+use crate::UpstreamLag;
 use crate::replica::question::Question;
 use crate::status::MirrorView;
-use crate::{Auth, ProposeError, UpstreamLag};
 
 impl Consensus {
     /// Returns a watch channel for the mirror's state. The value changes before a command's response is sent, and

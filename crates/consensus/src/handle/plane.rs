@@ -3,12 +3,11 @@
 use std::future::ready;
 
 use tailwater_api::write::command::Command;
+use tailwater_plane::settling::Settler;
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response, reply};
 use tailwater_state::Applied;
 
 use super::Consensus;
-use crate::ConsensusStatus;
-use crate::plane::settling::Settler;
-use crate::plane::{Plane, Proposal, Reply, Request, Response, reply};
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
 use tailwater_model::{MemberId, Revision};
+use tailwater_plane::{Proposal, ProposeError, Reply};
 use tailwater_state::machine::quota;
+use tailwater_state::{Answer, Applied, ApplyError};
 
 use super::Consensus;
 use super::space::changes_alarms;
-use crate::plane::{Proposal, Reply};
+use crate::reconfig_check;
 use crate::replica::core::Change;
 use crate::replica::enqueue::{AnswerReceiver, Floor, enqueue};
 use crate::replica::quota::raise_no_space;
-use crate::{Answer, Applied, ApplyError, ProposeError, reconfig_check};
 
 impl Consensus {
     /// Proposes an internal command; see [`Consensus::propose_as`].

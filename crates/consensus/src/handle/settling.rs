@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::write::RequestId;
 use tailwater_model::{HistoryId, Position};
+use tailwater_plane::settling::{KnownLog, Settled, Settler, takes_id};
+use tailwater_plane::{Proposal, ProposeError, Reply};
+use tailwater_state::Applied;
 
 use super::Consensus;
-use crate::plane::settling::{KnownLog, Settled, Settler, takes_id};
-use crate::plane::{Proposal, Reply};
 use crate::replica::question::Question;
-use crate::{Applied, ProposeError};
 
 impl Settler for Consensus {
     fn known_log(&self) -> Option<KnownLog> {

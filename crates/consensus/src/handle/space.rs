@@ -11,10 +11,10 @@ use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::tail::StoreLoad;
 use tailwater_api::write::command::Command;
 use tailwater_model::{MemberId, Position};
+use tailwater_plane::Proposal;
 use tailwater_state::machine::quota;
 
 use super::Consensus;
-use crate::plane::Proposal;
 use crate::replica::enqueue::timeout_ticks;
 use crate::replica::garbage;
 use crate::replica::quota::alarmed;
@@ -27,7 +27,7 @@ const COMPACTOR_VALUE_BYTES_MAX: usize = 20;
 const COMPACTOR_VERSIONS_MAX: usize = 100;
 
 impl Consensus {
-    /// See [`crate::plane::Plane::alarm_instead_of`].
+    /// See [`tailwater_plane::Plane::alarm_instead_of`].
     #[must_use]
     pub fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
         let own = &self.shared.quota;

@@ -19,13 +19,13 @@ use tailwater_api::tenants::{
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::Background;
 use tailwater_model::activity::{REPORT_INTERVAL, Ranking};
+use tailwater_plane::ProposeError;
 use tailwater_state::machine::{Machine, QUOTAS_LEVEL};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Consensus;
 use crate::replica::question::Question;
-use crate::{ProposeError, plane};
 
 /// The time window that `top` covers.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ const REPORTS_MAX: usize = 2048;
 const ROWS_MAX: usize = 50;
 
 impl Consensus {
-    /// See [`plane::Request::Tenants`].
+    /// See [`tailwater_plane::Request::Tenants`].
     pub(super) async fn ask_tenants(&self, asked: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
         let mut response = LeaderResponse::default();
         match &asked.request {
@@ -150,8 +150,8 @@ impl Consensus {
         // A new watcher may be waiting for this response, and mustn't be delayed by a home that is known to be away.
         let cells = self.cells();
         let Some(home) = cells.home().filter(|_| !cells.is_home_silent()) else { return LeaderResponse::default() };
-        match timeout(REPORT_INTERVAL / 2, home.ask_leader(plane::Request::Tenants(request.into()))).await {
-            Ok(Ok(plane::Response::Tenants(response))) => *response,
+        match timeout(REPORT_INTERVAL / 2, home.ask_leader(tailwater_plane::Request::Tenants(request.into()))).await {
+            Ok(Ok(tailwater_plane::Response::Tenants(response))) => *response,
             _ => LeaderResponse::default(),
         }
     }

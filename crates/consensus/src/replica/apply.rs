@@ -11,9 +11,12 @@ use raft::eraftpb::Entry;
 use tailwater_api::write::{self, command::Command};
 use tailwater_eventlog::{EventLog, LogState, Staged};
 use tailwater_model::{Cursor, Fact, Frame, MemberId, Position, Revision, StorageError, Tail, TailConfig, Term};
+use tailwater_plane::ProposeError;
+use tailwater_plane::settling::Settled;
 use tailwater_raft_log::RaftLogView;
 use tailwater_state::entry::{decode, first_key, take_commands, unreadable};
 use tailwater_state::machine::{Cell, Machine, MachineError, quota};
+use tailwater_state::{Answer, Applied, ApplyError};
 use tokio::sync::oneshot;
 
 use super::apply_metrics::ApplyMetrics;
@@ -25,8 +28,7 @@ use super::quota::raise_no_space;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
 use super::work::{self, Charge};
-use crate::plane::settling::Settled;
-use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
+use crate::{InstallError, PeerTransport};
 
 /// Maximum total size, in bytes, of the events batched from several entries into one write.
 const WRITE_BYTES_MAX: usize = 4 << 20;

@@ -12,13 +12,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tailwater_api::cells::{Cell, Links, MoveProgress, Point, Settings};
 use tailwater_model::{CellTable, Position};
+use tailwater_plane::Plane;
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(crate) use self::shared_order::SharedOrder;
 use crate::ConsensusConfig;
-use crate::plane::Plane;
 
 /// A function that connects to a cell's leader.
 pub(crate) type Dial = Box<dyn Fn(&Cell) -> Arc<dyn Plane> + Send + Sync>;

@@ -7,15 +7,16 @@ use prost::Message as _;
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
 use tailwater_model::{MemberId, Position, Revision, Term};
+use tailwater_plane::ProposeError;
 use tailwater_state::entry::is_readable;
-use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
+use tailwater_state::{AUTH_BYTES_MAX, Applied, REQUEST_BYTES_MAX, check_limits, grows_auth};
 use tokio::sync::oneshot;
 
+use crate::ConsensusConfig;
 use crate::replica::core::{Change, Pending};
 use crate::replica::shared::{Shared, Waiter};
 use crate::replica::turns::OWN_TURN_BYTES_MAX;
 use crate::replica::work::Work;
-use crate::{Applied, ConsensusConfig, ProposeError};
 
 /// Maximum bytes that a command's envelope adds to a request: proposer, proposal and request IDs, the floor, tags,
 /// lengths and a generated lease ID.

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_eventlog::{EventLog, Space};
+use tailwater_plane::ProposeError;
 
 use super::shared::{Shared, spawn};
-use crate::ProposeError;
 
 /// The minimum amount of garbage that justifies rewriting the store.
 const GARBAGE_BYTES_MIN: u64 = 64 << 20;

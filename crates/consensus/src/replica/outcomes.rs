@@ -9,9 +9,8 @@ use std::collections::VecDeque;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request, response_op::Response};
 use tailwater_api::write::{RequestId, command::Command};
 use tailwater_model::{Cursor, MemberId, Position, Revision, Term};
-
-use crate::plane::settling::Settled;
-use crate::{Answer, Applied};
+use tailwater_plane::settling::Settled;
+use tailwater_state::{Answer, Applied};
 
 /// Room for 131,072 puts.
 const OUTCOME_BYTES_MAX: usize = (1 << 17) * size_of::<Write>();

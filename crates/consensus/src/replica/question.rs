@@ -4,12 +4,12 @@ use bytes::Bytes;
 use tailwater_api::mirror::Lease;
 use tailwater_api::write::{Caller, RequestId};
 use tailwater_model::{LeaseId, Revision};
+use tailwater_plane::settling::Settled;
 use tailwater_state::machine::Machine;
+use tailwater_state::{ApplyError, Right};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
-use crate::plane::settling::Settled;
-use crate::{ApplyError, Right};
 
 /// A query, with the channel for its result.
 pub(crate) enum Question {

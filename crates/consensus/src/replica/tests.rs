@@ -9,10 +9,12 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Cursor, Fact, LeaseId, Member, MemberId, Revision, Source, Term};
+use tailwater_plane::ProposeError;
+use tailwater_state::{AUTH_BYTES_MAX, Answer, Applied, ApplyError};
 use tailwater_testkit::PATIENCE;
 
 use super::apply::ApplyJob;
-use crate::{AUTH_BYTES_MAX, Answer, Applied, Consensus, ConsensusConfig, NoPeers, ProposeError};
+use crate::{Consensus, ConsensusConfig, NoPeers};
 
 /// How far `force_new_cluster` raises the revision of a member without a clock.
 const FORCED_RAISE: i64 = 1_000_000_000;
@@ -238,7 +240,9 @@ fn each_physical_compaction_waits_for_its_own_merge() {
                 match clone.propose(compact(revision)).await {
                     Ok(_) => assert!(clone.events.state().fold_point >= Revision(revision - 1)),
                     // A later compaction was applied first.
-                    Err(error) => assert!(matches!(error, ProposeError::Refused(crate::ApplyError::Compacted))),
+                    Err(error) => {
+                        assert!(matches!(error, ProposeError::Refused(ApplyError::Compacted)))
+                    }
                 }
             }));
         }

@@ -10,8 +10,7 @@ use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
 use tailwater_model::fair::Flow;
-
-use crate::Answer;
+use tailwater_state::Answer;
 
 /// The weight of a single-key operation.
 const KEY_WEIGHT: u32 = 1;

@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use tailwater_model::{Envelope, Event, EventKind, LeaseId, Revision};
 
 use super::KeyMeta;
-use crate::{Envelope, Event, EventKind, LeaseId, Revision};
 
 /// The per-version overhead in bytes, counted on top of the key and value. etcd's overhead is at least as large, so any
 /// data that fits within etcd's quota also fits within ours.

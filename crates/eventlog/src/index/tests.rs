@@ -1,9 +1,9 @@
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
+use tailwater_model::Envelope;
 
 use super::*;
-use crate::Envelope;
 
 fn put(revision: i64, sub: u32, key: &[u8], create: i64, version: i64) -> Event {
     let envelope = Envelope {

@@ -10,12 +10,12 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tailwater_model::{Event, Revision, RowError};
 use tailwater_text::progress::Progress;
 
 use super::copy::{CopyError, stored_point};
 use super::engine::Family;
 use super::{EventLog, LogState, MergeHold, StorageError, format, generations, merge};
-use crate::Event;
 
 mod sorted;
 
@@ -149,7 +149,7 @@ pub struct BackupEvents<'a> {
     base: Option<Merge<'a>>,
     piece: std::vec::IntoIter<Event>,
     /// Where the next read of the log begins.
-    next: (crate::Revision, u32),
+    next: (Revision, u32),
 }
 
 impl BackupEvents<'_> {
@@ -200,7 +200,7 @@ fn renew(hold: &MergeHold) -> Result<(), StorageError> {
     if hold.renew_for_backup(HOLD) { Ok(()) } else { Err(StorageError::Engine(ENDED.into())) }
 }
 
-fn unreadable(source: crate::RowError) -> StorageError {
+fn unreadable(source: RowError) -> StorageError {
     StorageError::Row { place: "a backup row".into(), source }
 }
 

@@ -6,10 +6,11 @@
 //! superseded version in `base` alone; see `staging.rs`.
 
 use rocksdb::WriteBatch;
+use tailwater_model::{Event, KeyRange};
 
 use super::engine::{Engine, Family};
 use super::{Generation, LogState, StorageError, format};
-use crate::{Event, KeyIndex, KeyRange};
+use crate::KeyIndex;
 
 /// Approximate batch size for rebuilding the `heads` column family, in bytes.
 const BATCH_BYTES: usize = 4 << 20;

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use tailwater_model::{Background, Event, EventKind, Revision};
 
 use super::engine::{Engine, Family, write_table};
 use super::{EventLogConfig, StorageError, files, format};
-use crate::{Background, Event, EventKind, Revision};
 
 /// The number of runs that are written at once. Together with the one that is being filled, they take twice
 /// [`EventLogConfig::memtable_bytes`].

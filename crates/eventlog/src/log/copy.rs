@@ -10,10 +10,10 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tailwater_model::{HistoryId, Revision};
 
 use super::engine::Family;
 use super::{EventLog, Generation, LogState, MergeHold, StorageError, format};
-use crate::{HistoryId, Revision};
 
 /// Identifies the version of the `base` column family that a copy is made from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

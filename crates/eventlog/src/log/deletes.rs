@@ -9,11 +9,10 @@ use std::time::SystemTime;
 
 use prost::Message as _;
 use tailwater_api::tail as wire;
-use tailwater_model::{DeleteSummary, Fact};
+use tailwater_model::{DeleteSummary, Fact, HistoryId, Revision};
 
 use super::engine::{Engine, Family};
 use super::{EventLog, LogState, StorageError, WriteBatch, format};
-use crate::{HistoryId, Revision};
 
 /// A generation's summary.
 pub(super) struct Deletes {

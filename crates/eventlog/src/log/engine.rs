@@ -10,10 +10,10 @@ use rocksdb::{
     Cache, ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, DBPinnableSlice, DBRawIterator, ErrorKind,
     FlushOptions, IteratorMode, ReadOptions, WriteBatch, WriteOptions,
 };
+use tailwater_model::Revision;
 
 use super::pace::Pace;
 use super::{EventLogConfig, StorageError, format};
-use crate::Revision;
 
 mod file_merges;
 mod ingestion;

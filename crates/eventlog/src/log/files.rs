@@ -9,8 +9,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use tailwater_model::Position;
+
 use super::{LogState, StorageError, format};
-use crate::Position;
 
 const FORMAT_FILE: &str = "FORMAT";
 const FLUSHED_FILE: &str = "FLUSHED";

@@ -43,11 +43,11 @@
 //! wrong key is also detected.
 
 use bytes::Bytes;
+use tailwater_model::{Envelope, Event, EventKind, HistoryId, LeaseId, Position, Revision, RowError, Term};
 
 use super::generations::Marker;
 use super::staging::Progress;
 use super::{CopyPoint, Installed, LogState, StorageError};
-use crate::{Envelope, Event, EventKind, HistoryId, LeaseId, Position, Revision, RowError, Term};
 
 /// The directory's format version.
 pub(super) const FORMAT: u32 = 1;

@@ -12,14 +12,14 @@ use std::path::Path;
 
 use rocksdb::WriteBatch;
 use tailwater_api::mvccpb;
-use tailwater_model::DeleteSummary;
+use tailwater_model::{DeleteSummary, Envelope, Event, EventKind, LeaseId, Position, Revision, Term};
 
 use super::bulk::Loader;
 use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
 use super::{EventLogConfig, Generation, Installed, LogState, StorageError, base, deletes, files, format};
-use crate::{Envelope, Event, EventKind, KeyIndex, LeaseId, Position, Revision, Term};
+use crate::KeyIndex;
 
 /// Bounds the memory of a restore; see `bulk.rs`. A snapshot's keys come in any order, so larger runs leave fewer files
 /// to merge.

@@ -2,6 +2,7 @@
 //! by the tests that replay earlier findings.
 
 use bytes::Bytes;
+use tailwater_model::{Envelope, Event, EventKind, HistoryId, LeaseId, Position, Revision, Term};
 
 use super::format::{
     decode_head, decode_merge_point, decode_numbers, decode_progress, encode_head, encode_numbers, encode_progress,
@@ -9,7 +10,6 @@ use super::format::{
     parse_generation_line, parse_log_key, read_base_row, read_log_row, sealed, sealed_line, unsealed,
 };
 use super::{CopyPoint, LogState};
-use crate::{Position, Revision};
 
 /// Checks the decoders for an event log's counters, keys and marker lines. The first byte selects the decoder. Returns
 /// `true` if the input was valid.
@@ -87,12 +87,12 @@ fn heads(data: &[u8]) -> bool {
 
 fn rows(data: &[u8]) -> bool {
     let row = Bytes::copy_from_slice(data);
-    let Ok(event) = crate::Event::from_row(row.clone()) else { return false };
+    let Ok(event) = Event::from_row(row.clone()) else { return false };
     let own = read_log_row(event.revision(), event.sub(), row.clone()).expect("the row's own place");
     assert_eq!(own, event);
     let other = event.sub().wrapping_add(1);
     assert!(read_log_row(event.revision(), other, row.clone()).is_err(), "a row at another's place");
-    let is_put = event.kind() == crate::EventKind::Put;
+    let is_put = event.kind() == EventKind::Put;
     assert_eq!(read_base_row(event.key(), row.clone()).is_ok(), is_put, "base holds puts");
     assert!(read_base_row(&[event.key(), b"x"].concat(), row).is_err(), "a row of another key");
     true
@@ -102,12 +102,12 @@ fn rows(data: &[u8]) -> bool {
 #[must_use]
 pub fn state_value_seeds() -> Vec<Vec<u8>> {
     let state = LogState {
-        history: crate::HistoryId(0x0102_0304_0506_0708),
+        history: HistoryId(0x0102_0304_0506_0708),
         revision: Revision(300),
         compacted: Revision(20),
         fold_point: Revision(10),
         applied: Position(512),
-        applied_term: crate::Term(3),
+        applied_term: Term(3),
     };
     let progress = super::staging::Progress {
         point: CopyPoint { history: state.history, fold_point: state.fold_point, compacted: state.compacted },
@@ -117,16 +117,16 @@ pub fn state_value_seeds() -> Vec<Vec<u8>> {
         complete: Revision(11),
     };
     let marker = super::generations::Marker { number: 4, installed: None };
-    let envelope = crate::Envelope {
-        kind: crate::EventKind::Put,
+    let envelope = Envelope {
+        kind: EventKind::Put,
         revision: Revision(9),
         sub: 1,
         create_revision: Revision(7),
         version: 2,
-        lease: crate::LeaseId(6),
+        lease: LeaseId(6),
         prev: None,
     };
-    let head = crate::Event::put(envelope, b"key", b"").without_value();
+    let head = Event::put(envelope, b"key", b"").without_value();
     let seed = |kind: u8, value: &[u8]| [&[kind][..], value].concat();
     vec![
         seed(0, &encode_numbers(&state)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::{FairMutex, Mutex};
+use tailwater_model::{Event, HistoryPoint, KeyRange, Revision, StateChunk, StateQuery};
 
 use super::deleted_files::DeletedFiles;
 use super::deletes::Deletes;
@@ -13,7 +14,6 @@ use super::space::Sizes;
 use super::sparse::Places;
 use super::{LogState, Scan, StorageError, format};
 use crate::index::SharedTree;
-use crate::{Event, HistoryPoint, KeyRange, Revision, StateChunk, StateQuery};
 
 /// One generation's open files. A multi-step read keeps a reference; the files close when the last one is dropped.
 pub(crate) struct Generation {

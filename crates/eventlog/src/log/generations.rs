@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tailwater_model::{Position, Term};
 
 use super::hold::Holds;
 use super::{EventLog, EventLogConfig, StorageError, files, format};
-use crate::{Position, Term};
 
 const MARKER_SUFFIX: &str = "generation";
 const DISPOSABLE_PREFIX: &str = "DISPOSABLE-";

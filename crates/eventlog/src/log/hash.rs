@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tailwater_api::wire;
+use tailwater_model::{Event, EventKind, Revision};
 
 use super::engine::Family;
 use super::generation::Generation;
 use super::{EventLog, LogState, StorageError, format};
-use crate::{Event, EventKind, Revision};
 
 mod ordered;
 

@@ -8,11 +8,11 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tailwater_model::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 
 use super::engine::Rows;
 use super::{Family, Generation, LiveChunk, StorageError, format};
 use crate::index::{KeyHistory, Version};
-use crate::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 
 /// Number of keys per lookup. With maximum-size values, one lookup reads about 50 MB.
 const KEYS_PER_LOOKUP: usize = 32;

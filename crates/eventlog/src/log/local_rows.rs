@@ -2,10 +2,10 @@
 //! any write, a change is durable after the next flush.
 
 use bytes::Bytes;
+use tailwater_model::{MemberId, Position};
 
 use super::engine::{Engine, Family};
 use super::{EventLog, Generation, StorageError, format};
-use crate::{MemberId, Position};
 
 impl EventLog {
     /// Returns the members whose NOSPACE alarms are known to have been raised by no client. `own` is this member.

@@ -20,12 +20,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rocksdb::WriteBatch;
+use tailwater_model::{Event, EventKind, Revision};
 
 use super::copy::point_of;
 use super::engine::Family;
 use super::hold::Holds;
 use super::{EventLog, Generation, LogState, MergeHold, MergeProgress, StorageError, base, format};
-use crate::{Event, EventKind, Revision};
 
 /// Maximum bytes that a step reads, not counting the last record. The apply thread has to wait while they are written.
 const BATCH_BYTES_MAX: usize = 1 << 20;

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use parking_lot::{FairMutex, Mutex};
-use tailwater_model::DeleteSummary;
+use tailwater_model::{DeleteSummary, Event, EventKind, Revision};
 
 use super::deletes::Deletes;
 use super::engine::{Engine, Family};
@@ -15,7 +15,7 @@ use super::generation::Directory;
 use super::generations::{self, Home};
 use super::space::{Sizes, state_row_bytes};
 use super::{EventLog, EventLogConfig, Generation, LogState, Scan, StorageError, base, files, format, local_rows};
-use crate::{Event, EventKind, KeyIndex, Revision};
+use crate::KeyIndex;
 
 /// Deletes are added to the summary in batches of this size, which is much faster for a large record.
 const NOTED_DELETES_MAX: usize = 1 << 16;

@@ -3,11 +3,11 @@
 
 use std::time::SystemTime;
 
-use tailwater_model::DeleteSummary;
+use tailwater_model::{DeleteSummary, Revision};
 
 use super::generations::{self, Marker};
 use super::{EventLog, Founder, LogState, Staged, StorageError, files};
-use crate::{KeyIndex, Revision};
+use crate::KeyIndex;
 
 impl EventLog {
     /// Builds the next generation from the events that `fill` adds and the state machine's `rows`, switches to it, and
@@ -55,8 +55,10 @@ impl EventLog {
 
 #[cfg(test)]
 mod tests {
+    use tailwater_model::{HistoryId, LeaseId, Position};
+
     use super::*;
-    use crate::{EventLogConfig, HistoryId, LeaseId, Position, RestoredPut};
+    use crate::{EventLogConfig, RestoredPut};
 
     fn rebuild(log: &EventLog, history: u64, revision: i64) -> Result<KeyIndex, StorageError> {
         let (history, applied, revision) = (HistoryId(history), Position(history), Revision(revision));

@@ -1,10 +1,10 @@
 //! Reads the log in order.
 
 use bytes::Bytes;
+use tailwater_model::{Event, Revision};
 
 use super::engine::{Engine, Family, Rows};
 use super::{StorageError, format};
-use crate::{Event, Revision};
 
 /// A row and its (revision, sub).
 pub(super) type PlacedRow = ((Revision, u32), Bytes);

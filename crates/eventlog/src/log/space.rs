@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Relaxed};
 
+use tailwater_model::{EventKind, KeyRange, Revision};
+
 use super::engine::{EMPTY_BYTES, Engine, Family};
 use super::{EventLog, MergeProgress, StorageError, format};
 use crate::index::{IndexBytes, counted_bytes};
-use crate::{EventKind, KeyRange, Revision};
 
 /// Leases, users and other metadata count against the quota only to the extent that they exceed this size.
 const UNCOUNTED_STATE_BYTES: i64 = 1 << 20;

@@ -1,10 +1,9 @@
 //! Uses the key index to find the events for a few keys. Even if a single-key watcher is a million revisions behind,
 //! the cost depends on the events that it receives, not on writes to other keys.
 
-use tailwater_model::stride;
+use tailwater_model::{HistoryPoint, KeyRange, Revision, stride};
 
 use super::Generation;
-use crate::{HistoryPoint, KeyRange, Revision};
 
 /// One point lookup takes about as long as scanning this many rows.
 const ROWS_PER_LOOKUP: i64 = 16;

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use rocksdb::WriteBatch;
+use tailwater_model::{Event, EventKind, Revision, RowError};
 
 use super::bulk::Loader;
 use super::copy::{CopyPoint, StateRow};
@@ -21,7 +22,7 @@ use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
 use super::{EventLog, EventLogConfig, Generation, Installed, LogState, StorageError, base, files, format};
-use crate::{Event, EventKind, KeyIndex, Revision, RowError};
+use crate::KeyIndex;
 
 /// The next step of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]

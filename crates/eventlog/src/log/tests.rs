@@ -8,10 +8,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tailwater_model::{Envelope, EventKind, LeaseId};
+
 use super::generations::Marker;
 use super::staging::Progress;
 use super::*;
-use crate::{Envelope, EventKind, LeaseId};
 
 pub(crate) fn config(path: &Path) -> EventLogConfig {
     EventLogConfig { path: path.to_owned(), memtable_bytes: 8 << 20, block_cache_bytes: 8 << 20 }

@@ -7,10 +7,9 @@
 //! pause merging, and never has to restart.
 
 use bytes::Bytes;
-use tailwater_model::{StoredChunk, TransferPoint, stride};
+use tailwater_model::{Event, KeyRange, Revision, StoredChunk, TransferPoint, stride};
 
 use super::{Generation, StorageError, format, live};
-use crate::{Event, KeyRange, Revision};
 
 /// Looking up one key takes about as long as scanning this many records. If live keys are sparser than that, they are
 /// looked up individually.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use tailwater_api::tenants::{Size, UsageResponse};
 use tailwater_model::usage::{Usage, add_version};
+use tailwater_model::{KeyRange, Revision};
 
 use super::EventLog;
-use crate::{KeyRange, Revision};
 
 /// Maximum number of keys read from one snapshot of the index. Snapshots must be short-lived, because writers have to
 /// copy parts of the index while one is held.

@@ -2,9 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tailwater_model::{EventKind, HistoryId, MemberId, Position, TailConfig, Term};
+
 use super::*;
+use crate::MergeProgress;
 use crate::log::tests::Writer;
-use crate::{EventKind, HistoryId, MergeProgress, Position, TailConfig};
 
 /// A reader's final cursor, and the events and facts that it received.
 type Followed = (Cursor, Vec<Arc<Event>>, Vec<Fact>);
@@ -328,7 +330,7 @@ fn a_reader_gets_a_notice_that_has_left_the_tail_before_it_was_read() {
         let mut world = World::new(5000);
         world.record(&[("first", Some("v"))]);
         let cursor = world.source.tail.end();
-        let leader = Fact::Leader(Some(crate::MemberId(4)), crate::Term(9));
+        let leader = Fact::Leader(Some(MemberId(4)), Term(9));
         world.publish(vec![leader.clone()]);
         let large = "v".repeat(2000);
         while world.source.tail.read(cursor, usize::MAX).unwrap().len() < 2 {

@@ -2,8 +2,8 @@
 
 use prost::Message as _;
 use tailwater_api::authpb;
-use tailwater_consensus::Auth;
 use tailwater_model::AuthFacts;
+use tailwater_state::Auth;
 
 use crate::mirror::Shared;
 use crate::source::session::Session;

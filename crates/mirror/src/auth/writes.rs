@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, ApplyError, Auth, ProposeError, ROOT, Right};
 use tailwater_model::{LeaseId, Revision};
+use tailwater_plane::ProposeError;
+use tailwater_state::{Answer, Applied, ApplyError, Auth, ROOT, Right};
 use tonic::Code;
 
 use crate::etcd::revision_of;

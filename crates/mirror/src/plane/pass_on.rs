@@ -6,8 +6,10 @@ use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
 use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, refuse_for_alarms};
 use tailwater_model::{AlarmKind, Position};
+use tailwater_plane::ProposeError;
+use tailwater_state::machine::refuse_for_alarms;
+use tailwater_state::{Answer, Applied, ApplyError};
 use tonic::Code;
 
 use super::Tried;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message as _;
 use tailwater_api::mirror::{Empty, EndCopy, Lease, Piece, Records, Row, State, step::Change};
 use tailwater_api::mvccpb::{Event, KeyValue, event::EventType};
-use tailwater_consensus::ProposeError;
+use tailwater_plane::ProposeError;
 use tailwater_snapshot::{self as snapshot, History, Shape, SnapshotError, SnapshotReader};
 
 use crate::etcd::watch::BATCH_BYTES_MAX;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tailwater_api::mirror::{Records, State, step::Change};
 use tailwater_api::mvccpb::Event;
-use tailwater_consensus::ProposeError;
+use tailwater_plane::ProposeError;
 use tokio::time::{Instant, sleep_until};
 
 use super::session::Session;

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb::{self as pb, response_op::Response};
 use tailwater_api::mirror::Lease;
 use tailwater_api::mvccpb::{Event, event::EventType};
-use tailwater_consensus::{Answer, Applied, ProposeError};
+use tailwater_plane::ProposeError;
+use tailwater_state::{Answer, Applied};
 use tokio::time::Instant;
 
 use crate::etcd::revision_of;

@@ -2,11 +2,12 @@ use axum::routing::post;
 use http_body_util::BodyExt as _;
 use tailwater_api::peer as wire;
 use tailwater_api::peer::founding_server::{Founding, FoundingServer};
+use tailwater_consensus::first_start::{Standing, State};
 use tailwater_model::Member;
 use tailwater_tls::Door;
 
 use super::*;
-use crate::{Directory, PassKey, PeerPort, Standing, StandingService, State};
+use crate::{Directory, PassKey, PeerPort, StandingService};
 
 const CLUSTER_ID: u64 = 7;
 const OWN_URL: &str = "http://192.0.2.1:2380";

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::vouch_request::Shown as Wire;
-use tailwater_consensus::{Authenticated, LoginMark, Shown};
 use tailwater_model::Position;
+use tailwater_state::{Authenticated, LoginMark, Shown};
 
 use super::codec::{CodecError, PROTOCOL_VERSION};
 use super::hash::HashFailed;

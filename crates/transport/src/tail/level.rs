@@ -1,8 +1,8 @@
 //! Shuts out nodes of earlier releases once keys have begun to move between cells. Such a fanout would serve the copy
 //! of a moved range as history, and such a gateway would give consistent lists too low a revision.
 
-use tailwater_consensus::{FORMAT_LEVEL, MOVES_LEVEL};
 use tailwater_model::{CellTable, Fact};
+use tailwater_state::machine::{FORMAT_LEVEL, MOVES_LEVEL};
 use tonic::{Request, Status};
 
 /// gRPC metadata on Follow, Transfer and Describe calls: the highest format level that the caller's program knows.

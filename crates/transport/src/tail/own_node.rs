@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tailwater_api::tail as wire;
-use tailwater_consensus::plane::route_health::RouteVerdict;
-use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{FreshnessReport, Position, Revision, Source};
+use tailwater_plane::route_health::RouteVerdict;
+use tailwater_state::{Authenticated, Shown};
 use tonic::Status;
 
 use super::description::ClusterReport;

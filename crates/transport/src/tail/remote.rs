@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_consensus::plane::route_health::RouteVerdict;
 use tailwater_model::{
     Cursor, DeleteSummary, Fact, ForwardingSecret, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint,
     KeyRange, LiveChunk, MemberId, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError,
     defaults,
 };
+use tailwater_plane::route_health::RouteVerdict;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::description::NodeReport;
@@ -47,7 +47,7 @@ pub struct RemoteSourceConfig {
     /// The name, roles and URLs that this node announces to its sources. The ID and ranges come from the fields above.
     pub announced: NodeReport,
     /// Whether to request redacted secrets instead of the auth secrets
-    /// ([`tailwater_consensus::Auth::without_secrets`]). Default false.
+    /// ([`tailwater_state::Auth::without_secrets`]). Default false.
     pub without_secrets: bool,
     /// Disconnect from a source that sends nothing for this long. Also how long a history read is retried. Default 3 s.
     pub silence_max: Duration,

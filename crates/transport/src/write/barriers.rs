@@ -3,8 +3,8 @@
 //! confirmation that started after the read arrived.
 
 use parking_lot::Mutex;
-use tailwater_consensus::ProposeError;
 use tailwater_model::Position;
+use tailwater_plane::ProposeError;
 use tokio::sync::oneshot;
 
 use super::codec::{self, Failed};

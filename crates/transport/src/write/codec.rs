@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::tail;
 use tailwater_api::write::{self as pb, FailureCode, applied, write_response};
-use tailwater_consensus::plane::route::Outcome;
-use tailwater_consensus::{Answer, Applied, ApplyError, AuthError, LeaseInfo, ProposeError};
 use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, Stage, Stages, StorageError};
+use tailwater_plane::route::Outcome;
+use tailwater_plane::{LeaseInfo, ProposeError};
+use tailwater_state::{Answer, Applied, ApplyError, AuthError};
 
 /// A failure returned by the leader, or by a member that was mistaken for the leader.
 #[derive(Debug)]

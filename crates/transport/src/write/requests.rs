@@ -3,9 +3,9 @@
 use tailwater_api::write as pb;
 use tailwater_api::write::write_request::Request as WireRequest;
 use tailwater_api::write::write_response::Response as WireResponse;
-use tailwater_consensus::Right;
-use tailwater_consensus::plane::{Request, Response};
 use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_plane::{Request, Response};
+use tailwater_state::Right;
 
 use super::codec::{decode_lease, encode_lease};
 

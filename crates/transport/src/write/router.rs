@@ -12,10 +12,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tailwater_api::write::{RequestId, command::Command};
-use tailwater_consensus::plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled, Settler};
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
-use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
 use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled, Settler};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
+use tailwater_state::{Applied, ApplyError};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 

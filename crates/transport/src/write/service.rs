@@ -13,10 +13,10 @@ use tailwater_api::write::write_plane_server::{WritePlane as WritePlaneRpc, Writ
 use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
-use tailwater_consensus::plane::route::{Outcome, Step};
-use tailwater_consensus::plane::{Plane, Proposal, flow_of};
 use tailwater_model::fair::Flow;
 use tailwater_model::{Revision, Stages};
+use tailwater_plane::route::{Outcome, Step};
+use tailwater_plane::{Plane, Proposal, flow_of};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -13,11 +13,10 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
-use tailwater_consensus::{
-    Answer, Applied, ApplyError, Consensus, ConsensusConfig, ConsensusStatus, LeaseInfo, NoPeers, ProposeError, Reply,
-};
+use tailwater_consensus::{Consensus, ConsensusConfig, NoPeers};
 use tailwater_model::{LeaseId, Member, MemberId, Position};
+use tailwater_plane::{ConsensusStatus, LeaseInfo, Plane, Proposal, ProposeError, Reply, Request, Response};
+use tailwater_state::{Answer, Applied, ApplyError};
 use tailwater_testkit::{PATIENCE, free_port, time_limit, until};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

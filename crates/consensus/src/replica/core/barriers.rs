@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use raft::eraftpb::Message;
 use raft::{RawNode, ReadState, StateRole};
 use tailwater_model::{LeaseId, Position};
+use tailwater_plane::ProposeError;
 use tokio::sync::oneshot;
 
 use super::BarrierWaiter;
 use super::costs::Costs;
 use super::store::RaftStore;
-use crate::ProposeError;
 
 /// Receives the leases whose revocation may have been committed but hasn't been applied yet. Other nodes may already
 /// show them as revoked.

@@ -10,9 +10,9 @@ use prost::Message as _;
 use raft::{ProgressState, StateRole};
 use tailwater_api::write::{self, command::Command};
 use tailwater_model::MemberId;
+use tailwater_plane::ProposeError;
 
 use super::{Change, Pending, ReplicaCore};
-use crate::ProposeError;
 use crate::reconfig_check::quorum;
 
 /// A member may be replaced after this many election timeouts of silence.

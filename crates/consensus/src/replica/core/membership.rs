@@ -5,10 +5,10 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 use tailwater_api::write::command::Command;
 use tailwater_model::MemberId;
+use tailwater_plane::ProposeError;
 use tailwater_state::machine::Cell;
 
 use super::{Pending, ReplicaCore};
-use crate::ProposeError;
 use crate::reconfig_check::{self, quorum};
 
 /// The percentage of the leader's log that a learner must have before it can be promoted, as in etcd.

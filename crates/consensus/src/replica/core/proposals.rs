@@ -10,10 +10,10 @@ use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::{wire, write};
 use tailwater_model::MemberId;
 use tailwater_model::fair::Flow;
+use tailwater_plane::{CLOCK_STEP_MS, ProposeError};
 use tailwater_state::entry::ENTRY_FORMAT;
 
 use super::{Change, ReplicaCore};
-use crate::ProposeError;
 use crate::replica::quota::alarm_of;
 use crate::replica::work::{Charge, Work};
 
@@ -98,7 +98,7 @@ impl ReplicaCore {
     /// Sets the timestamp for subsequent batches, in Unix milliseconds. Call it only if the cell keeps a metadata
     /// journal.
     pub(crate) fn set_clock(&mut self, unix_ms: u64) {
-        self.stamps.now_ms = unix_ms - unix_ms % crate::CLOCK_STEP_MS;
+        self.stamps.now_ms = unix_ms - unix_ms % CLOCK_STEP_MS;
     }
 
     /// While `gathering` is set, batches that are already large enough are delayed to collect more commands.

@@ -14,10 +14,11 @@ use rand::rngs::StdRng;
 use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
 use tailwater_model::{Position, Tail};
 use tailwater_raft_log::{Disk, SimDisk, SyncMode};
+use tailwater_state::machine::FORMAT_LEVEL;
 use tailwater_testkit::PATIENCE;
 
 use super::*;
-use crate::{Chosen, FORMAT_LEVEL, Parts, PeerTransport, SourceReady, assemble};
+use crate::{Chosen, Parts, PeerTransport, SourceReady, assemble};
 
 /// Messages that were sent but not delivered yet.
 type Mail = Arc<Mutex<VecDeque<(u64, u64, Bytes)>>>;

@@ -86,7 +86,7 @@ fn a_member_that_joins_a_forced_cluster_copies_the_state() {
     cluster.ask(1, add(2, true)).unwrap();
     cluster.start(2, &all(2), |config| config.founding = false);
     cluster.ticks(30);
-    assert_eq!(cluster.node(1).consensus.status().format_level, crate::CELLS_LEVEL);
+    assert_eq!(cluster.node(1).consensus.status().format_level, tailwater_state::machine::CELLS_LEVEL);
     assert!(cluster.node(2).consensus.catch_up_wanted().borrow().is_some());
 }
 

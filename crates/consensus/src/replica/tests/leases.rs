@@ -1,10 +1,10 @@
 //! Tests lease operations through a member's handle.
 
 use tailwater_api::write::Caller;
+use tailwater_state::Right;
 
 use super::cluster::{Call, Cluster};
 use super::*;
-use crate::Right;
 
 /// The apply thread's queue holds only a few hundred jobs, and entries need that space.
 #[test]

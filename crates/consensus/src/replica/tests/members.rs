@@ -4,12 +4,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tailwater_api::write;
 use tailwater_raft_log::Disk;
+use tailwater_state::ApplyError;
 use tailwater_state::machine::member_message;
 use tailwater_testkit::PATIENCE;
 
 use super::cluster::{self, Cluster, Direct, member};
 use super::*;
-use crate::ApplyError;
 use crate::error::REMOVED;
 
 pub(super) fn add(id: u64, is_learner: bool) -> Command {

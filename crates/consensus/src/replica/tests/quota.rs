@@ -1,10 +1,10 @@
 //! Tests how a member exhausts its storage quota and recovers.
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
+use tailwater_state::ApplyError;
 use tailwater_testkit::PATIENCE;
 
 use super::*;
-use crate::ApplyError;
 
 fn is_acceptance() -> bool {
     std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")

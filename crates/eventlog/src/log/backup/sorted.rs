@@ -14,10 +14,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tailwater_model::{Event, Revision};
 
 use super::super::{StorageError, files};
 use super::{BackupConfig, unreadable};
-use crate::{Event, Revision};
 
 /// The number of bytes to read from a run at a time.
 const READ_BYTES: usize = 64 << 10;

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use tailwater_model::{EventKind, HistoryId, LeaseId, Revision};
+
 use super::super::tests::Writer;
 use super::*;
-use crate::{Founder, HistoryId, LeaseId, MergeProgress, RestoredPut, Revision};
+use crate::{Founder, MergeProgress, RestoredPut};
 
 fn all(backup: &Backup) -> Vec<Event> {
     let mut events = backup.events().unwrap();
@@ -48,8 +50,8 @@ fn check(writer: &Writer, fold_point: Revision) {
     let mut live = std::collections::BTreeMap::new();
     for event in writer.events.iter().filter(|event| event.revision() <= fold_point) {
         match event.kind() {
-            crate::EventKind::Put => live.insert(event.key().to_vec(), Event::clone(event)),
-            crate::EventKind::Delete => live.remove(event.key()),
+            EventKind::Put => live.insert(event.key().to_vec(), Event::clone(event)),
+            EventKind::Delete => live.remove(event.key()),
         };
     }
     // Versions superseded by the record at the compacted revision are unreadable.

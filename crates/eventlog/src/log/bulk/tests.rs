@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tailwater_model::{Envelope, LeaseId};
 
 use super::*;
-use crate::{Envelope, LeaseId};
 
 fn open<M>(path: &Path) -> (Engine, Loader<M>) {
     let config = EventLogConfig { path: path.to_owned(), memtable_bytes: 2000, block_cache_bytes: 1 << 20 };

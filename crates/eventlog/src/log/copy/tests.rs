@@ -7,13 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tailwater_model::{Cursor, Event, Fact, KeyRange, LeaseId, Position, Source, Tail, TailConfig, TailError, Term};
 
 use super::*;
 use crate::log::tests::{Writer, check, config, crash_copy};
-use crate::{
-    CopyStep, Cursor, Event, Installed, KeyIndex, KeyRange, LocalSource, MergeProgress, Position, Source, Staged,
-    Staging, Tail, TailConfig, TailError, Term, WriteBatch,
-};
+use crate::{CopyStep, Installed, KeyIndex, LocalSource, MergeProgress, Staged, Staging, WriteBatch};
 
 const HOLD: Duration = Duration::from_secs(60);
 
@@ -198,7 +196,7 @@ fn copy_detects_rows_removed_at_the_same_merge_point() {
     let path = dir.path().join("state");
     let mut founder = crate::Founder::new(&path, Revision(9)).unwrap();
     for (revision, key) in [(3, b"a"), (4, b"b")] {
-        let (version, lease, create_revision) = (1, crate::LeaseId(0), Revision(revision));
+        let (version, lease, create_revision) = (1, LeaseId(0), Revision(revision));
         let put = crate::RestoredPut { key, value: b"v", create_revision, version, lease };
         founder.put(create_revision, 0, &put).unwrap();
     }
@@ -569,14 +567,14 @@ fn tail_reader_notices_an_installed_copy() {
     assert!(source.follow(begin, 1 << 20, Duration::ZERO).is_ok_and(|frames| frames.is_empty()));
     let state = target.state();
     let end = Cursor { history, revision: state.revision, position: state.applied, ..Cursor::default() };
-    tail.restart(end, &[crate::Fact::Compacted(state.compacted)]);
+    tail.restart(end, &[Fact::Compacted(state.compacted)]);
     assert_eq!(source.follow(begin, 1 << 20, Duration::ZERO).unwrap_err(), TailError::Behind(begin));
     // A reader that is further ahead continues from the copied log.
     let further = Cursor { revision: Revision(70), position: Position(72), ..begin };
     let frames = source.follow(further, usize::MAX, Duration::ZERO).unwrap();
     assert_eq!(frames.last().map(|frame| (frame.revision, frame.position)), Some((end.revision, end.position)));
     let (at, facts) = source.transfer_begin().unwrap();
-    assert_eq!((at, facts), (end, vec![crate::Fact::Compacted(state.compacted)]));
+    assert_eq!((at, facts), (end, vec![Fact::Compacted(state.compacted)]));
     let live = source.transfer(&KeyRange::all(), None, usize::MAX).unwrap().events;
     assert_eq!(live.len(), index.count(&KeyRange::all(), state.revision));
     assert!(source.follow(end, 1 << 20, Duration::ZERO).unwrap().is_empty());

@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use tailwater_model::{Event, KeyRange, Position};
+
 use super::*;
-use crate::{Event, EventLogConfig, Founder, KeyRange, MergeProgress, Position};
+use crate::{EventLogConfig, Founder, MergeProgress};
 
 fn open(home: &Path) -> EventLog {
     let config = EventLogConfig { path: home.join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };

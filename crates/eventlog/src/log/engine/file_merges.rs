@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
+use tailwater_model::StorageError;
 
 use super::options::{BASE_NEW_FILES, LEVEL_BYTES_MAX, LEVEL_BYTES_MIN};
 use super::{Engine, Family};
-use crate::StorageError;
 
 /// `base` should get no more rows while this many of its bytes are waiting for a file merge.
 const UNMERGED_BYTES_MAX: u64 = 512 << 20;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use rocksdb::{Cache, IngestExternalFileOptions, SstFileWriter};
+use tailwater_model::StorageError;
 
 use super::options::{STALL_FILES, family_options};
 use super::{Engine, Family};
-use crate::StorageError;
 use crate::log::files;
 
 /// An ingestion waits while level 0 has this many files. RocksDB would accept any number, and then stall the writes of

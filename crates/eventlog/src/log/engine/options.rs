@@ -1,10 +1,10 @@
 //! RocksDB's settings. docs/internals/design/0029-space.md gives the reasons for those of `base`.
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Env, Options};
+use tailwater_model::{Background, StorageError};
 
 use super::Family;
 use crate::log::open_files;
-use crate::{Background, StorageError};
 
 /// Maximum number of memtables per column family, including those being flushed. Writes stall beyond it.
 const MEMTABLES_MAX: i32 = 4;

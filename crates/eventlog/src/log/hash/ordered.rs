@@ -5,8 +5,7 @@
 //! bytes and then XORing in the row's own checksum.
 
 use bytes::Bytes;
-
-use crate::Revision;
+use tailwater_model::Revision;
 
 /// Maximum number of rows sorted at once, at 20 bytes each. A larger store takes several passes.
 const ROWS_MAX: usize = 1 << 24;

@@ -1,7 +1,7 @@
 //! Tests with members that support different format levels.
 
 use tailwater_api::peer::peer_client::PeerClient;
-use tailwater_consensus::FORMAT_LEVEL;
+use tailwater_state::machine::FORMAT_LEVEL;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

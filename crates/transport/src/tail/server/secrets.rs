@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tailwater_consensus::Auth;
 use tailwater_model::{Fact, Frame};
+use tailwater_state::Auth;
 
 use super::Inner;
 

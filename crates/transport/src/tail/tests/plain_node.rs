@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
-use tailwater_consensus::plane::route_health::RouteVerdict;
-use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{FreshnessReport, Position, Revision, Source};
+use tailwater_plane::route_health::RouteVerdict;
+use tailwater_state::{Authenticated, Shown};
 
 use super::{Answering, ClusterReport, CoreWord, HashFailed, Neighbors, OwnNode, SnapshotMessages};
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use metrics::counter;
 use tailwater_api::write::{RequestId, write_response};
-use tailwater_consensus::plane::route::{Next, Outcome, Route, Step};
-use tailwater_consensus::plane::settling::{SETTLED_WRITES, Settler as _, label_of};
-use tailwater_consensus::{ApplyError, ProposeError};
 use tailwater_model::MemberId;
+use tailwater_plane::ProposeError;
+use tailwater_plane::route::{Next, Outcome, Route, Step};
+use tailwater_plane::settling::{SETTLED_WRITES, Settler as _, label_of};
+use tailwater_state::ApplyError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 

@@ -6,11 +6,11 @@ use tailwater_api::tenants::leader_request::Request as TenantsRequest;
 use tailwater_api::write::write_request::Request as WireRequest;
 use tailwater_api::write::write_response::Response as WireResponse;
 use tailwater_api::write::{self as pb, RequestId, command::Command};
-use tailwater_consensus::Applied;
-use tailwater_consensus::plane::route::{Outcome, Repeat, Step};
-use tailwater_consensus::plane::settling::Settled;
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_model::fair::Flow;
+use tailwater_plane::route::{Outcome, Repeat, Step};
+use tailwater_plane::settling::Settled;
+use tailwater_plane::{Plane, Proposal, Request, Response};
+use tailwater_state::Applied;
 
 use crate::write::{codec, requests};
 

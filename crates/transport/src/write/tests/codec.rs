@@ -5,8 +5,8 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::peer::{Hello, PeerBatch};
 use tailwater_api::write::{self as pb, write_response::Response};
-use tailwater_consensus::Answer;
 use tailwater_model::{Revision, RowError, StorageError};
+use tailwater_state::{Answer, AuthError};
 
 use super::super::codec::*;
 use super::*;
