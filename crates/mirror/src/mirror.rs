@@ -12,7 +12,7 @@ use tailwater_api::write::command::Command;
 use tailwater_consensus::{Consensus, MirrorView};
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Position, Term};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -216,7 +216,7 @@ impl Shared {
     /// Proposes a step based on `state`, and waits until it is applied.
     pub(crate) async fn step(&self, state: &State, change: Change) -> Result<Position, ProposeError> {
         let step = Step { epoch: state.epoch, attempt: state.attempt, change: Some(change) };
-        Ok(self.consensus.propose(Command::Mirror(Box::new(step))).await?.position)
+        Ok(self.consensus.execute(Proposal::internal(Command::Mirror(Box::new(step)))).await?.position)
     }
 }
 

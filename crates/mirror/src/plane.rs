@@ -48,7 +48,7 @@ impl Mirror {
 impl Plane for Mirror {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         if follows_writes(&proposal.command, proposal.caller.is_some()) && !self.is_ordinary() {
-            Box::pin(self.shared.propose(proposal))
+            Box::pin(self.shared.write(proposal))
         } else {
             Plane::propose(&self.shared.consensus, proposal)
         }
@@ -98,7 +98,7 @@ impl Shared {
         Ok(Box::new(self.report()))
     }
 
-    async fn propose(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+    async fn write(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         let Proposal { caller, command, .. } = &proposal;
         let deadline = self.deadline();
         loop {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tailwater_api::cells::{Cell, Close, step::Change};
 use tailwater_eventlog::{EventLog, LogState};
 use tailwater_model::{HistoryError, MemberId, Position, Revision, Term};
-use tailwater_plane::{ConsensusStatus, Plane, ProposeError};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
 
@@ -24,11 +24,11 @@ impl Cells {
     }
 
     pub(super) async fn step(&self, change: Change) -> Result<Position, ProposeError> {
-        Ok(self.member.propose(command(change)).await?.position)
+        Ok(self.member.execute(Proposal::internal(command(change))).await?.position)
     }
 
     pub(super) async fn raise_revision(&self, floor: Revision) -> Result<(), ProposeError> {
-        self.member.propose_above(floor, None, command(Change::Close(Close {}))).await.map(drop)
+        self.member.execute(Proposal { floor, ..Proposal::internal(command(Change::Close(Close {}))) }).await.map(drop)
     }
 
     pub(super) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {

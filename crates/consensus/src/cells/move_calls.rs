@@ -43,7 +43,7 @@ impl From<Failure> for ProposeError {
 
 impl Cells {
     /// Has a cell's leader propose a carry, a seal or a sweep.
-    pub(super) async fn propose_at(
+    pub(super) async fn step_move_at(
         &self,
         table: &CellTable,
         slot: Slot,

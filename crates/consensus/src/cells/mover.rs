@@ -281,7 +281,7 @@ impl Cells {
         if has_locks && self.state().breaks_locks.load(Ordering::Relaxed) != open.id {
             return Err(refused(NEW_LOCK).into());
         }
-        self.propose_at(frozen, open.target, Change::Seal(source.revision)).await?;
+        self.step_move_at(frozen, open.target, Change::Seal(source.revision)).await?;
         let target = self.measure(frozen, open.target, &open.range, copying.target.clone()).await?;
         // The home refuses the switch in that case. Only a new copy can find the difference.
         if source.digest != target.digest {
@@ -316,7 +316,7 @@ impl Cells {
     async fn sweep(&self, table: &CellTable, open: &OpenMove) -> Result<(), Failure> {
         // The copy may be the last one, unless the owner is up and knows that it has the range.
         self.ask_task(table, open.owner(), None).await?;
-        let left = self.propose_at(table, open.other(), Change::Sweep(Sweep {})).await?.keys_left;
+        let left = self.step_move_at(table, open.other(), Change::Sweep(Sweep {})).await?.keys_left;
         if left > 0 {
             self.note_progress(open, |progress| {
                 progress.keys = progress.keys.max(left);
@@ -331,7 +331,7 @@ impl Cells {
     }
 
     async fn carry(&self, table: &CellTable, open: &OpenMove, carry: Carry) -> Result<(), Failure> {
-        self.propose_at(table, open.target, Change::Carry(Carry { id: open.id, ..carry })).await.map(drop)
+        self.step_move_at(table, open.target, Change::Carry(Carry { id: open.id, ..carry })).await.map(drop)
     }
 
     fn note_progress<T>(&self, open: &OpenMove, change: impl FnOnce(&mut MoveProgress) -> T) -> T {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tailwater_api::write::{MemberReplace, command::Command};
 use tailwater_model::{Member, MemberId};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::machine::{HEALING_LEVEL, member_message};
 
 use super::Consensus;
@@ -125,10 +125,12 @@ impl Consensus {
         }
         self.want_level(HEALING_LEVEL, old).map_err(ClaimError::Level)?;
         let replace = MemberReplace { old_id: old.map_or(0, |old| old.0), member: Some(member_message(new)) };
-        self.propose(Command::MemberReplace(Box::new(replace))).await.map_err(|error| match error {
-            ProposeError::UnhealthyCluster => ClaimError::NoQuorum,
-            error => ClaimError::Failed(error),
-        })?;
+        self.execute(Proposal::internal(Command::MemberReplace(Box::new(replace)))).await.map_err(
+            |error| match error {
+                ProposeError::UnhealthyCluster => ClaimError::NoQuorum,
+                error => ClaimError::Failed(error),
+            },
+        )?;
         metrics::counter!(crate::metrics::MEMBERS_ADMITTED).increment(1);
         let id = format!("{:x}", new.id.0);
         let replaced = old.map(|old| format!("{:x}", old.0));

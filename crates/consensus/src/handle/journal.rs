@@ -7,7 +7,7 @@ use prost::Message as _;
 use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::machine::{ARCHIVED, JOURNAL_LEVEL, NOTE, REPAIRS_LEVEL, archived, note_key};
 use tailwater_state::restored_digest;
 
@@ -37,7 +37,7 @@ impl Consensus {
         }
         if self.shared.mark.lock().is_none() {
             // The 0 is a placeholder. The next batch records the real time.
-            self.propose(Command::Clock(Clock { unix_ms: 0 })).await?;
+            self.execute(Proposal::internal(Command::Clock(Clock { unix_ms: 0 }))).await?;
         }
         let Some(end) = *self.shared.mark.lock() else { return Err(ProposeError::LeaderChanged) };
         let cluster_id = self.shared.config.cluster_id;

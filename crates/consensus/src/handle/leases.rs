@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
-use tailwater_plane::{LeaseInfo, ProposeError};
+use tailwater_plane::{LeaseInfo, Proposal, ProposeError};
 use tailwater_state::Right;
 use tailwater_state::lessor::Renewal;
 use tokio::sync::oneshot;
@@ -50,7 +50,7 @@ impl Consensus {
         let checkpointed: Vec<(LeaseId, i64)> = renewed.map(|(id, _)| (*id, 0)).collect();
         drop(announced);
         if !checkpointed.is_empty() {
-            self.propose(Command::LeaseCheckpoint(checkpoint_request(checkpointed))).await?;
+            self.execute(Proposal::internal(Command::LeaseCheckpoint(checkpoint_request(checkpointed)))).await?;
         }
         let mut ttls = Vec::with_capacity(renewals.len());
         for renewal in renewals {

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tailwater_api::write::{self, Caller, RequestId, command::Command};
-use tailwater_model::fair::Flow;
-use tailwater_model::{MemberId, Revision};
+use tailwater_api::write::{self, RequestId, command::Command};
+use tailwater_model::Revision;
 use tailwater_plane::{Proposal, ProposeError, Reply};
 use tailwater_state::machine::quota;
 use tailwater_state::{Answer, Applied, ApplyError};
@@ -15,39 +14,19 @@ use super::Consensus;
 use super::space::changes_alarms;
 use crate::reconfig_check;
 use crate::replica::core::Change;
-use crate::replica::enqueue::{AnswerReceiver, Floor, enqueue};
+use crate::replica::enqueue::{Floor, enqueue};
 use crate::replica::quota::raise_no_space;
 
 impl Consensus {
-    /// Proposes an internal command; see [`Consensus::propose_as`].
-    ///
-    /// # Errors
-    /// See [`Consensus::propose_as`].
-    pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.propose_as(None, command).await
-    }
-
-    /// Proposes a command on behalf of `caller`, subject to its permissions, and waits until the command is committed
-    /// *and applied* on this member. Cancel safe: dropping the future doesn't withdraw the command. A lease or new
-    /// member without an ID gets a random one, and a TTL below the minimum is raised to the minimum.
+    /// Proposes a command on this member, and waits until it is committed *and applied* here. Unlike
+    /// [`Plane::propose`](tailwater_plane::Plane::propose), this doesn't wait until a cell that has just started is
+    /// confirmed. Cancel safe: dropping the future doesn't withdraw the command. A lease or new member without an ID gets
+    /// a random one, and a TTL below the minimum is raised to the minimum.
     ///
     /// # Errors
     /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
-    pub async fn propose_as(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
-        self.propose_above(Revision(0), caller, command).await
-    }
-
-    /// Like [`Consensus::propose_as`], but in a multi-cell cluster, the cell first raises its revision to `floor`.
-    ///
-    /// # Errors
-    /// See [`Consensus::propose_as`].
-    pub async fn propose_above(
-        &self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: Command,
-    ) -> Result<Applied, ProposeError> {
-        self.submit(None, Proposal { floor, caller, ..Proposal::internal(command) }).await
+    pub async fn execute(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+        self.submit(None, proposal).await
     }
 
     /// Like [`Consensus::submit`], once a cell that has just started knows that it is still attached.
@@ -59,7 +38,7 @@ impl Consensus {
     }
 
     /// Proposes a borrowed or owned command. An owned command is freed as soon as it is encoded.
-    pub(crate) async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+    async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         if let Command::Cells(step) = &*proposal.command {
             Box::pin(self.cells().admit_step(step)).await?;
             Box::pin(self.cells().approach_revision(step)).await?;
@@ -79,7 +58,11 @@ impl Consensus {
         let passed = if is_exempt && needs_turn { Box::pin(self.passable_alarms()).await } else { Vec::new() };
         let exemption = is_exempt.then_some(passed);
         let Proposal { flow, caller, .. } = proposal;
-        let answer = self.check_and_enqueue(flow, floor, caller, id, &proposal.command, exemption)?;
+        let answer = {
+            let command = self.complete(&proposal.command);
+            self.check_command(&command)?;
+            enqueue(&self.shared, flow, floor, caller, id, &command, exemption)?
+        };
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
         if answer.is_ok() {
@@ -107,27 +90,19 @@ impl Consensus {
         }
     }
 
-    fn check_and_enqueue(
-        &self,
-        flow: Flow,
-        floor: Floor,
-        caller: Option<Caller>,
-        id: Option<RequestId>,
-        command: &Command,
-        exemption: Option<Vec<MemberId>>,
-    ) -> Result<AnswerReceiver, ProposeError> {
-        let command = self.complete(command);
+    /// Rejects a change of members that would leave too few connected, and a command that exceeds the quota.
+    fn check_command(&self, command: &Command) -> Result<(), ProposeError> {
         let shared = &self.shared;
-        if let Some(change) = Change::of(&command).filter(|_| shared.config.strict_reconfig_check)
+        if let Some(change) = Change::of(command).filter(|_| shared.config.strict_reconfig_check)
             && let Some(peers) = self.peers.upgrade()
         {
             reconfig_check::check_connected(change, shared.config.member_id, &shared.cell.lock().members, &*peers)?;
         }
-        if self.alarm_instead_of(&command).is_some() {
+        if self.alarm_instead_of(command).is_some() {
             raise_no_space(shared);
             return Err(ApplyError::NoSpace.into());
         }
-        enqueue(shared, flow, floor, caller, id, &command, exemption)
+        Ok(())
     }
 
     /// Fills in values that must be chosen once, so that all members apply the same command.

@@ -19,7 +19,7 @@ use tailwater_api::tenants::{
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::Background;
 use tailwater_model::activity::{REPORT_INTERVAL, Ranking};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::machine::{Machine, QUOTAS_LEVEL};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -110,14 +110,16 @@ impl Consensus {
             // A refused change must not raise the format level, because that would prevent a rollback.
             self.read_machine(move |machine| machine.check_quota(&change)).await??;
             self.reach_level(QUOTAS_LEVEL, "quotas").await?;
-            self.propose(Command::Quotas(request.clone().into())).await?;
+            self.execute(Proposal::internal(Command::Quotas(request.clone().into()))).await?;
             while self.read_machine(Machine::is_counting).await? {
                 // The change is already applied, so don't return `NoLeader`. That would tell the caller that the change
                 // had no effect and is safe to retry.
-                self.propose(Command::Quotas(Box::default())).await.map_err(|error| match error {
-                    ProposeError::NoLeader => ProposeError::LeaderChanged,
-                    error => error,
-                })?;
+                self.execute(Proposal::internal(Command::Quotas(Box::default()))).await.map_err(
+                    |error| match error {
+                        ProposeError::NoLeader => ProposeError::LeaderChanged,
+                        error => error,
+                    },
+                )?;
             }
             self.hasten_level().await;
         }

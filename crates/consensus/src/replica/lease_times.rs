@@ -45,7 +45,7 @@ impl Driver {
             request.context = LeaseTimes { index, term: self.standing.term.0, ids, left_ms }.encode_to_vec();
             self.handed_over.sent_at = Some(index);
             // This stays queued during the transfer. If that fails, it is the entry which lets renewals go on.
-            self.propose_own(Command::LeaseCheckpoint(checkpoint_request([])));
+            self.queue_own(Command::LeaseCheckpoint(checkpoint_request([])));
         }
     }
 

@@ -45,10 +45,10 @@ impl Driver {
         let is_due = self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience);
         let raise = |level| Command::RaiseLevel(RaiseLevel { level });
         if wanted.is_some() {
-            self.propose_own(raise(next));
+            self.queue_own(raise(next));
         } else if is_due {
             for level in next..=goal {
-                self.propose_own(raise(level));
+                self.queue_own(raise(level));
             }
         }
     }

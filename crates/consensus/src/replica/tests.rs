@@ -9,7 +9,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Cursor, Fact, LeaseId, Member, MemberId, Revision, Source, Term};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::{AUTH_BYTES_MAX, Answer, Applied, ApplyError};
 use tailwater_testkit::PATIENCE;
 
@@ -66,13 +66,13 @@ fn a_proposal_is_answered_and_its_frame_is_in_the_tail() {
     let begin = source.tail.end();
     assert_eq!(begin.revision, Revision(1));
     runtime().block_on(async {
-        let applied = consensus.propose(put("a", 0)).await.unwrap();
+        let applied = consensus.execute(Proposal::internal(put("a", 0))).await.unwrap();
         assert_eq!(revision(&applied), 2);
         assert!(source.tail.end().position >= applied.position);
         assert!(consensus.barrier().await.unwrap() >= applied.position);
         let huge =
             Command::Put(pb::PutRequest { key: "a".into(), value: vec![0; 2 << 20].into(), ..Default::default() });
-        assert!(matches!(consensus.propose(huge).await, Err(ProposeError::TooLarge)));
+        assert!(matches!(consensus.execute(Proposal::internal(huge)).await, Err(ProposeError::TooLarge)));
     });
     let events: Vec<_> = frames(&source, begin).iter().flat_map(|frame| frame.events.clone()).collect();
     assert_eq!(events.len(), 1);
@@ -82,7 +82,10 @@ fn a_proposal_is_answered_and_its_frame_is_in_the_tail() {
     assert_eq!(consensus.status().leader, MemberId(7));
     consensus.stop();
     assert_eq!(runtime().block_on(consensus.stopped()), None);
-    assert!(matches!(runtime().block_on(consensus.propose(put("b", 0))), Err(ProposeError::Stopped)));
+    assert!(matches!(
+        runtime().block_on(consensus.execute(Proposal::internal(put("b", 0)))),
+        Err(ProposeError::Stopped)
+    ));
 }
 
 /// Copies a data directory as a crash would leave it: what was written so far, nothing flushed.
@@ -107,7 +110,7 @@ fn a_crash_before_any_flush_replays_the_same_revisions() {
     let (consensus, source) = start(config(dir.path()));
     runtime.block_on(async {
         for n in 0..20 {
-            consensus.propose(put(format!("k{n}"), 0)).await.unwrap();
+            consensus.execute(Proposal::internal(put(format!("k{n}"), 0))).await.unwrap();
         }
     });
     copy(&dir.path().join("raft"), &crashed.path().join("raft"));
@@ -115,7 +118,7 @@ fn a_crash_before_any_flush_replays_the_same_revisions() {
     stop(consensus, source);
 
     let (consensus, source) = start(config(crashed.path()));
-    let applied = runtime.block_on(consensus.propose(put("k20", 0))).unwrap();
+    let applied = runtime.block_on(consensus.execute(Proposal::internal(put("k20", 0)))).unwrap();
     assert_eq!(revision(&applied), before.revision.0 + 1);
     let after = source.tail.end();
     assert_eq!(after.history, before.history, "the founding entry was replayed, not proposed anew");
@@ -140,7 +143,7 @@ fn timed_a_thousand_concurrent_writes_share_few_syncs() {
                 let consensus = consensus.clone();
                 tokio::spawn(async move {
                     for _ in 0..rounds {
-                        consensus.propose(put(format!("c{client}"), 0)).await.unwrap();
+                        consensus.execute(Proposal::internal(put(format!("c{client}"), 0))).await.unwrap();
                     }
                 })
             })
@@ -162,8 +165,11 @@ fn a_lease_expires_with_its_keys_unless_it_is_kept_alive() {
     runtime().block_on(async {
         let began = Instant::now();
         for (id, key) in [(1, "kept"), (2, "lost")] {
-            consensus.propose(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 4 })).await.unwrap();
-            consensus.propose(put(key, id)).await.unwrap();
+            consensus
+                .execute(Proposal::internal(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 4 })))
+                .await
+                .unwrap();
+            consensus.execute(Proposal::internal(put(key, id))).await.unwrap();
         }
         let info = consensus.lease_time_to_live(LeaseId(1), true).await.unwrap().unwrap();
         assert_eq!((info.granted_ttl, info.keys), (4, vec![Bytes::from("kept")]));
@@ -189,12 +195,12 @@ fn compaction_is_merged_even_after_a_restart() {
     let (consensus, source) = start(config(dir.path()));
     runtime.block_on(async {
         for n in 0..50 {
-            consensus.propose(put(format!("k{}", n % 5), 0)).await.unwrap();
+            consensus.execute(Proposal::internal(put(format!("k{}", n % 5), 0))).await.unwrap();
         }
-        consensus.propose(compact(20, true)).await.unwrap();
+        consensus.execute(Proposal::internal(compact(20, true))).await.unwrap();
     });
     assert_eq!(consensus.events.state().fold_point, Revision(19), "a physical compaction waits for folding");
-    runtime.block_on(consensus.propose(compact(40, false))).unwrap();
+    runtime.block_on(consensus.execute(Proposal::internal(compact(40, false)))).unwrap();
     stop(consensus, source);
     let (consensus, source) = start(config(dir.path()));
     let began = Instant::now();
@@ -213,10 +219,10 @@ fn a_compaction_at_an_invalid_revision_is_safely_rejected() {
     runtime().block_on(async {
         for revision in [i64::MIN, i64::MIN + 1, -1, i64::MAX] {
             let compact = Command::Compact(pb::CompactionRequest { revision, physical: true });
-            let refused = consensus.propose(compact).await;
+            let refused = consensus.execute(Proposal::internal(compact)).await;
             assert!(matches!(refused, Err(ProposeError::Refused(_))), "{revision}: {refused:?}");
         }
-        consensus.propose(put("k", 0)).await.unwrap();
+        consensus.execute(Proposal::internal(put("k", 0))).await.unwrap();
     });
     consensus.stop();
 }
@@ -228,10 +234,10 @@ fn each_physical_compaction_waits_for_its_own_merge() {
     let compact = |revision| Command::Compact(pb::CompactionRequest { revision, physical: true });
     runtime().block_on(async {
         for revision in [0, 1] {
-            consensus.propose(compact(revision)).await.unwrap();
+            consensus.execute(Proposal::internal(compact(revision))).await.unwrap();
         }
         for n in 0..200 {
-            consensus.propose(put(format!("k{}", n % 5), 0)).await.unwrap();
+            consensus.execute(Proposal::internal(put(format!("k{}", n % 5), 0))).await.unwrap();
         }
         let mut waiting = Vec::new();
         for revision in (10..200).step_by(10) {
@@ -267,11 +273,11 @@ fn a_queued_proposal_that_timed_out_is_not_proposed() {
     runtime().block_on(async {
         let first = tokio::spawn({
             let consensus = consensus.clone();
-            async move { consensus.propose(put("first", 0)).await }
+            async move { consensus.execute(Proposal::internal(put("first", 0))).await }
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
         // This proposal is queued while the first is synced, and times out before the sync ends.
-        assert!(matches!(consensus.propose(put("queued", 0)).await, Err(ProposeError::Timeout)));
+        assert!(matches!(consensus.execute(Proposal::internal(put("queued", 0))).await, Err(ProposeError::Timeout)));
         assert!(matches!(first.await.unwrap(), Err(ProposeError::Timeout)));
         tokio::time::sleep(Duration::from_millis(2000)).await;
     });
@@ -286,12 +292,12 @@ fn while_apply_lags_ticks_continue_and_nothing_is_proposed() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(config(dir.path()));
     let runtime = runtime();
-    runtime.block_on(consensus.propose(put("a", 0))).unwrap();
+    runtime.block_on(consensus.execute(Proposal::internal(put("a", 0)))).unwrap();
     let shared = &consensus.shared;
     shared.applying_bytes.fetch_add(1 << 30, Ordering::Relaxed);
     let waiting = runtime.spawn({
         let consensus = consensus.clone();
-        async move { consensus.propose(put("b", 0)).await }
+        async move { consensus.execute(Proposal::internal(put("b", 0))).await }
     });
     let ticks = shared.ticks.load(Ordering::Relaxed);
     let began = Instant::now();
@@ -318,7 +324,7 @@ fn stopping_a_replica_releases_all_waiting_callers() {
             let consensus = consensus.clone();
             runtime.spawn(async move {
                 match n % 2 {
-                    0 => consensus.propose(put("a", 0)).await.map(|_| ()),
+                    0 => consensus.execute(Proposal::internal(put("a", 0))).await.map(|_| ()),
                     _ => consensus.barrier().await.map(|_| ()),
                 }
             })
@@ -336,7 +342,7 @@ fn stopping_a_replica_releases_all_waiting_callers() {
 fn leader_loss_is_published_without_an_entry() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(config(dir.path()));
-    runtime().block_on(consensus.propose(put("a", 0))).unwrap();
+    runtime().block_on(consensus.execute(Proposal::internal(put("a", 0)))).unwrap();
     let end = source.tail.end();
     let gone = Fact::Leader(None, Term(99));
     consensus.apply.lock().as_ref().unwrap().send(ApplyJob::Leader(None, Term(99))).unwrap();
@@ -344,7 +350,7 @@ fn leader_loss_is_published_without_an_entry() {
     assert_eq!(told.iter().flat_map(|frame| frame.facts.clone()).next_back(), Some(gone));
     assert_eq!(source.tail.end(), end);
     assert!(source.follow(end, 1 << 20, Duration::ZERO).unwrap().is_empty(), "once");
-    runtime().block_on(consensus.propose(put("b", 0))).unwrap();
+    runtime().block_on(consensus.execute(Proposal::internal(put("b", 0)))).unwrap();
     assert_eq!(source.follow(end, 1 << 20, Duration::from_secs(10)).unwrap().len(), 1);
     consensus.stop();
 }
@@ -355,16 +361,16 @@ fn nothing_is_added_to_users_and_roles_above_their_limit() {
     let (consensus, source) = start(config(dir.path()));
     let add = |name: &str| Command::AuthRoleAdd(pb::AuthRoleAddRequest { name: name.to_owned() });
     runtime().block_on(async {
-        consensus.propose(add("one")).await.unwrap();
+        consensus.execute(Proposal::internal(add("one"))).await.unwrap();
         let auth_bytes = &consensus.shared.auth_bytes;
         assert!(auth_bytes.load(Ordering::Relaxed) > 0);
         auth_bytes.store(AUTH_BYTES_MAX, Ordering::Relaxed);
-        let refused = consensus.propose(add("two")).await;
+        let refused = consensus.execute(Proposal::internal(add("two"))).await;
         assert!(matches!(refused, Err(ProposeError::TooLarge)), "{refused:?}");
         // A command that frees space is accepted, and afterwards additions work again.
         let delete = pb::AuthRoleDeleteRequest { role: "one".to_owned() };
-        consensus.propose(Command::AuthRoleDelete(delete)).await.unwrap();
-        consensus.propose(add("two")).await.unwrap();
+        consensus.execute(Proposal::internal(Command::AuthRoleDelete(delete))).await.unwrap();
+        consensus.execute(Proposal::internal(add("two"))).await.unwrap();
     });
     stop(consensus, source);
 }

@@ -7,7 +7,7 @@ use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
 use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{AlarmKind, Position};
-use tailwater_plane::ProposeError;
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::machine::refuse_for_alarms;
 use tailwater_state::{Answer, Applied, ApplyError};
 use tonic::Code;
@@ -46,7 +46,7 @@ impl Shared {
         if let Command::Alarm(request) = command
             && self.is_own_alarm(request)
         {
-            return self.consensus.propose(command.clone()).await.map(Some);
+            return self.consensus.execute(Proposal::internal(command.clone())).await.map(Some);
         }
         // Enforce the source's alarms here, because etcd 3.5 enforces only the alarm type that changed most recently,
         // even if it still lists the other type.

@@ -179,7 +179,7 @@ impl Router {
 
 impl Plane for Router {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        Box::pin(self.inner.propose(proposal))
+        Box::pin(self.inner.route_command(proposal))
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
@@ -230,7 +230,7 @@ impl Settler for Inner {
 impl Inner {
     /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
     /// space.
-    async fn propose(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+    async fn route_command(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         let alarm = self
             .replica
             .as_ref()

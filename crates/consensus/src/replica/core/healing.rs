@@ -56,7 +56,12 @@ impl ReplicaCore {
         if let Some(id) = ready.filter(|_| is_free && self.is_carried_without(None)) {
             let promote = Some(Command::MemberPromote(write::MemberPromote { id: id.0 }));
             let command = write::Command { command: promote, ..Default::default() }.encode_to_vec().into();
-            self.propose(Pending { proposal_id: 0, command, change: Some(Change::Promote(id)), ..Pending::default() });
+            self.queue_internal(Pending {
+                proposal_id: 0,
+                command,
+                change: Some(Change::Promote(id)),
+                ..Pending::default()
+            });
         }
     }
 

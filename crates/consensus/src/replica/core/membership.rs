@@ -76,7 +76,7 @@ impl ReplicaCore {
     /// Proposes the next membership change unless one is still pending, since raft allows only one at a time. A change
     /// that fails the leader's checks is rejected immediately. Other changes are checked again when they are applied,
     /// by the same rules on every member.
-    pub(super) fn propose_change(&mut self) {
+    pub(super) fn append_change(&mut self) {
         while !self.node.raft.has_pending_conf() {
             let Some(Pending { proposal_id, command, change: Some(change), .. }) = self.changes.pop_front() else {
                 return;

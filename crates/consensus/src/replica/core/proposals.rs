@@ -47,12 +47,12 @@ pub(crate) struct Pending {
 
 impl ReplicaCore {
     /// Queues a command, which is proposed once this member is the leader and ready to serve.
-    pub(crate) fn propose(&mut self, pending: Pending) {
-        self.propose_in(Flow::URGENT, Work::default(), pending);
+    pub(crate) fn queue_internal(&mut self, pending: Pending) {
+        self.queue_command(Flow::URGENT, Work::default(), pending);
     }
 
-    /// Like [`ReplicaCore::propose`], but for a client's command.
-    pub(crate) fn propose_in(&mut self, flow: Flow, work: Work, pending: Pending) {
+    /// Like [`ReplicaCore::queue_internal`], but for a client's command.
+    pub(crate) fn queue_command(&mut self, flow: Flow, work: Work, pending: Pending) {
         if pending.change.is_some() {
             self.changes.push_back(pending);
         } else if let Some(pending) = self.costs.hold(flow, work, pending) {
@@ -78,7 +78,7 @@ impl ReplicaCore {
     }
 
     /// Proposes the command that bootstraps the cell. All other commands wait for it.
-    pub(crate) fn propose_bootstrap(&mut self, command: Bytes) {
+    pub(crate) fn append_bootstrap(&mut self, command: Bytes) {
         let pending = Pending { proposal_id: 0, command, ..Pending::default() };
         // If the proposal is dropped, the cell still has no history ID, so bootstrap is proposed again in the next
         // term.
@@ -122,7 +122,7 @@ impl ReplicaCore {
     /// A pending append without entries doesn't block a batch. If the disk hangs on such an append, the leader must
     /// keep proposing: it only detects its slow disk, and hands over to a follower, when that follower persists new
     /// entries first. Raft accepts no proposals during a leadership transfer, so queued commands wait for its outcome.
-    pub(super) fn propose_queued(&mut self) {
+    pub(super) fn release_queued(&mut self) {
         if self.costs.has_waiting() {
             self.costs.release(&mut self.queue);
         }
@@ -130,11 +130,11 @@ impl ReplicaCore {
         if nothing || self.is_handing_over() || self.held_back || !self.serves() || self.persisted < self.batch {
             return;
         }
-        self.propose_batch();
-        self.propose_change();
+        self.append_batch();
+        self.append_change();
     }
 
-    fn propose_batch(&mut self) {
+    fn append_batch(&mut self) {
         if self.gathering && self.queue.len() >= GATHERED_MIN {
             return;
         }

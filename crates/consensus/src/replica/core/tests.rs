@@ -180,7 +180,7 @@ impl Node {
     }
 
     fn propose(&mut self, command: &'static [u8]) {
-        self.core.propose(Pending { proposal_id: 1, command: command.into(), ..Pending::default() });
+        self.core.queue_internal(Pending { proposal_id: 1, command: command.into(), ..Pending::default() });
     }
 
     fn barrier(&mut self) -> oneshot::Receiver<Result<Position, ProposeError>> {
@@ -408,7 +408,11 @@ fn a_withdrawn_command_is_not_proposed_and_later_ones_are() {
     let mut cell = Cell::new();
     cell.nodes.iter_mut().for_each(|node| node.core.hold_back(true));
     for (proposal_id, command) in [(1, b"a"), (2, b"b"), (0, b"o"), (3, b"c")] {
-        cell.node(1).core.propose(Pending { proposal_id, command: Bytes::from_static(command), ..Pending::default() });
+        cell.node(1).core.queue_internal(Pending {
+            proposal_id,
+            command: Bytes::from_static(command),
+            ..Pending::default()
+        });
     }
     cell.settle();
     cell.node(1).core.withdraw(2);

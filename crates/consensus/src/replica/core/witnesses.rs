@@ -101,7 +101,7 @@ impl ReplicaCore {
         let needed = voters.len().div_ceil(2);
         if count(true) < needed {
             let may_be_enough = voters.len() - count(false) >= needed && self.ticks < self.witnesses.waiting.1;
-            if may_be_enough || self.propose_reuse().is_err() {
+            if may_be_enough || self.append_reuse().is_err() {
                 return;
             }
             tracing::info!(
@@ -113,7 +113,7 @@ impl ReplicaCore {
     }
 
     /// Proposes the entry that suspends quiet watches, ahead of all queued commands.
-    fn propose_reuse(&mut self) -> raft::Result<()> {
+    fn append_reuse(&mut self) -> raft::Result<()> {
         let command = Some(Command::LeaseExpire(write::LeaseExpire { ids: Vec::new(), may_reuse_revisions: true }));
         let command = write::Command { command, ..Default::default() }.encode_to_vec().into();
         self.node.propose(Vec::new(), entry_data(&[Pending { command, ..Pending::default() }]))

@@ -13,6 +13,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
 use tailwater_model::{Position, Tail};
+use tailwater_plane::Proposal;
 use tailwater_raft_log::{Disk, SimDisk, SyncMode};
 use tailwater_state::machine::FORMAT_LEVEL;
 use tailwater_testkit::PATIENCE;
@@ -423,7 +424,7 @@ impl Cluster {
 
     pub(super) fn propose(&mut self, id: u64, command: Command) -> Call<Result<Applied, ProposeError>> {
         let consensus = self.node(id).consensus.clone();
-        self.call(async move { consensus.propose(command).await })
+        self.call(async move { consensus.execute(Proposal::internal(command)).await })
     }
 
     pub(super) fn barrier(&mut self, id: u64) -> Call<Result<Position, ProposeError>> {

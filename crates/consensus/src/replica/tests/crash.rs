@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use tailwater_model::{History, HistoryPoint};
+use tailwater_plane::Proposal;
 use tailwater_testkit::{PATIENCE, seed};
 
 use super::*;
@@ -65,7 +66,7 @@ async fn write(consensus: Consensus, writer: usize, round: u64, acknowledged: Ac
         let key = Bytes::from(format!("key-{writer}-{}", n % 5));
         let value = Bytes::from(format!("{round}-{writer}-{n}"));
         let request = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
-        let Ok(applied) = consensus.propose(Command::Put(request)).await else { return };
+        let Ok(applied) = consensus.execute(Proposal::internal(Command::Put(request))).await else { return };
         let before = acknowledged.lock().insert(Revision(revision(&applied)), (key, value));
         assert_eq!(before, None, "a revision was given twice");
     }

@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tailwater_api::write;
+use tailwater_plane::Proposal;
 use tailwater_raft_log::Disk;
 use tailwater_state::ApplyError;
 use tailwater_state::machine::member_message;
@@ -698,7 +699,7 @@ fn members_with_threads_write_through_the_loss_of_a_leader() {
         let (id, consensus) = wire.leader();
         runtime.block_on(async {
             for n in 0..50 {
-                consensus.propose(put(format!("{round}-{n}"), 0)).await.unwrap();
+                consensus.execute(Proposal::internal(put(format!("{round}-{n}"), 0))).await.unwrap();
                 written += 1;
             }
             consensus.barrier().await.unwrap();

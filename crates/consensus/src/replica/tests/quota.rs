@@ -1,6 +1,7 @@
 //! Tests how a member exhausts its storage quota and recovers.
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
+use tailwater_plane::Proposal;
 use tailwater_state::ApplyError;
 use tailwater_testkit::PATIENCE;
 
@@ -21,7 +22,7 @@ fn raft_log_holds(dir: &Path, bytes: &[u8]) -> bool {
 fn an_exhausted_quota_raises_no_space() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(ConsensusConfig { quota_bytes: 100, ..config(dir.path()) });
-    let refused = runtime().block_on(consensus.propose(put("a", 0)));
+    let refused = runtime().block_on(consensus.execute(Proposal::internal(put("a", 0))));
     assert!(matches!(refused, Err(ProposeError::Refused(ApplyError::NoSpace))));
     let began = Instant::now();
     while !source.tail.snapshot().1.iter().any(|fact| matches!(fact, Fact::Alarms(alarms) if alarms.len() == 1)) {
@@ -41,7 +42,7 @@ fn a_small_quota_holds_about_as_much_as_it_says() {
         source.log.measure_disk();
         let value = (0..1000).map(|_| rand::random::<u8>()).collect();
         let put = pb::PutRequest { key: "key".into(), value, ..Default::default() };
-        runtime.block_on(consensus.propose(Command::Put(put))).is_ok()
+        runtime.block_on(consensus.execute(Proposal::internal(Command::Put(put)))).is_ok()
     };
     let writes = (0..200).take_while(is_taken).count();
     assert!((60..100).contains(&writes), "{writes} writes");
@@ -61,7 +62,7 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
     runtime().block_on(async {
         let mut writes = 0;
         let refused = loop {
-            match consensus.propose(big(writes)).await {
+            match consensus.execute(Proposal::internal(big(writes))).await {
                 Ok(_) => writes += 1,
                 Err(error) => break error,
             }
@@ -71,10 +72,10 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
         assert!(matches!(refused, ProposeError::Refused(ApplyError::NoSpace)), "{refused:?}");
         assert!(writes > 10, "{writes} writes");
         let all = pb::DeleteRangeRequest { key: "0".into(), range_end: ":".into(), ..Default::default() };
-        let deleted = consensus.propose(Command::DeleteRange(all)).await.unwrap();
+        let deleted = consensus.execute(Proposal::internal(Command::DeleteRange(all))).await.unwrap();
         let Answer::DeleteRange(deleted) = deleted.answer else { panic!("{deleted:?}") };
         let compact = pb::CompactionRequest { revision: deleted.header.unwrap().revision, physical: false };
-        consensus.propose(Command::Compact(compact)).await.unwrap();
+        consensus.execute(Proposal::internal(Command::Compact(compact))).await.unwrap();
         assert!(raft_log_holds(dir.path(), &value[..32]));
         source.log.defragment().unwrap();
         let began = Instant::now();
@@ -86,8 +87,11 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
         let (bytes, in_use) = (source.log.space().on_disk, source.log.disk_bytes().1);
         assert!(bytes < quota_bytes / 8 && in_use < quota_bytes / 8, "{bytes} bytes, {in_use} in use");
         let (action, alarm) = (AlarmAction::Deactivate as i32, pb::AlarmType::Nospace as i32);
-        consensus.propose(Command::Alarm(pb::AlarmRequest { action, member_id: 7, alarm })).await.unwrap();
-        consensus.propose(big(0)).await.unwrap();
+        consensus
+            .execute(Proposal::internal(Command::Alarm(pb::AlarmRequest { action, member_id: 7, alarm })))
+            .await
+            .unwrap();
+        consensus.execute(Proposal::internal(big(0))).await.unwrap();
     });
     consensus.stop();
 }

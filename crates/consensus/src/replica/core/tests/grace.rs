@@ -5,7 +5,11 @@ use super::*;
 /// Returns a cell whose leader has announced a command with 30 ticks of grace, but hasn't proposed it yet.
 fn announced() -> Cell {
     let mut cell = Cell::new();
-    cell.node(1).core.propose(Pending { proposal_id: 1, command: vec![0; 48 << 20].into(), ..Pending::default() });
+    cell.node(1).core.queue_internal(Pending {
+        proposal_id: 1,
+        command: vec![0; 48 << 20].into(),
+        ..Pending::default()
+    });
     let outputs = cell.node(1).core.take_ready().unwrap();
     assert!(outputs.append.is_none(), "the heartbeats leave before the entry is built");
     outputs.messages.into_iter().for_each(|message| cell.node(message.to).core.step(message));
