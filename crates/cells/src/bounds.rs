@@ -1,18 +1,17 @@
-//! Exchanges bounds with the leaders of the other cells, and makes writes wait for that. `replica/cells/order.rs` makes
-//! the decisions.
+//! Exchanges bounds with the leaders of the other cells. [`tailwater_consensus::order`] makes the decisions, and
+//! the replica makes writes wait for them.
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tailwater_api::cells::{Bound, LeaderResponse, leader_request};
-use tailwater_model::{Revision, Slots};
+use tailwater_consensus::metrics::CELLS_UNORDERED;
+use tailwater_consensus::order::{Outcome, Request, TIMEOUT_TICKS};
+use tailwater_model::Slots;
 use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::Cells;
-use crate::metrics::CELLS_UNORDERED;
-use crate::replica::cells::order::{Outcome, Request, TIMEOUT_TICKS};
-use crate::replica::enqueue::Floor;
+use crate::Coordinator;
 
 /// What the log and the metric say about the cells that are given up.
 #[derive(Default)]
@@ -22,9 +21,17 @@ struct Report {
     ticks: u32,
 }
 
-impl Cells {
-    /// See [`crate::Consensus::keep_order`].
-    pub(crate) async fn exchange_bounds(&self) {
+impl Coordinator {
+    /// Makes this member's writes follow real time across cells, unless the table of cells chooses the weaker order.
+    /// Call this before the member takes writes, and run the returned future until it takes no more, because they wait
+    /// for it. A member that never calls this behaves like one of release 0.6.0.
+    pub fn keep_order(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.state().order.start();
+        let coordinator = self.clone();
+        async move { coordinator.exchange_bounds().await }
+    }
+
+    async fn exchange_bounds(&self) {
         let order = &self.state().order;
         let mut leader = self.leader_changes();
         let mut ticks = interval(self.config().election_timeout() / TIMEOUT_TICKS);
@@ -75,7 +82,7 @@ impl Cells {
     }
 
     /// Answers the leader of another cell.
-    pub(super) async fn answer_bound(&self, told: Bound) -> Result<Bound, ProposeError> {
+    pub(crate) async fn answer_bound(&self, told: Bound) -> Result<Bound, ProposeError> {
         let order = &self.state().order;
         if told.is_first || !order.is_on() || self.led_term() != Some(order.core.lock().term()) {
             self.confirm_term().await?;
@@ -90,56 +97,6 @@ impl Cells {
         }
         // This cell takes part, but may not have heard yet that the sender was added.
         answer.ok_or(ProposeError::Timeout)
-    }
-
-    /// Confirms that this member leads and has applied an entry of its term, and tells the core.
-    async fn confirm_term(&self) -> Result<(), ProposeError> {
-        let term = self.led_term().ok_or(ProposeError::NoLeader)?;
-        self.barrier().await?;
-        if self.led_term() != Some(term) {
-            return Err(ProposeError::NoLeader);
-        }
-        self.state().order.update(|core| core.lead(term, Instant::now()));
-        Ok(())
-    }
-
-    /// Waits until a write with the floor `least` may be proposed, and returns its new floor. A write that fails here
-    /// has had no effect.
-    pub(crate) async fn admit_write(&self, least: Revision) -> Result<Floor, ProposeError> {
-        let order = &self.state().order;
-        let admit = || {
-            let Some(term) = self.led_term() else { return Some(Err(ProposeError::NoLeader)) };
-            let revision = order.core.lock().admit(term, least, Instant::now())?;
-            Some(Ok(Floor { revision, term: Some(term) }))
-        };
-        timeout(self.config().request_timeout, order.wait_for(admit)).await.unwrap_or(Err(ProposeError::NoLeader))
-    }
-
-    /// Waits until a write that was proposed with `floor` and has got `revision` may be answered. No error claims that
-    /// the write had no effect.
-    pub(crate) async fn finish_write(&self, floor: Floor, revision: Revision) -> Result<(), ProposeError> {
-        if floor.term.is_some() {
-            return self.await_noted(revision).await;
-        }
-        // The write began before the table asked for real-time order.
-        Box::pin(self.await_applied_noted()).await.map_err(|_| ProposeError::LeaderChanged)
-    }
-
-    /// Waits until the other cells have noted `revision`, which is from a term up to the core's.
-    async fn await_noted(&self, revision: Revision) -> Result<(), ProposeError> {
-        let order = &self.state().order;
-        let noted = order.wait_for(|| order.is_noted(revision).then_some(()));
-        timeout(self.config().request_timeout, noted).await.map_err(|_| ProposeError::Timeout)
-    }
-
-    /// Like [`Cells::await_noted`], for all that this cell has applied under any leader.
-    pub(crate) async fn await_applied_noted(&self) -> Result<(), ProposeError> {
-        if !self.state().order.is_on() {
-            return Ok(());
-        }
-        let revision = self.log_state().revision;
-        self.confirm_term().await?;
-        self.await_noted(revision).await
     }
 
     /// Reports a change once it has lasted for an election timeout. Shorter ones are usual while a cell is added.

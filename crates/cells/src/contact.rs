@@ -1,33 +1,31 @@
 //! Periodic contacts, in which the home cell's leader exchanges identities with the leader of every other cell.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
 use tailwater_api::cells::{Cell, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
 use tailwater_api::cells::{leader_request::Request, step::Change};
+use tailwater_consensus::UNCONFIRMED_PAUSE;
 use tailwater_model::{CellTable, MemberId, Revision, Slot, Slots};
 use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
 use tailwater_state::machine::{REPAIRS_LEVEL, Verdict};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Cells;
+use crate::Coordinator;
 
 const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of rounds between saves of the other cells' log positions. A new leader only knows the saved positions.
 const STORING_ROUNDS: usize = 20;
-/// The polling interval until the first round of contacts has finished. It applies both to a member's leadership check
-/// and to waiting clients.
-const UNCONFIRMED_PAUSE: Duration = Duration::from_millis(20);
 
-impl Cells {
-    /// See [`crate::Consensus::contact_cells`].
-    pub(crate) async fn contact_cells(&self) {
-        drop(self.state().table.subscribe().wait_for(Option::is_some).await);
+impl Coordinator {
+    /// Contacts the other cells periodically while this member is the leader. The home's leader also drives moves.
+    /// Runs until dropped.
+    pub async fn contact_cells(&self) {
+        drop(self.table_changes().wait_for(Option::is_some).await);
         // A repair uses the same timeout to decide that a cell is lost.
         let pause_max = self.contact_timeout();
-        let _until_dropped = super::Finally(|| self.state().ignore_pauses());
+        let _until_dropped = crate::Finally(|| self.state().ignore_pauses());
         let notice_pauses = async {
             loop {
                 self.state().note_running(pause_max);
@@ -57,25 +55,11 @@ impl Cells {
                 // By this time, the leader must have finished its first round of contacts.
                 unled.elapsed() > self.config().request_timeout
             };
-            cells.unconfirmed.fetch_and(!(is_first && is_confirmed), Ordering::Release);
+            if is_first && is_confirmed {
+                cells.confirm();
+            }
             sleep(if cells.is_unconfirmed() { UNCONFIRMED_PAUSE } else { CONTACT_INTERVAL }).await;
         }
-    }
-
-    /// Delays a client's call until the first round of contacts after a start or pause has finished. By then, a cell
-    /// that was rolled back or replaced will have detached.
-    pub(crate) async fn once_confirmed<T>(
-        &self,
-        call: impl Future<Output = Result<T, ProposeError>>,
-    ) -> Result<T, ProposeError> {
-        let deadline = Instant::now() + self.config().request_timeout;
-        while self.state().is_unconfirmed() {
-            if !self.leads() || Instant::now() > deadline {
-                return Err(ProposeError::NoLeader);
-            }
-            sleep(UNCONFIRMED_PAUSE).await;
-        }
-        call.await
     }
 
     async fn contact_round(&self, round: usize, is_first: bool) -> Result<(), ProposeError> {
@@ -94,7 +78,7 @@ impl Cells {
                     // Only record a log point that came in a response, because by then the other cell has checked its
                     // log against the previous point.
                     (Some(its), Some(point)) if !its.is_detached() && its.agrees(&table, slot) => {
-                        cells.points.lock().insert((point.cluster_id, point.since), point);
+                        self.work.points.lock().insert((point.cluster_id, point.since), point);
                     }
                     // The cell has joined, but hasn't yet learned that it was added.
                     (Some(its), _) if !its.is_detached() && its.slot_of(table[slot].cluster_id).is_none() => {}
@@ -122,12 +106,6 @@ impl Cells {
         Slots::of(Slot::HOME).and(other.map(Slots::of).unwrap_or_default())
     }
 
-    /// Whether the home cell didn't answer this leader's last contact.
-    pub(crate) fn is_home_silent(&self) -> bool {
-        let Some(table) = self.current_table() else { return false };
-        self.state().links.lock().silent.contains(&table[Slot::HOME].name)
-    }
-
     /// Contacts another cell. Fails only on a local error; an unreachable cell yields `Answer::Silent`.
     async fn contact(&self, cell: &Cell) -> Result<Answer, ProposeError> {
         match self.ask_cell(cell, Request::Contact(self.contact_for(cell.cluster_id).await?)).await {
@@ -139,19 +117,19 @@ impl Cells {
         }
     }
 
-    pub(super) async fn answer_contact(&self, told: Contact) -> Result<Contact, ProposeError> {
+    pub(crate) async fn answer_contact(&self, told: Contact) -> Result<Contact, ProposeError> {
         self.meet(&told).await?;
         self.contact_for(told.point.unwrap_or_default().cluster_id).await
     }
 
-    pub(super) async fn contact_for(&self, cluster_id: u64) -> Result<Contact, ProposeError> {
+    pub(crate) async fn contact_for(&self, cluster_id: u64) -> Result<Contact, ProposeError> {
         let contact = self.read_machine(move |machine| machine.contact(cluster_id)).await?;
         let cell = contact.table.iter().flat_map(|table| &table.cells).find(|cell| cell.cluster_id == cluster_id);
         Ok(Contact { remembered: cell.and_then(|cell| self.last_point(cell, contact.remembered)), ..contact })
     }
 
     /// Handles a contact message from another cell.
-    pub(super) async fn meet(&self, told: &Contact) -> Result<(), ProposeError> {
+    pub(crate) async fn meet(&self, told: &Contact) -> Result<(), ProposeError> {
         self.barrier().await?;
         let judged = told.clone();
         if let Some(verdict) = self.read_machine(move |machine| machine.verdict(&judged)).await? {
@@ -177,20 +155,20 @@ impl Cells {
     }
 
     /// Returns the later of a cell's `stored` log point and the last one that this member received from the cell.
-    pub(super) fn last_point(&self, cell: &Cell, stored: Option<Point>) -> Option<Point> {
-        let heard = self.state().points.lock().get(&(cell.cluster_id, cell.since)).copied();
+    pub(crate) fn last_point(&self, cell: &Cell, stored: Option<Point>) -> Option<Point> {
+        let heard = self.work.points.lock().get(&(cell.cluster_id, cell.since)).copied();
         heard.into_iter().chain(stored).max_by_key(|point| point.position)
     }
 
-    pub(super) fn links(&self) -> Result<Links, ProposeError> {
+    pub(crate) fn links(&self) -> Result<Links, ProposeError> {
         let links = self.leads().then(|| self.state().links.lock().clone()).ok_or(ProposeError::NoLeader)?;
-        let progress = Some(self.state().progress.lock().clone()).filter(|progress| progress.id != 0);
+        let progress = Some(self.work.progress.lock().clone()).filter(|progress| progress.id != 0);
         Ok(Links { archive: self.archive_url(), absent: self.absent_members(), progress, ..links })
     }
 
     /// Sends a request to a cell's leader. A leader running an earlier release responds to unknown requests with
     /// `OtherCell`.
-    pub(super) async fn ask_cell(&self, cell: &Cell, request: Request) -> Result<LeaderResponse, ProposeError> {
+    pub(crate) async fn ask_cell(&self, cell: &Cell, request: Request) -> Result<LeaderResponse, ProposeError> {
         let is_slow = match &request {
             Request::Inspect(it) => it.upgrade || it.with_state || it.call_back.is_some(),
             Request::Moving(it) => it.task.is_some(),

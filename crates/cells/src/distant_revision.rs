@@ -8,12 +8,12 @@ use tailwater_model::Revision;
 use tailwater_plane::ProposeError;
 use tailwater_state::machine::FLOOR_STEP_MAX;
 
-use super::{Cells, refused};
+use crate::{Coordinator, refused};
 
 /// No cell is raised to a higher revision, so that a faulty node still can't exhaust the revision numbers.
 const TARGET_MAX: i64 = 1 << 53;
 
-impl Cells {
+impl Coordinator {
     /// If `step` makes this cell part of a cluster, raises the revision until that cluster's is within reach.
     pub(crate) async fn approach_revision(&self, step: &Step) -> Result<(), ProposeError> {
         match &step.change {
@@ -65,7 +65,7 @@ impl Cells {
 
 /// Fails if a new cell would raise a running cluster from `current` to `next` by more than one command may jump. Only new
 /// cells are raised in steps, because a cluster would keep such long revisions for good.
-pub(super) fn check_within_reach(current: i64, next: i64) -> Result<(), ProposeError> {
+pub(crate) fn check_within_reach(current: i64, next: i64) -> Result<(), ProposeError> {
     if next - current > FLOOR_STEP_MAX {
         return Err(refused(format!(
             "the new cell would raise the cluster's revision from {current} to {next}, which is too far; restore the \

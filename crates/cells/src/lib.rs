@@ -1,10 +1,37 @@
-//! A leader's duties in a multi-cell cluster: the home cell serves the home state, and every other cell polls for it.
-//! The submodules order writes between cells, repair cells and move keys. All of them reach the replica only through
-//! the methods in `member.rs`.
+//! What the leaders of several cells do together: they share the home state, order their writes, repair cells and move
+//! keys.
+//!
+//! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
+//!
+//! Start at [`Coordinator`]. Each member has one, which works only while that member leads. It changes its cell by
+//! proposing *steps*, which `tailwater_state` applies. The program that hosts a member must:
+//!
+//! * pass it each `Command::Cells` and `Request::Cells`, through its [`Plane`]. The replica refuses both;
+//! * tell it how to reach other cells ([`Coordinator::connect`]);
+//! * run [`Coordinator::keep_order`], [`Coordinator::listen_to_home`] and [`Coordinator::contact_cells`].
+//!
+//! | module | job |
+//! |---|---|
+//! | `plane` | the way in, and what comes before each step |
+//! | `member` | all that the other modules may do with the replica |
+//! | `home_state` | serves and fetches the table, the compacted revision, users and ended leases |
+//! | `contact` | finds out whether the other cells are the ones that the table means |
+//! | `bounds` | sends and answers the messages that keep revisions in real-time order |
+//! | `repair`, `replace`, `order_change` | the commands of `tailwater cells` that change the table |
+//! | `mover`, `move_*` | moves a range of keys to another cell |
+//!
+//! No client's write passes through this crate. What such a write waits for is in [`tailwater_consensus::CellsState`],
+//! which the apply thread and this crate keep up to date.
+//!
+//! # Invariants
+//! * A step is proposed only after the cell has reached the format level that the step needs.
+//! * After a start or a pause, a step from another node waits for the first round of contacts, as a client's write does.
+//! * Nothing here must survive a restart. A new leader goes on from the replicated state.
 
 mod bounds;
 mod contact;
 mod distant_revision;
+mod home_state;
 mod inspection;
 mod member;
 mod move_calls;
@@ -16,29 +43,70 @@ mod mover;
 mod older_nodes;
 mod order_change;
 mod plan;
+mod plane;
 mod repair;
 mod replace;
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
-use tailwater_api::cells::{
-    LeaderRequest, LeaderResponse, Order, Step, Word, WordRequest, leader_request::Request, step::Change,
-};
+use parking_lot::Mutex;
+use tailwater_api::cells::{Cell, MoveProgress, Point, Settings, Step, step::Change};
 use tailwater_api::write::command::Command;
-use tailwater_model::{CellTable, Position, Slot};
+use tailwater_consensus::Consensus;
+use tailwater_model::Position;
 use tailwater_plane::{Plane, ProposeError};
 use tailwater_state::ApplyError;
-use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, Machine, ORDER_LEVEL, REPAIRS_LEVEL};
-use tokio::time::{sleep, timeout};
+use tokio::time::Instant;
 
-pub(crate) use self::member::Cells;
-
-/// How often a leader polls for the home state. The keys of an expired lease outlive the lease by about this long.
-const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
 const ORDER_FEATURE: &str = "`cells order`";
-const OTHER_HOME: &str = "a different cluster is responding at the home cell's address; see `tailwater cells show`";
+
+/// A member's part in a cluster of several cells. Clones share their state.
+#[derive(Clone)]
+pub struct Coordinator {
+    member: Consensus,
+    work: Arc<Work>,
+}
+
+/// What a coordinator remembers between calls.
+#[derive(Default)]
+struct Work {
+    /// The settings that the plan of a move compares.
+    settings: OnceLock<Option<Settings>>,
+    next_turn: AtomicU64,
+    /// The leases requested by each caller of [`Coordinator::hear_home`], keyed by the caller's sequence number.
+    wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
+    /// Held during a request to the home cell. Contains a sequence number and a position: the last response covered all
+    /// callers with a lower sequence number, and was applied at that position.
+    served: tokio::sync::Mutex<(u64, Position)>,
+    /// The last log point that each cell has reported, keyed by the cell's cluster ID and `since`.
+    points: Mutex<BTreeMap<(u64, i64), Point>>,
+    /// Held during a repair.
+    repairing: tokio::sync::Mutex<()>,
+    /// What this member has done for the latest move that it drove.
+    progress: Mutex<MoveProgress>,
+    /// The ID of the last move for which this member was told that it may break locks.
+    breaks_locks: AtomicU64,
+    /// The addresses of nodes whose release doesn't support moves, and when each last called.
+    older_nodes: Mutex<BTreeMap<IpAddr, Instant>>,
+}
+
+impl Coordinator {
+    /// Creates the coordinator of `member`. A member must have only one, or two repairs could run at once.
+    #[must_use]
+    pub fn new(member: Consensus) -> Self {
+        Self { member, work: Arc::default() }
+    }
+
+    /// Sets the function that connects to the leader of any cell, and the settings that the plan of a move compares.
+    /// Only the first call has an effect. The caller must then run [`Coordinator::contact_cells`].
+    pub fn connect(&self, settings: Option<Settings>, dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static) {
+        self.work.settings.get_or_init(|| settings);
+        self.state().connect(Box::new(dial));
+    }
+}
 
 /// Runs a function on drop, including when a future is cancelled.
 struct Finally<F: Fn()>(F);
@@ -46,193 +114,6 @@ struct Finally<F: Fn()>(F);
 impl<F: Fn()> Drop for Finally<F> {
     fn drop(&mut self) {
         self.0();
-    }
-}
-
-impl Cells {
-    /// Returns the connection to the home cell's leader, if this cell is attached and isn't the home cell.
-    pub(crate) fn home(&self) -> Option<Arc<dyn Plane>> {
-        let table = self.current_table().filter(|table| !table.is_detached() && !self.is_home())?;
-        self.dial(&table[Slot::HOME])
-    }
-
-    fn current_table(&self) -> Option<Arc<CellTable>> {
-        self.state().table.borrow().clone()
-    }
-
-    /// See [`crate::Consensus::listen_to_home`].
-    pub(crate) async fn listen_to_home(&self) {
-        let mut last_failure = None;
-        drop(self.state().table.subscribe().wait_for(Option::is_some).await);
-        loop {
-            sleep(LISTEN_INTERVAL).await;
-            if self.is_home() || !self.leads() {
-                continue;
-            }
-            let heard = self.hear_home(Vec::new()).await;
-            let failure = heard.as_ref().err().map(std::mem::discriminant);
-            match heard {
-                _ if failure == last_failure => {}
-                Ok(_) => tracing::info!("the home cell is reachable again"),
-                Err(error) => {
-                    tracing::warn!(%error, "the home cell is unreachable: lease operations and compactions are delayed")
-                }
-            }
-            last_failure = failure;
-        }
-    }
-
-    /// See [`tailwater_plane::Request::Cells`].
-    pub(crate) async fn ask_cells(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
-        let mut response = LeaderResponse::default();
-        match request.request.ok_or(ApplyError::OtherCell)? {
-            Request::Word(request) => response.word = Some(self.word(request).await?),
-            Request::Hear(hear) => response.position = self.hear_for_client(hear.leases).await?.0,
-            Request::Bound(bound) => response.bound = Some(self.answer_bound(bound).await?),
-            Request::Contact(contact) => response.contact = Some(self.answer_contact(contact).await?),
-            Request::Inspect(request) => response.inspected = Some(Box::pin(self.inspect(request)).await?),
-            Request::Repair(request) => response.repair = Some(Box::pin(self.repair(request)).await?),
-            Request::Links(_) => response.links = Some(self.links()?),
-            Request::Moving(request) => response.moving = Some(Box::pin(self.do_move_task(request)).await?),
-        }
-        Ok(response)
-    }
-
-    /// Raises the format level as far as a step requires, before the step is proposed. A cell whose table was created
-    /// by an earlier release stays at its level until a step requires a higher one, so that its members can still roll
-    /// back to that release.
-    pub(crate) async fn admit_step(&self, step: &Step) -> Result<(), ProposeError> {
-        let table = match &step.change {
-            Some(Change::Hear(word)) => word.table.as_ref(),
-            Some(Change::Meet(contact)) => contact.table.as_ref(),
-            Some(Change::Install(install)) => install.table.as_ref(),
-            Some(Change::Attach(attach)) => attach.table.as_ref(),
-            _ => None,
-        };
-        if matches!(step.change, Some(Change::Order(_))) || table.is_some_and(|table| table.order() != Order::RealTime)
-        {
-            return self.reach_level(ORDER_LEVEL, ORDER_FEATURE).await;
-        }
-        if matches!(step.change, Some(Change::Moving(_))) || table.is_some_and(|table| table.step > 0) {
-            return self.reach_moves().await;
-        }
-        let is_released = match &step.change {
-            Some(Change::Init(_) | Change::Join(_)) => self.current_table().is_some(),
-            Some(Change::Hear(word)) => word.table.as_ref().is_none_or(|table| table.version == 0),
-            Some(Change::Add(_) | Change::Locate(_) | Change::Close(_)) => true,
-            _ => false,
-        };
-        if is_released { self.reach_level(CELLS_LEVEL, "cells").await } else { self.reach_repairs().await }
-    }
-
-    async fn reach_repairs(&self) -> Result<(), ProposeError> {
-        self.reach_level(REPAIRS_LEVEL, "`cells replace`").await
-    }
-
-    async fn reach_moves(&self) -> Result<(), ProposeError> {
-        self.reach_level(MOVES_LEVEL, "`cells move`").await
-    }
-
-    async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {
-        self.barrier().await?;
-        let (word, moved) = self.read_machine(move |machine| machine.word(&request)).await??;
-        for cell in moved {
-            self.step(Change::Locate(cell)).await?;
-        }
-        Ok(word)
-    }
-
-    /// Like [`Cells::hear_home`], for a call that waits. A call without `leases` may be a revocation, which counts as
-    /// a write in each cell that deletes keys for it.
-    async fn hear_for_client(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
-        let may_revoke = leases.is_empty();
-        let position = self.hear_home(leases).await?;
-        if may_revoke {
-            self.await_applied_noted().await?;
-        }
-        Ok(position)
-    }
-
-    /// Applies a home state that was read after this call began, and copies any of `leases` that exist. Concurrent
-    /// callers share one request. Returns a position at which the cell has applied that state.
-    async fn hear_home(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
-        let cells = self.state();
-        let turn = {
-            let mut wanted = cells.wanted.lock();
-            let turn = cells.next_turn.fetch_add(1, Ordering::Relaxed);
-            wanted.insert(turn, leases);
-            turn
-        };
-        let _wanted = Finally(|| drop(cells.wanted.lock().remove(&turn)));
-        let hearing = async {
-            let mut served = cells.served.lock().await;
-            if served.0 <= turn {
-                let (below, leases) = {
-                    let wanted = cells.wanted.lock();
-                    let unserved = wanted.range(served.0..).flat_map(|(_, leases)| leases).copied().collect();
-                    (cells.next_turn.load(Ordering::Relaxed), unserved)
-                };
-                *served = (below, self.fetch_word(leases).await?);
-            }
-            Ok(served.1)
-        };
-        timeout(self.config().request_timeout, hearing).await.unwrap_or(Err(ProposeError::Timeout))
-    }
-
-    async fn fetch_word(&self, mut leases: Vec<i64>) -> Result<Position, ProposeError> {
-        let position = self.barrier().await?;
-        let Some(request) = self.read_machine(Machine::word_request).await? else { return Ok(position) };
-        leases.sort_unstable();
-        leases.dedup();
-        let (home, table) = self.home().zip(self.current_table()).ok_or(ProposeError::Timeout)?;
-        let remembered = self.last_point(&table[Slot::HOME], request.remembered);
-        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, remembered, ..request })) };
-        // Callers must not mistake the home cell's errors for local ones, or they would start looking for this cell's
-        // new leader.
-        let answer = home
-            .ask_leader(tailwater_plane::Request::Cells(request.into()))
-            .await
-            .and_then(Box::<LeaderResponse>::try_from)
-            .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
-        let mut word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
-        // A cell with a member of an earlier release keeps the default order, and still follows the home state.
-        if let Some(table) = word.table.as_mut().filter(|table| table.order() != Order::RealTime)
-            && self.check_level(ORDER_LEVEL, ORDER_FEATURE).is_err()
-        {
-            table.set_order(Order::RealTime);
-        }
-        if self.is_from_another_home(&word) {
-            return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
-        }
-        if !self.is_news(&word) {
-            return Ok(self.status().applied);
-        }
-        // The home state raises the revision. A cell that was rolled back would then answer reads at a revision whose
-        // writes it has lost.
-        self.once_confirmed(self.step(Change::Hear(word))).await
-    }
-
-    /// Whether the home state's table differs from the one that this cell was added to. Applying that state would hide
-    /// or delete this cell's keys. The state machine checks this too, but only at format level 8 and above.
-    fn is_from_another_home(&self, word: &Word) -> bool {
-        let told = word.table.clone().and_then(|told| CellTable::new(told).ok());
-        self.attached().zip(told).is_some_and(|((own, slot), told)| !own.continues_with(&told, slot))
-    }
-
-    /// Returns the table of cells and this cell's slot in it, if this cell has a slot.
-    fn attached(&self) -> Option<(Arc<CellTable>, Slot)> {
-        let table = self.current_table()?;
-        table.slot_of(self.config().cluster_id).map(|slot| (table, slot))
-    }
-
-    /// Whether applying this home state would change anything besides the home cell's recorded position.
-    fn is_news(&self, word: &Word) -> bool {
-        let Some(table) = self.state().table.borrow().clone() else { return false };
-        let has_changes =
-            word.auth.is_some() || word.all.is_some() || !word.ended.is_empty() || !word.opened.is_empty();
-        let is_added = table.slot_of(self.config().cluster_id).is_some();
-        word.table.as_ref() != Some(table.message())
-            || is_added && (has_changes || word.compacted > self.log_state().compacted.0)
     }
 }
 

@@ -3,51 +3,39 @@
 use std::sync::Arc;
 
 use tailwater_api::cells::{Cell, Close, step::Change};
+use tailwater_consensus::{CellsState, ConsensusConfig};
 use tailwater_eventlog::{EventLog, LogState};
-use tailwater_model::{HistoryError, MemberId, Position, Revision, Term};
+use tailwater_model::{CellTable, HistoryError, MemberId, Position, Revision, Slot, Term};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
 
-use super::{command, refused};
-use crate::replica::cells::CellsState;
-use crate::{Consensus, ConsensusConfig};
+use crate::{Coordinator, command, refused};
 
-/// A member's part in a cluster of several cells.
-pub(crate) struct Cells {
-    member: Consensus,
-}
-
-impl Cells {
-    pub(crate) fn of(member: &Consensus) -> Self {
-        Self { member: member.clone() }
+impl Coordinator {
+    pub(crate) async fn step(&self, change: Change) -> Result<Position, ProposeError> {
+        Ok(Box::pin(self.take_step(Proposal::internal(command(change)))).await?.position)
     }
 
-    pub(super) async fn step(&self, change: Change) -> Result<Position, ProposeError> {
-        Ok(self.member.execute(Proposal::internal(command(change))).await?.position)
+    pub(crate) async fn raise_revision(&self, floor: Revision) -> Result<(), ProposeError> {
+        Box::pin(self.take_step(Proposal { floor, ..Proposal::internal(command(Change::Close(Close {}))) }))
+            .await
+            .map(drop)
     }
 
-    pub(super) async fn raise_revision(&self, floor: Revision) -> Result<(), ProposeError> {
-        self.member.execute(Proposal { floor, ..Proposal::internal(command(Change::Close(Close {}))) }).await.map(drop)
-    }
-
-    pub(super) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    pub(crate) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         self.member.reach_level(level, feature).await
     }
 
-    pub(super) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    pub(crate) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         self.member.check_level(level, feature)
     }
 
-    pub(super) fn dial(&self, cell: &Cell) -> Option<Arc<dyn Plane>> {
-        self.state().host.get().map(|host| (host.dial)(cell))
-    }
-
-    pub(super) async fn barrier(&self) -> Result<Position, ProposeError> {
+    pub(crate) async fn barrier(&self) -> Result<Position, ProposeError> {
         self.member.barrier().await
     }
 
-    pub(super) async fn read_machine<T: Send + 'static>(
+    pub(crate) async fn read_machine<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> T + Send + 'static,
     ) -> Result<T, ProposeError> {
@@ -55,14 +43,13 @@ impl Cells {
     }
 
     /// Reads from the disk without holding up the thread that also handles heartbeats.
-    pub(super) async fn read_log<T: Send + 'static>(
+    pub(crate) async fn read_log<T: Send + 'static>(
         &self,
         read: impl FnOnce(&EventLog) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, ProposeError> {
-        let log = self.member.events.clone();
+        let log = self.member.event_log();
         // A simulation has no threads.
-        let has_threads = self.member.threads.lock().is_some();
-        let result = if has_threads {
+        let result = if self.member.has_threads() {
             tokio::task::spawn_blocking(move || read(&log)).await.map_err(|_| ProposeError::Stopped)?
         } else {
             read(&log)
@@ -70,67 +57,90 @@ impl Cells {
         result.map_err(|error| refused(format!("its keys can't be read: {error}")))
     }
 
-    pub(super) fn state(&self) -> &CellsState {
-        &self.member.shared.cells
+    pub(crate) async fn once_confirmed<T>(
+        &self,
+        call: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
+        self.member.once_confirmed(call).await
     }
 
-    pub(super) fn config(&self) -> &ConsensusConfig {
-        &self.member.shared.config
+    pub(crate) async fn confirm_term(&self) -> Result<(), ProposeError> {
+        self.member.confirm_term().await
     }
 
-    pub(super) fn status(&self) -> ConsensusStatus {
+    pub(crate) async fn await_applied_noted(&self) -> Result<(), ProposeError> {
+        self.member.await_applied_noted().await
+    }
+
+    pub(crate) fn dial(&self, cell: &Cell) -> Option<Arc<dyn Plane>> {
+        self.state().dial(cell)
+    }
+
+    pub(crate) fn home(&self) -> Option<Arc<dyn Plane>> {
+        self.member.home()
+    }
+
+    pub(crate) fn current_table(&self) -> Option<Arc<CellTable>> {
+        self.state().current_table()
+    }
+
+    pub(crate) fn table_changes(&self) -> watch::Receiver<Option<Arc<CellTable>>> {
+        self.member.table()
+    }
+
+    /// Returns the table of cells and this cell's slot in it, if this cell has a slot.
+    pub(crate) fn attached(&self) -> Option<(Arc<CellTable>, Slot)> {
+        let table = self.current_table()?;
+        table.slot_of(self.config().cluster_id).map(|slot| (table, slot))
+    }
+
+    pub(crate) fn status(&self) -> ConsensusStatus {
         self.member.status()
     }
 
-    pub(super) fn log_state(&self) -> LogState {
-        self.member.events.state()
-    }
-
     /// Returns the store's size and its quota, if it has one.
-    pub(super) fn space(&self) -> Option<(u64, u64)> {
-        let quota = self.member.shared.quota.limit();
-        (quota > 0).then(|| (self.member.events.space().counted, quota))
+    pub(crate) fn space(&self) -> Option<(u64, u64)> {
+        let quota = self.member.quota_limit();
+        (quota > 0).then(|| (self.member.event_log().space().counted, quota))
     }
 
-    pub(super) fn leader(&self) -> MemberId {
-        self.member.shared.status.lock().leader
+    pub(crate) fn leader(&self) -> MemberId {
+        self.member.leader()
     }
 
-    pub(super) fn leads(&self) -> bool {
-        self.leader() == self.member.member_id()
+    pub(crate) fn leads(&self) -> bool {
+        self.led_term().is_some()
     }
 
-    /// Returns the current term, if this member leads in it.
-    pub(super) fn led_term(&self) -> Option<Term> {
-        let status = self.member.shared.status.lock();
-        (status.leader == self.member.member_id()).then_some(status.term)
+    pub(crate) fn led_term(&self) -> Option<Term> {
+        self.member.led_term()
     }
 
-    pub(super) fn leader_changes(&self) -> watch::Receiver<MemberId> {
+    pub(crate) fn absent_members(&self) -> Vec<String> {
+        self.member.absent_members()
+    }
+
+    pub(crate) fn state(&self) -> &CellsState {
+        self.member.cells()
+    }
+
+    pub(crate) fn config(&self) -> &ConsensusConfig {
+        self.member.config()
+    }
+
+    pub(crate) fn log_state(&self) -> LogState {
+        self.member.event_log().state()
+    }
+
+    pub(crate) fn leader_changes(&self) -> watch::Receiver<MemberId> {
         self.member.leader_changes()
     }
 
-    pub(super) fn is_home(&self) -> bool {
+    pub(crate) fn is_home(&self) -> bool {
         self.member.is_home()
     }
 
-    pub(super) fn archive_url(&self) -> String {
+    pub(crate) fn archive_url(&self) -> String {
         self.member.archive_url()
-    }
-
-    pub(super) fn absent_members(&self) -> Vec<String> {
-        let shared = &self.member.shared;
-        let silent = shared.health.lock().as_ref().map(|health| health.silent_ticks.clone()).unwrap_or_default();
-        let is_absent =
-            |id| silent.iter().any(|(other, ticks)| *other == id && *ticks > shared.config.election_ticks as u64);
-        shared
-            .cell
-            .lock()
-            .members
-            .iter()
-            .filter(|member| is_absent(member.id))
-            // A member that has never started has no name yet.
-            .map(|member| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() })
-            .collect()
     }
 }

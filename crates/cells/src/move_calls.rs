@@ -6,14 +6,14 @@ use tailwater_model::{CellTable, KeyRange, Slot};
 use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
 
-use super::inspection::{earlier_release, from_cell, unreachable};
-use super::{Cells, refused};
+use crate::inspection::{earlier_release, from_cell, unreachable};
+use crate::{Coordinator, refused};
 
 /// How often compactions may restart the report on a range that changes.
 const RESTARTS_MAX: u32 = 10;
 
 /// Why a request failed.
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// Trying again may help.
     Transient(ProposeError),
     /// A cell can't take part in the move.
@@ -21,7 +21,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    pub(super) fn outrun_by_compactions() -> Self {
+    pub(crate) fn outrun_by_compactions() -> Self {
         Self::Obstacle("compactions keep dropping changes that the move needs; keep a few minutes of history".into())
     }
 }
@@ -41,9 +41,9 @@ impl From<Failure> for ProposeError {
     }
 }
 
-impl Cells {
+impl Coordinator {
     /// Has a cell's leader propose a carry, a seal or a sweep.
-    pub(super) async fn step_move_at(
+    pub(crate) async fn step_move_at(
         &self,
         table: &CellTable,
         slot: Slot,
@@ -53,12 +53,12 @@ impl Cells {
     }
 
     /// Proposes a step in the home. It is refused unless the home still has `table`.
-    pub(super) async fn step_move(&self, table: &CellTable, change: Change) -> Result<(), ProposeError> {
+    pub(crate) async fn step_move(&self, table: &CellTable, change: Change) -> Result<(), ProposeError> {
         self.step(step::Change::Moving(step_for(table, change))).await.map(drop)
     }
 
     /// Returns a cell's complete and current report on a range. `base` is an earlier one.
-    pub(super) async fn measure(
+    pub(crate) async fn measure(
         &self,
         table: &CellTable,
         slot: Slot,
@@ -80,7 +80,7 @@ impl Cells {
     }
 
     /// Sends a task to a cell's leader. Without a task, the cell only confirms that it has `table`.
-    pub(super) async fn ask_task(
+    pub(crate) async fn ask_task(
         &self,
         table: &CellTable,
         slot: Slot,
@@ -89,7 +89,7 @@ impl Cells {
         let request = MoveRequest { step: table.message().step, version: table.message().version, task };
         let cell = &table[slot];
         let answer = if slot == Slot::HOME {
-            self.do_move_task(request).await
+            Box::pin(self.do_move_task(request)).await
         } else {
             self.ask_cell(cell, Request::Moving(request)).await.map(|response| response.moving.unwrap_or_default())
         };

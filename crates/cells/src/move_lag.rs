@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const GROWTH_MAX: Duration = Duration::from_secs(30);
 
 /// A copy that hasn't reached the source's newest change.
-pub(super) struct Lag {
+pub(crate) struct Lag {
     measured_at: Instant,
     /// When the backlog began to grow, and its size then.
     lowest: Option<(Instant, u64)>,
@@ -21,20 +21,20 @@ pub(super) struct Lag {
     /// The backlog at the last measurement.
     unread: u64,
     /// Both rates, if the backlog grows.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 impl Lag {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { measured_at: now, lowest: None, copied: 0, unread: 0, problem: None }
     }
 
-    pub(super) fn wants_measurement(&self, now: Instant) -> bool {
+    pub(crate) fn wants_measurement(&self, now: Instant) -> bool {
         now - self.measured_at >= INTERVAL
     }
 
     /// Records a read of changes. Returns whether the move should be given up.
-    pub(super) fn on_read(&mut self, backlog: Backlog, now: Instant) -> bool {
+    pub(crate) fn on_read(&mut self, backlog: Backlog, now: Instant) -> bool {
         self.copied += backlog.read_bytes;
         let Some(unread) = backlog.unread_bytes else { return false };
         let Some((since, lowest)) = self.lowest.filter(|(_, lowest)| *lowest < unread) else {

@@ -13,10 +13,10 @@ use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
 use tailwater_text::size;
 
-use super::inspection::earlier_release;
-use super::move_risks::{self, Findings, Part, Side};
-use super::plan::{Repaired, allows, planned};
-use super::{Cells, refused};
+use crate::inspection::earlier_release;
+use crate::move_risks::{self, Findings, Part, Side};
+use crate::plan::{Repaired, allows, planned};
+use crate::{Coordinator, refused};
 
 /// What the move costs the clients of the moved keys.
 const PRICE: [&str; 5] = [
@@ -27,9 +27,9 @@ const PRICE: [&str; 5] = [
     "Later snapshots have no history from before the move, for any key.",
 ];
 
-impl Cells {
+impl Coordinator {
     /// Begins to move the first of `wanted.spans` that the cell `wanted.name` doesn't own yet.
-    pub(super) async fn begin_move(&self, request: &RepairRequest, table: &CellTable, wanted: &Cell) -> Repaired {
+    pub(crate) async fn begin_move(&self, request: &RepairRequest, table: &CellTable, wanted: &Cell) -> Repaired {
         self.check_home()?;
         let target = table.named(&wanted.name).map_err(refused)?;
         let ranges: Vec<_> = wanted.spans.iter().map(KeyRange::from).collect();
@@ -116,7 +116,7 @@ impl Cells {
 
     fn note_accepted(&self, request: &RepairRequest, move_id: u64) {
         let accepts_locks = request.accepted.iter().any(|risk| risk == move_risks::LOCKS);
-        self.state().breaks_locks.store(if accepts_locks { move_id } else { 0 }, Ordering::Relaxed);
+        self.work.breaks_locks.store(if accepts_locks { move_id } else { 0 }, Ordering::Relaxed);
     }
 
     /// Answers a repeated request for the move that is under way.
@@ -158,7 +158,7 @@ impl Cells {
         Ok(plan)
     }
 
-    pub(super) async fn cancel_move(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
+    pub(crate) async fn cancel_move(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
         self.check_home()?;
         let Some(open) = table.open_move() else { return Ok(planned([], false)) };
         let keys = open.range.describe();
@@ -183,7 +183,7 @@ impl Cells {
     }
 
     /// Fails if a cell that is about to be added runs a release without moves.
-    pub(super) async fn check_supports_moves(&self, cell: &Cell) -> Result<(), ProposeError> {
+    pub(crate) async fn check_supports_moves(&self, cell: &Cell) -> Result<(), ProposeError> {
         let request = MoveRequest { task: Some(Task::Prepare(Prepare::default())), ..MoveRequest::default() };
         match self.ask_cell(cell, Request::Moving(request)).await {
             Err(ProposeError::Refused(ApplyError::OtherCell)) => Err(earlier_release(cell)),

@@ -8,44 +8,44 @@ use tailwater_api::cells::{Cell, Conditions, Contents, Settings, Span};
 use tailwater_model::{KeyRange, Scope};
 use tailwater_text::size;
 
-use super::plan::misplaced_archive;
+use crate::plan::misplaced_archive;
 
 const LIMITS: &str = "limits";
 const ARCHIVE: &str = "archive";
 const AUDIT: &str = "audit";
-pub(super) const LOCKS: &str = "locks";
+pub(crate) const LOCKS: &str = "locks";
 
 /// About what a txn that updates one key needs, besides that key and its value.
 const TXN_EXTRA_BYTES: u64 = 1024;
 
 /// The keys that come from one range of one cell.
-pub(super) struct Part<'a> {
-    pub(super) range: &'a KeyRange,
-    pub(super) contents: Contents,
-    pub(super) source: Side<'a>,
-    pub(super) target: Side<'a>,
-    pub(super) home: Side<'a>,
+pub(crate) struct Part<'a> {
+    pub(crate) range: &'a KeyRange,
+    pub(crate) contents: Contents,
+    pub(crate) source: Side<'a>,
+    pub(crate) target: Side<'a>,
+    pub(crate) home: Side<'a>,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Side<'a> {
-    pub(super) cell: &'a Cell,
+pub(crate) struct Side<'a> {
+    pub(crate) cell: &'a Cell,
     /// `None` if its leader runs an earlier release.
-    pub(super) conditions: Option<&'a Conditions>,
+    pub(crate) conditions: Option<&'a Conditions>,
 }
 
 #[derive(Default)]
-pub(super) struct Findings {
+pub(crate) struct Findings {
     /// Lines for the plan.
-    pub(super) lines: Vec<String>,
-    pub(super) accepted: Vec<String>,
+    pub(crate) lines: Vec<String>,
+    pub(crate) accepted: Vec<String>,
     /// The risks that aren't accepted.
-    pub(super) risks: BTreeSet<&'static str>,
+    pub(crate) risks: BTreeSet<&'static str>,
 }
 
 impl Findings {
     /// Adds the findings about `part`. Fails if it can't move at all.
-    pub(super) fn check(&mut self, part: &Part<'_>) -> Result<(), String> {
+    pub(crate) fn check(&mut self, part: &Part<'_>) -> Result<(), String> {
         self.check_alarms(part)?;
         self.check_contents(part);
         for older in [part.source, part.target].iter().filter(|side| side.conditions.is_none()) {

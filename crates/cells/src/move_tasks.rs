@@ -16,7 +16,7 @@ use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
 use tailwater_state::machine::{MOVES_LEVEL, Machine, RangeCopy};
 
-use super::{Cells, refused};
+use crate::{Coordinator, refused};
 
 /// The size of the keys and values in one carry. It bounds how long a carry delays the target's other writes.
 const CARRY_BYTES: usize = 1 << 20;
@@ -29,8 +29,8 @@ const RESERVED_PART: u64 = 10;
 
 type Answered = Result<MoveResponse, ProposeError>;
 
-impl Cells {
-    pub(super) async fn do_move_task(&self, MoveRequest { step, version, task }: MoveRequest) -> Answered {
+impl Coordinator {
+    pub(crate) async fn do_move_task(&self, MoveRequest { step, version, task }: MoveRequest) -> Answered {
         self.once_confirmed(self.barrier()).await?;
         // A cluster that is about to be added has no table yet, and is asked with step 0.
         let is_new = step == 0 && matches!(task, Some(Task::Prepare(_)));
@@ -68,7 +68,7 @@ impl Cells {
         self.check_no_older_nodes()?;
         let alarms: Vec<_> = self.read_machine(|machine| machine.alarms().map(|alarm| alarm.kind).collect()).await?;
         let conditions = Conditions {
-            settings: self.state().host.get().and_then(|host| host.settings.clone()),
+            settings: self.work.settings.get().cloned().flatten(),
             archive: self.archive_url(),
             // A cell that is beyond its quota would lose the allowance for the range that it gets.
             has_no_space: alarms.contains(&AlarmKind::NoSpace)

@@ -14,9 +14,9 @@ use tailwater_plane::ProposeError;
 use tailwater_text::size;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::move_calls::Failure;
-use super::move_lag::Lag;
-use super::{Cells, refused};
+use crate::move_calls::Failure;
+use crate::move_lag::Lag;
+use crate::{Coordinator, refused};
 
 /// How long the range may stay frozen before it is thawed.
 const FROZEN_MAX: Duration = Duration::from_secs(1);
@@ -84,10 +84,10 @@ impl Copying {
     }
 }
 
-impl Cells {
+impl Coordinator {
     /// Runs until dropped.
-    pub(super) async fn drive_moves(&self) {
-        let mut tables = self.state().table.subscribe();
+    pub(crate) async fn drive_moves(&self) {
+        let mut tables = self.table_changes();
         let mut copying = None;
         loop {
             let table = tables.borrow_and_update().clone().filter(|_| self.is_home());
@@ -110,7 +110,7 @@ impl Cells {
                     tracing::warn!(keys = open.range.describe(), reason, "cancelling a move between cells");
                     self.step_move(table, Change::Cancel(reason)).await.err()
                 }
-                // Cells refuse the requests that were made before a cancellation.
+                // Coordinator refuse the requests that were made before a cancellation.
                 Err(_) if !open.is_decided() && self.is_cancelled() => None,
                 Err(failure) => Some(failure.into()),
             };
@@ -278,7 +278,7 @@ impl Cells {
         let (source, ()) = try_join(of_source, carry_rest).await?;
         // A lock may have been taken after the plan was made.
         let has_locks = source.contents.is_some_and(|contents| contents.read_write_locks > 0);
-        if has_locks && self.state().breaks_locks.load(Ordering::Relaxed) != open.id {
+        if has_locks && self.work.breaks_locks.load(Ordering::Relaxed) != open.id {
             return Err(refused(NEW_LOCK).into());
         }
         self.step_move_at(frozen, open.target, Change::Seal(source.revision)).await?;
@@ -335,7 +335,7 @@ impl Cells {
     }
 
     fn note_progress<T>(&self, open: &OpenMove, change: impl FnOnce(&mut MoveProgress) -> T) -> T {
-        let mut progress = self.state().progress.lock();
+        let mut progress = self.work.progress.lock();
         if progress.id != open.id {
             *progress = counting(open, 0, 0);
         }

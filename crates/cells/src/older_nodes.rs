@@ -9,22 +9,22 @@ use std::time::Duration;
 use tailwater_plane::ProposeError;
 use tokio::time::Instant;
 
-use super::{Cells, refused};
+use crate::{Coordinator, refused};
 
 /// How long a node counts as running after its last call.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
-impl Cells {
+impl Coordinator {
     /// Records a call from a node whose release doesn't support moves.
-    pub(crate) fn note_older_node(&self, address: IpAddr) {
-        let mut seen = self.state().older_nodes.lock();
+    pub fn note_older_node(&self, address: IpAddr) {
+        let mut seen = self.work.older_nodes.lock();
         seen.retain(|_, at| at.elapsed() < REMEMBERED);
         seen.insert(address, Instant::now());
     }
 
     /// Fails if such a node has called recently. It doesn't send its name, so the error has its address.
-    pub(super) fn check_no_older_nodes(&self) -> Result<(), ProposeError> {
-        let seen = self.state().older_nodes.lock();
+    pub(crate) fn check_no_older_nodes(&self) -> Result<(), ProposeError> {
+        let seen = self.work.older_nodes.lock();
         let recent = seen.iter().filter(|(_, at)| at.elapsed() < REMEMBERED);
         let addresses: Vec<_> = recent.map(|(address, _)| address.to_string()).collect();
         if addresses.is_empty() {

@@ -5,13 +5,13 @@ use tailwater_api::cells::{Hear, Order, RepairRequest, leader_request::Request, 
 use tailwater_model::{CellTable, Slot};
 use tailwater_state::machine::ORDER_LEVEL;
 
-use super::inspection::{Inspection, table_of};
-use super::plan::{Repaired, allows, planned};
-use super::{Cells, ORDER_FEATURE, refused};
+use crate::inspection::{Inspection, table_of};
+use crate::plan::{Repaired, allows, planned};
+use crate::{Coordinator, ORDER_FEATURE, refused};
 
-impl Cells {
+impl Coordinator {
     /// Changes the order in the table of cells, and returns once all cells have it.
-    pub(super) async fn change_order(&self, request: &RepairRequest, table: CellTable, order: Order) -> Repaired {
+    pub(crate) async fn change_order(&self, request: &RepairRequest, table: CellTable, order: Order) -> Repaired {
         let inspection = self.inspection(table).await?;
         let table = &inspection.table;
         table.all().iter().try_for_each(|slot| inspection.require(slot, "start or replace it first").map(drop))?;

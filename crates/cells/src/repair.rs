@@ -8,19 +8,19 @@ use tailwater_model::{CellTable, OpenMove, Slot};
 use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
 
-use super::distant_revision::check_within_reach;
-use super::inspection::{is_cell, revision_of, table_of, unreachable};
-use super::plan::{JUMP, Repaired, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
-use super::{Cells, refused};
+use crate::distant_revision::check_within_reach;
+use crate::inspection::{is_cell, revision_of, table_of, unreachable};
+use crate::plan::{JUMP, Repaired, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
+use crate::{Coordinator, refused};
 
-impl Cells {
-    pub(super) async fn repair(&self, request: RepairRequest) -> Repaired {
+impl Coordinator {
+    pub(crate) async fn repair(&self, request: RepairRequest) -> Repaired {
         if request.action() == Action::Expect {
             // The members of a cell that has been dialed may call back.
             request.cells.iter().for_each(|cell| drop(self.dial(cell)));
             return Ok(Default::default());
         }
-        let _alone = self.state().repairing.lock().await;
+        let _alone = self.work.repairing.lock().await;
         self.once_confirmed(self.barrier()).await?;
         let table = self.current_table().map(|table| CellTable::clone(&table));
         let table = table.ok_or_else(|| refused("this cluster is a single cell; check --endpoints"))?;

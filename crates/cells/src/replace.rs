@@ -11,10 +11,10 @@ use tailwater_api::cells::{MovedRange, range_move::Phase, repair_request::Action
 use tailwater_model::{CellTable, KeyRange, Slot};
 use tailwater_plane::ProposeError;
 
-use super::distant_revision::check_within_reach;
-use super::inspection::{Inspection, revision_of, table_of};
-use super::plan::{JUMP, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
-use super::{Cells, refused};
+use crate::distant_revision::check_within_reach;
+use crate::inspection::{Inspection, revision_of, table_of};
+use crate::plan::{JUMP, SPREAD, allows, misplaced_archive, not_serving, one_way, planned};
+use crate::{Coordinator, refused};
 
 /// The revision jump when all cells are lost. It is larger, because there may have been many repairs since they were
 /// backed up.
@@ -22,8 +22,8 @@ const JUMP_OF_ALL: i64 = 1000 * JUMP;
 /// The cells' responses, by slot.
 type Answers = BTreeMap<Slot, Inspected>;
 
-impl Cells {
-    pub(super) async fn replace(
+impl Coordinator {
+    pub(crate) async fn replace(
         &self,
         request: &RepairRequest,
         table: CellTable,

@@ -77,7 +77,9 @@ pub struct ConsensusConfig {
 }
 
 impl ConsensusConfig {
-    pub(crate) fn election_timeout(&self) -> Duration {
+    /// Returns how long a follower waits for its leader, at least, before it asks for an election.
+    #[must_use]
+    pub fn election_timeout(&self) -> Duration {
         self.heartbeat_interval * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
 

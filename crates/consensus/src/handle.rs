@@ -31,6 +31,7 @@ mod leases;
 mod level;
 mod members;
 mod mirror;
+mod order;
 mod plane;
 mod propose;
 mod rejected;
@@ -39,6 +40,7 @@ mod space;
 mod tenant_reports;
 mod tenants;
 
+pub use cells::UNCONFIRMED_PAUSE;
 pub use freshness::MemberFreshness;
 pub use healing::{Claim, ClaimError, Promotion};
 pub use rejected::{RejectReason, RejectedMember};

@@ -21,11 +21,9 @@
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
 //! * pass the claims of members with empty data directories to [`Consensus::admit`];
-//! * in a multi-cell cluster ([`Consensus::table`]), connect the member to the home cell ([`Consensus::connect_cells`])
-//!   and run [`Consensus::listen_to_home`] and [`Consensus::keep_order`];
+//! * for a cluster of several cells ([`Consensus::table`]), run the `Coordinator` of `tailwater_cells` beside it;
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
-mod cells;
 mod config;
 mod error;
 pub mod first_start;
@@ -42,13 +40,16 @@ mod status;
 
 pub use config::{Chosen, ConsensusConfig};
 pub use error::{InstallError, StartError};
-pub use handle::{Claim, ClaimError, Consensus, MemberFreshness, Promotion, RejectReason, RejectedMember};
+pub use handle::{
+    Claim, ClaimError, Consensus, MemberFreshness, Promotion, RejectReason, RejectedMember, UNCONFIRMED_PAUSE,
+};
 pub use history::{Difference, DivergedPeer, LogHistory, Rank};
 pub use parts::Parts;
 pub use peers::{NoPeers, PeerTransport};
 pub use recovery::offline::{Salvaged, Unproved, salvage, start_recovering};
 pub use recovery::restored::bootstrap_restored;
 pub use replica::CatchUp;
+pub use replica::cells::{CellsState, Dial, SharedOrder, order};
 pub use replica::lease_ends::LeaseEnd;
 pub use replica::turns::tick_after;
 pub use start::{SourceReady, assemble};

@@ -1,16 +1,19 @@
-//! The host's entry points for a cluster of several cells. [`Cells`] does the work.
+//! What the replica knows of a cluster of several cells, and what `tailwater_cells` needs to know of the replica.
 
-use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tailwater_api::cells::{Cell, Settings};
-use tailwater_model::{CellTable, Slot, Slots};
-use tailwater_plane::Plane;
+use tailwater_model::{CellTable, MemberId, Slot, Slots, Term};
+use tailwater_plane::{Plane, ProposeError};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::Consensus;
-use crate::cells::Cells;
-use crate::replica::cells::Host;
+use crate::{CellsState, ConsensusConfig};
+
+/// The polling interval until the first round of contacts has finished. It applies both to a member's leadership check
+/// and to waiting clients.
+pub const UNCONFIRMED_PAUSE: Duration = Duration::from_millis(20);
 
 impl Consensus {
     /// Returns a watch channel for the table of cells. The value is `None` in a standalone cell.
@@ -27,49 +30,96 @@ impl Consensus {
         table.as_ref().is_none_or(|table| table.slot_of(self.shared.config.cluster_id) == Some(Slot::HOME))
     }
 
-    /// Sets the function that connects to the leader of any cell, and the settings that the plan of a move compares.
-    /// Only the first call has an effect. The caller must then run [`Consensus::contact_cells`].
-    pub fn connect_cells(
-        &self,
-        settings: Option<Settings>,
-        dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static,
-    ) {
-        self.shared.cells.host.get_or_init(|| Host { dial: Box::new(dial), settings });
-    }
-
-    /// Periodically fetches and applies the home state while this member leads a cell other than the home cell. Runs
-    /// until dropped.
-    pub async fn listen_to_home(&self) {
-        self.cells().listen_to_home().await;
-    }
-
-    /// Contacts the other cells periodically while this member is the leader. The home's leader also drives moves.
-    /// Runs until dropped.
-    pub async fn contact_cells(&self) {
-        self.cells().contact_cells().await;
-    }
-
-    /// Makes this member's writes follow real time across cells, unless the table of cells chooses the weaker order.
-    /// Call this before the member takes writes, and run the returned future until it takes no more, because they wait
-    /// for it. A member that never calls this behaves like one of release 0.6.0.
-    pub fn keep_order(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.shared.cells.order.start();
-        let cells = self.cells();
-        async move { cells.exchange_bounds().await }
-    }
-
     /// Returns the cells that this member doesn't wait for as the leader, although the table asks for real-time order.
     #[must_use]
     pub fn unordered_cells(&self) -> Slots {
         self.shared.cells.order.unordered()
     }
 
-    /// Records a call from a node whose release doesn't support moves.
-    pub fn note_older_node(&self, address: IpAddr) {
-        self.cells().note_older_node(address);
+    /// Returns the state that the replica shares with the work on cells.
+    #[must_use]
+    pub fn cells(&self) -> &CellsState {
+        &self.shared.cells
     }
 
-    pub(super) fn cells(&self) -> Cells {
-        Cells::of(self)
+    /// Returns the connection to the home cell's leader, if this cell is attached and isn't the home cell.
+    #[must_use]
+    pub fn home(&self) -> Option<Arc<dyn Plane>> {
+        let table = self.cells().current_table().filter(|table| !table.is_detached() && !self.is_home())?;
+        self.cells().dial(&table[Slot::HOME])
+    }
+
+    /// Whether the home cell didn't answer this leader's last contact.
+    pub(super) fn is_home_silent(&self) -> bool {
+        let Some(table) = self.cells().current_table() else { return false };
+        self.cells().links.lock().silent.contains(&table[Slot::HOME].name)
+    }
+
+    /// Delays a client's call until the first round of contacts after a start or pause has finished. By then, a cell
+    /// that was rolled back or replaced will have detached.
+    ///
+    /// # Errors
+    /// Fails with `NoLeader`, before `call` has begun, if this member doesn't lead or the round takes too long.
+    pub async fn once_confirmed<T>(
+        &self,
+        call: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
+        let deadline = Instant::now() + self.config().request_timeout;
+        while self.cells().is_unconfirmed() {
+            if self.led_term().is_none() || Instant::now() > deadline {
+                return Err(ProposeError::NoLeader);
+            }
+            sleep(UNCONFIRMED_PAUSE).await;
+        }
+        call.await
+    }
+
+    /// Returns the settings that this member was started with.
+    #[must_use]
+    pub fn config(&self) -> &ConsensusConfig {
+        &self.shared.config
+    }
+
+    /// Returns the current leader, or 0 if none is known.
+    #[must_use]
+    pub fn leader(&self) -> MemberId {
+        self.shared.status.lock().leader
+    }
+
+    /// Returns the current term, if this member leads in it.
+    #[must_use]
+    pub fn led_term(&self) -> Option<Term> {
+        let status = self.shared.status.lock();
+        (status.leader == self.member_id()).then_some(status.term)
+    }
+
+    /// Returns the number of bytes at which this member refuses writes, or 0 if it has no quota.
+    #[must_use]
+    pub fn quota_limit(&self) -> u64 {
+        self.shared.quota.limit()
+    }
+
+    /// Whether the replica runs on its own threads. In a simulation, it doesn't.
+    #[must_use]
+    pub fn has_threads(&self) -> bool {
+        self.threads.lock().is_some()
+    }
+
+    /// Returns the names of the members that this leader hasn't heard from for an election timeout.
+    #[must_use]
+    pub fn absent_members(&self) -> Vec<String> {
+        let shared = &self.shared;
+        let silent = shared.health.lock().as_ref().map(|health| health.silent_ticks.clone()).unwrap_or_default();
+        let is_absent =
+            |id| silent.iter().any(|(other, ticks)| *other == id && *ticks > shared.config.election_ticks as u64);
+        shared
+            .cell
+            .lock()
+            .members
+            .iter()
+            .filter(|member| is_absent(member.id))
+            // A member that has never started has no name yet.
+            .map(|member| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() })
+            .collect()
     }
 }

@@ -60,7 +60,8 @@ impl Consensus {
 
     /// Returns the URL of this cell's archive, if this member learned of one while it was the leader. Otherwise returns
     /// an empty string.
-    pub(crate) fn archive_url(&self) -> String {
+    #[must_use]
+    pub fn archive_url(&self) -> String {
         let asked = self.shared.journal_asked.lock().clone().filter(|(tick, _)| self.age(*tick) < ASKED_WITHIN);
         asked.map(|(_, url)| url.trim_end_matches('/').to_owned()).unwrap_or_default()
     }

@@ -13,7 +13,10 @@ const WISH_TIMEOUTS: u64 = 2;
 
 impl Consensus {
     /// Requests the format level that a feature needs, and waits briefly for it.
-    pub(crate) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    ///
+    /// # Errors
+    /// Fails if this member doesn't lead, or a member doesn't support `level`. The error names `feature`.
+    pub async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         let config = &self.shared.config;
         for _ in 0..3 * config.election_ticks {
             if self.want_level(level, None).is_ok() {
@@ -26,8 +29,11 @@ impl Consensus {
         self.want_level(level, None).map_err(|members| unsupported(feature, &members))
     }
 
-    /// Fails if a member doesn't support `level`. Doesn't raise the level.
-    pub(crate) fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+    /// Checks that the cell could reach `level`. Doesn't raise the level.
+    ///
+    /// # Errors
+    /// Fails if a member doesn't support it. The error names `feature`.
+    pub fn check_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
         let behind = self.members_behind(level, &[self.member_id()]);
         let is_reached = self.shared.level.load(Ordering::Relaxed) >= level;
         if is_reached || behind.is_empty() { Ok(()) } else { Err(unsupported(feature, &behind)) }

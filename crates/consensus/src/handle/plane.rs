@@ -5,12 +5,15 @@ use std::future::ready;
 use tailwater_api::write::command::Command;
 use tailwater_plane::settling::Settler;
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response, reply};
-use tailwater_state::Applied;
+use tailwater_state::{Applied, ApplyError};
 
 use super::Consensus;
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        if matches!(*proposal.command, Command::Cells(_)) {
+            return for_cells_only();
+        }
         self.submit_confirmed(None, proposal)
     }
 
@@ -21,7 +24,7 @@ impl Plane for Consensus {
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
         match request {
             Request::Barrier if self.shared.cells.is_unconfirmed() => {
-                reply(async { self.cells().once_confirmed(self.barrier()).await }, Response::Barrier)
+                reply(async { self.once_confirmed(self.barrier()).await }, Response::Barrier)
             }
             Request::Barrier => reply(self.barrier(), Response::Barrier),
             Request::KeepAlive(ids) => reply(self.lease_keep_alive_all(ids), Response::KeepAlive),
@@ -33,9 +36,7 @@ impl Plane for Consensus {
             Request::MoveLeader(to) => reply(self.move_leader(to), |()| Response::MoveLeader),
             // A mirror handles requests about a migration from etcd. The replica itself has nothing to report.
             Request::Move(_) => reply(ready(Ok(Box::default())), Response::Move),
-            Request::Cells(request) => {
-                reply(async move { self.cells().ask_cells(*request).await }, |it| Response::Cells(it.into()))
-            }
+            Request::Cells(_) => for_cells_only(),
             Request::Tenants(request) => reply(self.ask_tenants(*request), |it| Response::Tenants(it.into())),
             Request::Journal(request) => reply(self.read_journal(*request), |it| Response::Journal(it.into())),
         }
@@ -48,4 +49,9 @@ impl Plane for Consensus {
     fn status(&self) -> ConsensusStatus {
         Self::status(self)
     }
+}
+
+/// Refuses a step or a request of cells. `tailwater_cells` takes these, because a step needs preparation.
+fn for_cells_only<T: Send + 'static>() -> Reply<'static, T> {
+    Box::pin(ready(Err(ApplyError::OtherCell.into())))
 }

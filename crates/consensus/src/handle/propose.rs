@@ -23,6 +23,8 @@ impl Consensus {
     /// confirmed. Cancel safe: dropping the future doesn't withdraw the command. A lease or new member without an ID gets
     /// a random one, and a TTL below the minimum is raised to the minimum.
     ///
+    /// Only `tailwater_cells` may pass a step of cells, which it has prepared the cell for.
+    ///
     /// # Errors
     /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
     pub async fn execute(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
@@ -32,23 +34,19 @@ impl Consensus {
     /// Like [`Consensus::submit`], once a cell that has just started knows that it is still attached.
     pub(super) fn submit_confirmed<'a>(&'a self, id: Option<RequestId>, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         if self.shared.cells.is_unconfirmed() {
-            return Box::pin(async move { self.cells().once_confirmed(self.submit(id, proposal)).await });
+            return Box::pin(async move { self.once_confirmed(self.submit(id, proposal)).await });
         }
         Box::pin(self.submit(id, proposal))
     }
 
     /// Proposes a borrowed or owned command. An owned command is freed as soon as it is encoded.
     async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
-        if let Command::Cells(step) = &*proposal.command {
-            Box::pin(self.cells().admit_step(step)).await?;
-            Box::pin(self.cells().approach_revision(step)).await?;
-        }
         let began = Instant::now();
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
         }
         let floor = if self.shared.cells.order.is_on() && changes_keys(&proposal.command) {
-            Box::pin(self.cells().admit_write(proposal.floor)).await?
+            Box::pin(self.admit_write(proposal.floor)).await?
         } else {
             Floor { revision: proposal.floor, term: None }
         };
@@ -76,7 +74,7 @@ impl Consensus {
         if self.shared.cells.order.is_on()
             && let Some(revision) = answer.as_ref().ok().and_then(revision_of)
         {
-            Box::pin(self.cells().finish_write(floor, revision)).await?;
+            Box::pin(self.finish_write(floor, revision)).await?;
         }
         answer
     }

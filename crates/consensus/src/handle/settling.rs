@@ -42,7 +42,7 @@ impl Settler for Consensus {
                 if let Some(settled) = self.ask_apply(|reply| Question::Settle(id, reply)).await? {
                     if matches!(settled, Settled::Applied(_)) {
                         // The write's own leader may not have told the other cells.
-                        self.cells().await_applied_noted().await?;
+                        self.await_applied_noted().await?;
                     }
                     return Ok(settled);
                 }

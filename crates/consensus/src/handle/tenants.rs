@@ -73,7 +73,11 @@ impl Consensus {
         self.shared.level.load(Ordering::Relaxed) >= QUOTAS_LEVEL
     }
 
-    pub(crate) async fn read_machine<T: Send + 'static>(
+    /// Runs `read` on the apply thread, between two entries.
+    ///
+    /// # Errors
+    /// Fails if the apply thread has stopped or is too busy.
+    pub async fn read_machine<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> T + Send + 'static,
     ) -> Result<T, ProposeError> {
@@ -150,8 +154,7 @@ impl Consensus {
     /// The response is empty if this is the home cell, or if the home cell doesn't respond.
     async fn ask_home(&self, request: LeaderRequest) -> LeaderResponse {
         // A new watcher may be waiting for this response, and mustn't be delayed by a home that is known to be away.
-        let cells = self.cells();
-        let Some(home) = cells.home().filter(|_| !cells.is_home_silent()) else { return LeaderResponse::default() };
+        let Some(home) = self.home().filter(|_| !self.is_home_silent()) else { return LeaderResponse::default() };
         match timeout(REPORT_INTERVAL / 2, home.ask_leader(tailwater_plane::Request::Tenants(request.into()))).await {
             Ok(Ok(tailwater_plane::Response::Tenants(response))) => *response,
             _ => LeaderResponse::default(),

@@ -243,7 +243,7 @@ fn each_physical_compaction_waits_for_its_own_merge() {
         for revision in (10..200).step_by(10) {
             let clone = consensus.clone();
             waiting.push(tokio::spawn(async move {
-                match clone.propose(compact(revision)).await {
+                match clone.execute(Proposal::internal(compact(revision))).await {
                     Ok(_) => assert!(clone.events.state().fold_point >= Revision(revision - 1)),
                     // A later compaction was applied first.
                     Err(error) => {

@@ -1,5 +1,5 @@
 //! Decides what a leader tells the leaders of the other cells, and when its writes may begin and be answered, so that
-//! revisions follow real time. This is a core without IO; `cells/bounds.rs` drives it, and
+//! revisions follow real time. This is a core without IO; `tailwater_cells` drives it, and
 //! docs/internals/design/0041-real-time-order.md has the proof.
 //!
 //! A leader's *bound* is at least the revision of each write that it answers. Its *floor* is the highest bound that it
@@ -18,12 +18,12 @@ use tailwater_state::machine::FLOOR_STEP_MAX;
 use tokio::time::Instant;
 
 /// The number of ticks in an election timeout. A cell is given up after this many.
-pub(crate) const TIMEOUT_TICKS: u32 = 8;
+pub const TIMEOUT_TICKS: u32 = 8;
 /// A cell that has been silent for this many ticks gets a request, so that all leaders notice its loss together.
 const PROBE_TICKS: u32 = 2;
 
 /// One member's part in the order between cells. It is kept in memory only.
-pub(crate) struct Order {
+pub struct Order {
     cluster_id: u64,
     /// The table and this cell's slot in it, if it asks for real-time order.
     own: Option<(Arc<CellTable>, Slot)>,
@@ -68,18 +68,23 @@ enum Link {
 }
 
 /// A message for another cell's leader. Pass it back with its outcome.
-pub(crate) struct Request {
-    pub(crate) table: Arc<CellTable>,
-    pub(crate) to: Slot,
-    pub(crate) message: Bound,
+pub struct Request {
+    /// The table that `to` is a slot of.
+    pub table: Arc<CellTable>,
+    /// The cell to send it to.
+    pub to: Slot,
+    /// What to send.
+    pub message: Bound,
     number: u64,
 }
 
 /// How a [`Request`] has ended.
-pub(crate) enum Outcome {
+pub enum Outcome {
+    /// The leader has answered with its own bound.
     Answered(Bound),
     /// The leader takes no part: it runs an earlier release, serves no keys, or has the weaker order.
     Declined,
+    /// No answer has come.
     Failed,
 }
 
@@ -106,7 +111,8 @@ impl Order {
         !self.peers.is_empty()
     }
 
-    pub(crate) fn term(&self) -> Term {
+    /// Returns the last term in which this member has led and committed an entry.
+    pub fn term(&self) -> Term {
         self.term
     }
 
@@ -117,7 +123,7 @@ impl Order {
     }
 
     /// Whether an answer may be waiting for another cell. A former leader goes on until none is.
-    pub(crate) fn is_telling(&self) -> bool {
+    pub fn is_telling(&self) -> bool {
         self.due > Revision(0) && self.noted() < Some(self.due)
     }
 
@@ -152,7 +158,7 @@ impl Order {
     }
 
     /// Call this [`TIMEOUT_TICKS`] times in an election timeout.
-    pub(crate) fn tick(&mut self, now: Instant) {
+    pub fn tick(&mut self, now: Instant) {
         let was_paused = self.was_paused(now);
         self.last_tick = Some(now);
         for peer in self.peers.values_mut() {
@@ -206,7 +212,7 @@ impl Order {
     }
 
     /// Returns the requests that are due. A cell has at most one in flight.
-    pub(crate) fn take_requests(&mut self) -> Vec<Request> {
+    pub fn take_requests(&mut self) -> Vec<Request> {
         self.expect_admitted();
         let Some(((table, _), message)) = self.own.as_ref().zip(self.message()) else { return Vec::new() };
         let mut requests = Vec::new();
@@ -230,14 +236,15 @@ impl Order {
 
     /// Answers another leader, or returns `None` if its cell isn't in this member's table. For a first request, this
     /// member must have confirmed its leadership since the request arrived.
-    pub(crate) fn answer(&mut self, told: &Bound) -> Option<Bound> {
+    pub fn answer(&mut self, told: &Bound) -> Option<Bound> {
         self.hear(told)?;
         let message = self.message()?;
         // A new leader also gets the bounds of third cells, which it may be unable to ask.
         Some(if told.is_first { Bound { bound: message.bound.max(self.floor.0), ..message } } else { message })
     }
 
-    pub(crate) fn on_outcome(&mut self, request: &Request, outcome: Outcome) {
+    /// Takes the outcome of a request from [`Order::take_requests`].
+    pub fn on_outcome(&mut self, request: &Request, outcome: Outcome) {
         let from = if let Outcome::Answered(told) = &outcome { self.hear(told) } else { None };
         let Some(peer) = self.peers.get_mut(&request.to) else { return };
         let Link::Busy { number, term } = peer.link else { return };

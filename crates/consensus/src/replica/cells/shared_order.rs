@@ -10,16 +10,18 @@ use tokio::sync::Notify;
 use super::order::Order;
 use crate::ConsensusConfig;
 
-pub(crate) struct SharedOrder {
-    pub(crate) core: Mutex<Order>,
-    /// Whether the host runs [`crate::Consensus::keep_order`].
+/// The [`Order`] of one member, with the signals for those that wait for it.
+pub struct SharedOrder {
+    /// The core. Use [`SharedOrder::update`] for a change that may let a write go on.
+    pub core: Mutex<Order>,
+    /// Whether the host runs `keep_order` of `tailwater_cells`.
     is_started: AtomicBool,
     /// A copy of [`Order::is_on`], so that the writes of other clusters take no lock.
     is_on: AtomicBool,
     /// Notified when a request may be due.
-    pub(crate) due: Notify,
+    pub due: Notify,
     /// Notified when a waiting write may be able to go on.
-    pub(crate) progress: Notify,
+    pub progress: Notify,
 }
 
 impl SharedOrder {
@@ -33,16 +35,18 @@ impl SharedOrder {
         }
     }
 
-    pub(crate) fn start(&self) {
+    /// Makes writes wait for the order from now on. The caller must then exchange the core's requests.
+    pub fn start(&self) {
         self.is_started.store(true, Ordering::Release);
     }
 
     /// Whether writes must follow real time across cells.
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire) && self.is_started.load(Ordering::Acquire)
     }
 
-    pub(crate) fn unordered(&self) -> Slots {
+    /// Returns the cells that are given up.
+    pub fn unordered(&self) -> Slots {
         self.core.lock().unordered()
     }
 
@@ -77,7 +81,7 @@ impl SharedOrder {
     }
 
     /// Passes a message to the core, and wakes the waiting writes if that has changed anything for them.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Order) -> T) -> T {
+    pub fn update<T>(&self, change: impl FnOnce(&mut Order) -> T) -> T {
         let mut core = self.core.lock();
         let before = core.noted();
         let result = change(&mut core);

@@ -184,7 +184,7 @@ fn a_state_is_installed_while_all_threads_run() {
     // Write until the leader considers the follower inactive and trims the entries that it needs.
     runtime.block_on(async {
         for n in 0..40 {
-            leading.propose(large(n % 7)).await.unwrap();
+            leading.execute(Proposal::internal(large(n % 7))).await.unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
@@ -199,14 +199,14 @@ fn a_state_is_installed_while_all_threads_run() {
             let leading = leading.clone();
             async move {
                 for n in 0..10 {
-                    leading.propose(put(format!("meanwhile-{n}"), 0)).await.unwrap();
+                    leading.execute(Proposal::internal(put(format!("meanwhile-{n}"), 0))).await.unwrap();
                 }
             }
         });
         let staged = cluster::copy(&leading.events, &consensus.events);
         consensus.install(staged).await.unwrap();
         writer.await.unwrap();
-        leading.propose(put("after", 0)).await.unwrap();
+        leading.execute(Proposal::internal(put("after", 0))).await.unwrap();
     });
     let began = Instant::now();
     let end = |at: usize| sources[at].as_ref().unwrap().tail.end();

@@ -1,0 +1,141 @@
+//! The home state: the home cell's leader serves it, and every other cell's leader polls for it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tailwater_api::cells::{
+    LeaderRequest, LeaderResponse, Order, Word, WordRequest, leader_request::Request, step::Change,
+};
+use tailwater_model::{CellTable, Position, Slot};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
+use tailwater_state::machine::{Machine, ORDER_LEVEL};
+use tokio::time::{sleep, timeout};
+
+use crate::{Coordinator, Finally, ORDER_FEATURE};
+
+/// How often a leader polls for the home state. The keys of an expired lease outlive the lease by about this long.
+const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
+const OTHER_HOME: &str = "a different cluster is responding at the home cell's address; see `tailwater cells show`";
+
+impl Coordinator {
+    /// Periodically fetches and applies the home state while this member leads a cell other than the home cell. Runs
+    /// until dropped.
+    pub async fn listen_to_home(&self) {
+        let mut last_failure = None;
+        drop(self.table_changes().wait_for(Option::is_some).await);
+        loop {
+            sleep(LISTEN_INTERVAL).await;
+            if self.is_home() || !self.leads() {
+                continue;
+            }
+            let heard = self.hear_home(Vec::new()).await;
+            let failure = heard.as_ref().err().map(std::mem::discriminant);
+            match heard {
+                _ if failure == last_failure => {}
+                Ok(_) => tracing::info!("the home cell is reachable again"),
+                Err(error) => {
+                    tracing::warn!(%error, "the home cell is unreachable: lease operations and compactions are delayed")
+                }
+            }
+            last_failure = failure;
+        }
+    }
+
+    /// Returns the home state that another cell asks for.
+    pub(crate) async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {
+        self.barrier().await?;
+        let (word, moved) = self.read_machine(move |machine| machine.word(&request)).await??;
+        for cell in moved {
+            self.step(Change::Locate(cell)).await?;
+        }
+        Ok(word)
+    }
+
+    /// Like [`Coordinator::hear_home`], for a call that waits. A call without `leases` may be a revocation, which counts as
+    /// a write in each cell that deletes keys for it.
+    pub(crate) async fn hear_for_client(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let may_revoke = leases.is_empty();
+        let position = self.hear_home(leases).await?;
+        if may_revoke {
+            self.await_applied_noted().await?;
+        }
+        Ok(position)
+    }
+
+    /// Applies a home state that was read after this call began, and copies any of `leases` that exist. Concurrent
+    /// callers share one request. Returns a position at which the cell has applied that state.
+    pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let cells = &self.work;
+        let turn = {
+            let mut wanted = cells.wanted.lock();
+            let turn = cells.next_turn.fetch_add(1, Ordering::Relaxed);
+            wanted.insert(turn, leases);
+            turn
+        };
+        let _wanted = Finally(|| drop(cells.wanted.lock().remove(&turn)));
+        let hearing = async {
+            let mut served = cells.served.lock().await;
+            if served.0 <= turn {
+                let (below, leases) = {
+                    let wanted = cells.wanted.lock();
+                    let unserved = wanted.range(served.0..).flat_map(|(_, leases)| leases).copied().collect();
+                    (cells.next_turn.load(Ordering::Relaxed), unserved)
+                };
+                *served = (below, self.fetch_word(leases).await?);
+            }
+            Ok(served.1)
+        };
+        timeout(self.config().request_timeout, hearing).await.unwrap_or(Err(ProposeError::Timeout))
+    }
+
+    async fn fetch_word(&self, mut leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let position = self.barrier().await?;
+        let Some(request) = self.read_machine(Machine::word_request).await? else { return Ok(position) };
+        leases.sort_unstable();
+        leases.dedup();
+        let (home, table) = self.home().zip(self.current_table()).ok_or(ProposeError::Timeout)?;
+        let remembered = self.last_point(&table[Slot::HOME], request.remembered);
+        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, remembered, ..request })) };
+        // Callers must not mistake the home cell's errors for local ones, or they would start looking for this cell's
+        // new leader.
+        let answer = home
+            .ask_leader(tailwater_plane::Request::Cells(request.into()))
+            .await
+            .and_then(Box::<LeaderResponse>::try_from)
+            .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
+        let mut word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        // A cell with a member of an earlier release keeps the default order, and still follows the home state.
+        if let Some(table) = word.table.as_mut().filter(|table| table.order() != Order::RealTime)
+            && self.check_level(ORDER_LEVEL, ORDER_FEATURE).is_err()
+        {
+            table.set_order(Order::RealTime);
+        }
+        if self.is_from_another_home(&word) {
+            return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
+        }
+        if !self.is_news(&word) {
+            return Ok(self.status().applied);
+        }
+        // The home state raises the revision. A cell that was rolled back would then answer reads at a revision whose
+        // writes it has lost.
+        self.once_confirmed(self.step(Change::Hear(word))).await
+    }
+
+    /// Whether the home state's table differs from the one that this cell was added to. Applying that state would hide
+    /// or delete this cell's keys. The state machine checks this too, but only at format level 8 and above.
+    fn is_from_another_home(&self, word: &Word) -> bool {
+        let told = word.table.clone().and_then(|told| CellTable::new(told).ok());
+        self.attached().zip(told).is_some_and(|((own, slot), told)| !own.continues_with(&told, slot))
+    }
+
+    /// Whether applying this home state would change anything besides the home cell's recorded position.
+    fn is_news(&self, word: &Word) -> bool {
+        let Some(table) = self.current_table() else { return false };
+        let has_changes =
+            word.auth.is_some() || word.all.is_some() || !word.ended.is_empty() || !word.opened.is_empty();
+        let is_added = table.slot_of(self.config().cluster_id).is_some();
+        word.table.as_ref() != Some(table.message())
+            || is_added && (has_changes || word.compacted > self.log_state().compacted.0)
+    }
+}
