@@ -82,7 +82,7 @@ impl Coordinator {
                     }
                     // The cell has joined, but hasn't yet learned that it was added.
                     (Some(its), _) if !its.is_detached() && its.slot_of(table[slot].cluster_id).is_none() => {}
-                    _ => drop(links.strangers.insert(name, told.table.unwrap_or_default().detached)),
+                    _ => drop(links.other_clusters.insert(name, told.table.unwrap_or_default().detached)),
                 },
             }
         }
@@ -101,7 +101,7 @@ impl Coordinator {
     fn partners(&self, table: &CellTable, round: usize) -> Slots {
         let links = self.state().links.lock();
         let home = &table[Slot::HOME].name;
-        let is_away = links.silent.contains(home) || links.strangers.contains_key(home);
+        let is_away = links.silent.contains(home) || links.other_clusters.contains_key(home);
         let other = table.all().iter().nth(round % table.all().iter().count()).filter(|_| is_away);
         Slots::of(Slot::HOME).and(other.map(Slots::of).unwrap_or_default())
     }

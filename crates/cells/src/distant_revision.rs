@@ -39,7 +39,7 @@ impl Coordinator {
             return Ok(());
         }
         let planned = Inspect { planned: Some(table.clone()), ..Inspect::default() };
-        if !self.read_machine(move |machine| machine.inspect(planned)).await?.misfit.is_empty() {
+        if !self.read_machine(move |machine| machine.inspect(planned)).await?.rejection.is_empty() {
             // Apply refuses the step, and gives the reason.
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tailwater_api::cells::{
-    LeaderRequest, LeaderResponse, Order, Word, WordRequest, leader_request::Request, step::Change,
+    HomeState, HomeStateRequest, LeaderRequest, LeaderResponse, Order, leader_request::Request, step::Change,
 };
 use tailwater_model::{CellTable, Position, Slot};
 use tailwater_plane::ProposeError;
@@ -43,13 +43,13 @@ impl Coordinator {
     }
 
     /// Returns the home state that another cell asks for.
-    pub(crate) async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {
+    pub(crate) async fn home_state(&self, request: HomeStateRequest) -> Result<HomeState, ProposeError> {
         self.barrier().await?;
-        let (word, moved) = self.read_machine(move |machine| machine.word(&request)).await??;
+        let (home_state, moved) = self.read_machine(move |machine| machine.home_state(&request)).await??;
         for cell in moved {
             self.step(Change::Locate(cell)).await?;
         }
-        Ok(word)
+        Ok(home_state)
     }
 
     /// Like [`Coordinator::hear_home`], for a call that waits. A call without `leases` may be a revocation, which counts as
@@ -82,21 +82,22 @@ impl Coordinator {
                     let unserved = wanted.range(served.0..).flat_map(|(_, leases)| leases).copied().collect();
                     (cells.next_turn.load(Ordering::Relaxed), unserved)
                 };
-                *served = (below, self.fetch_word(leases).await?);
+                *served = (below, self.fetch_home_state(leases).await?);
             }
             Ok(served.1)
         };
         timeout(self.config().request_timeout, hearing).await.unwrap_or(Err(ProposeError::Timeout))
     }
 
-    async fn fetch_word(&self, mut leases: Vec<i64>) -> Result<Position, ProposeError> {
+    async fn fetch_home_state(&self, mut leases: Vec<i64>) -> Result<Position, ProposeError> {
         let position = self.barrier().await?;
-        let Some(request) = self.read_machine(Machine::word_request).await? else { return Ok(position) };
+        let Some(request) = self.read_machine(Machine::home_state_request).await? else { return Ok(position) };
         leases.sort_unstable();
         leases.dedup();
         let (home, table) = self.home().zip(self.current_table()).ok_or(ProposeError::Timeout)?;
         let remembered = self.last_point(&table[Slot::HOME], request.remembered);
-        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, remembered, ..request })) };
+        let request =
+            LeaderRequest { request: Some(Request::HomeState(HomeStateRequest { leases, remembered, ..request })) };
         // Callers must not mistake the home cell's errors for local ones, or they would start looking for this cell's
         // new leader.
         let answer = home
@@ -104,38 +105,40 @@ impl Coordinator {
             .await
             .and_then(Box::<LeaderResponse>::try_from)
             .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
-        let mut word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        let mut home_state = answer.ok().and_then(|answer| answer.home_state).ok_or(ProposeError::Timeout)?;
         // A cell with a member of an earlier release keeps the default order, and still follows the home state.
-        if let Some(table) = word.table.as_mut().filter(|table| table.order() != Order::RealTime)
+        if let Some(table) = home_state.table.as_mut().filter(|table| table.order() != Order::RealTime)
             && self.check_level(ORDER_LEVEL, ORDER_FEATURE).is_err()
         {
             table.set_order(Order::RealTime);
         }
-        if self.is_from_another_home(&word) {
+        if self.is_from_another_home(&home_state) {
             return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
         }
-        if !self.is_news(&word) {
+        if !self.is_news(&home_state) {
             return Ok(self.status().applied);
         }
         // The home state raises the revision. A cell that was rolled back would then answer reads at a revision whose
         // writes it has lost.
-        self.once_confirmed(self.step(Change::Hear(word))).await
+        self.once_confirmed(self.step(Change::Hear(home_state))).await
     }
 
     /// Whether the home state's table differs from the one that this cell was added to. Applying that state would hide
     /// or delete this cell's keys. The state machine checks this too, but only at format level 8 and above.
-    fn is_from_another_home(&self, word: &Word) -> bool {
-        let told = word.table.clone().and_then(|told| CellTable::new(told).ok());
+    fn is_from_another_home(&self, home_state: &HomeState) -> bool {
+        let told = home_state.table.clone().and_then(|told| CellTable::new(told).ok());
         self.attached().zip(told).is_some_and(|((own, slot), told)| !own.continues_with(&told, slot))
     }
 
     /// Whether applying this home state would change anything besides the home cell's recorded position.
-    fn is_news(&self, word: &Word) -> bool {
+    fn is_news(&self, home_state: &HomeState) -> bool {
         let Some(table) = self.current_table() else { return false };
-        let has_changes =
-            word.auth.is_some() || word.all.is_some() || !word.ended.is_empty() || !word.opened.is_empty();
+        let has_changes = home_state.auth.is_some()
+            || home_state.all.is_some()
+            || !home_state.ended.is_empty()
+            || !home_state.opened.is_empty();
         let is_added = table.slot_of(self.config().cluster_id).is_some();
-        word.table.as_ref() != Some(table.message())
-            || is_added && (has_changes || word.compacted > self.log_state().compacted.0)
+        home_state.table.as_ref() != Some(table.message())
+            || is_added && (has_changes || home_state.compacted > self.log_state().compacted.0)
     }
 }

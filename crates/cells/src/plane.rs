@@ -53,7 +53,7 @@ impl Coordinator {
     /// back to that release.
     async fn admit_step(&self, step: &Step) -> Result<(), ProposeError> {
         let table = match &step.change {
-            Some(Change::Hear(word)) => word.table.as_ref(),
+            Some(Change::Hear(home_state)) => home_state.table.as_ref(),
             Some(Change::Meet(contact)) => contact.table.as_ref(),
             Some(Change::Install(install)) => install.table.as_ref(),
             Some(Change::Attach(attach)) => attach.table.as_ref(),
@@ -68,7 +68,7 @@ impl Coordinator {
         }
         let is_released = match &step.change {
             Some(Change::Init(_) | Change::Join(_)) => self.current_table().is_some(),
-            Some(Change::Hear(word)) => word.table.as_ref().is_none_or(|table| table.version == 0),
+            Some(Change::Hear(home_state)) => home_state.table.as_ref().is_none_or(|table| table.version == 0),
             Some(Change::Add(_) | Change::Locate(_) | Change::Close(_)) => true,
             _ => false,
         };
@@ -87,7 +87,7 @@ impl Coordinator {
     async fn answer(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
         let mut response = LeaderResponse::default();
         match request.request.ok_or(ApplyError::OtherCell)? {
-            Request::Word(request) => response.word = Some(self.word(request).await?),
+            Request::HomeState(request) => response.home_state = Some(self.home_state(request).await?),
             Request::Hear(hear) => response.position = self.hear_for_client(hear.leases).await?.0,
             Request::Bound(bound) => response.bound = Some(self.answer_bound(bound).await?),
             Request::Contact(contact) => response.contact = Some(self.answer_contact(contact).await?),

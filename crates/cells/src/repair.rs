@@ -67,8 +67,8 @@ impl Coordinator {
             Err(_) => return Err(unreachable(cell)),
         }
         let found = self.inspect_cell(cell, request).await?;
-        if !found.misfit.is_empty() {
-            return Err(refused(found.misfit));
+        if !found.rejection.is_empty() {
+            return Err(refused(found.rejection));
         } else if !found.has_called_back {
             return Err(one_way(cell, home));
         }

@@ -58,8 +58,8 @@ impl Coordinator {
         let asked = Inspect { planned: Some(next.clone()), call_back: Some(call_back.clone()), ..with_state() };
         let new = self.inspect_all(&next, &slots, asked).await?;
         for (slot, found) in &new {
-            if !found.misfit.is_empty() {
-                return Err(refused(format!("cell {}: {}", next.cells[slot.0].name, found.misfit)));
+            if !found.rejection.is_empty() {
+                return Err(refused(format!("cell {}: {}", next.cells[slot.0].name, found.rejection)));
             } else if !found.has_called_back {
                 return Err(one_way(&next.cells[slot.0], &call_back));
             }

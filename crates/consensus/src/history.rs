@@ -54,7 +54,7 @@ pub struct DivergedPeer {
     /// The member.
     pub member: MemberId,
     /// The latest summary of the peer's committed log.
-    pub past: LogHistory,
+    pub log_history: LogHistory,
     /// How the two logs have diverged.
     pub difference: Difference,
 }

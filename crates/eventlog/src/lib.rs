@@ -19,8 +19,8 @@
 //! Invariants:
 //!
 //! * The revision increases with each write that changes something. It may also jump, with or without a write.
-//! * `fold_point < compacted <= revision` after the first compaction. A restored store may start with
-//!   `fold_point == compacted`.
+//! * `merge_point < compacted <= revision` after the first compaction. A restored store may start with
+//!   `merge_point == compacted`.
 //! * At and above the compacted revision, records are complete and byte-for-byte identical on every member.
 
 mod index;

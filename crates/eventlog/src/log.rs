@@ -104,9 +104,9 @@ pub struct LogState {
     /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
     /// The merge point. All events at or below this revision have been merged into the `base` column family. After the
-    /// first compaction, `fold_point < compacted`. However, `fold_point == compacted` in a restored store that lacks
+    /// first compaction, `merge_point < compacted`. However, `merge_point == compacted` in a restored store that lacks
     /// the record at the compacted revision.
-    pub fold_point: Revision,
+    pub merge_point: Revision,
     /// The applied raft index.
     pub applied: Position,
     /// Term of the entry at `applied`.
@@ -120,7 +120,7 @@ pub struct WriteBatch {
     pub events: Vec<Arc<Event>>,
     /// Changes to the state machine's own state. `None` deletes the key.
     pub state: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The counters after this batch. `fold_point` is ignored, since only merging into the base changes it.
+    /// The counters after this batch. `merge_point` is ignored, since only merging into the base changes it.
     pub log_state: LogState,
 }
 
@@ -131,7 +131,7 @@ pub enum MergeProgress {
     More,
     /// The state is being copied, so the `base` column family must not change. Call again later.
     Held,
-    /// Merging has caught up: `fold_point == compacted - 1`.
+    /// Merging has caught up: `merge_point == compacted - 1`.
     Done,
 }
 
@@ -219,7 +219,7 @@ impl EventLog {
         metrics::counter!(crate::metrics::ROWS_WRITTEN).increment(batch.events.len() as u64);
         *current.last_record.lock() = last_record;
         let mut state = current.state.lock();
-        *state = LogState { fold_point: state.fold_point, ..batch.log_state };
+        *state = LogState { merge_point: state.merge_point, ..batch.log_state };
         Ok(())
     }
 
@@ -361,7 +361,7 @@ impl EventLog {
         files::write_flushed(current.path(), &flushed)?;
         // Drop files only after the flush. Otherwise a crash could move the merge point back below rows whose files
         // have already been deleted.
-        current.engine.drop_log_to(flushed.fold_point)?;
+        current.engine.drop_log_to(flushed.merge_point)?;
         Ok(flushed.applied)
     }
 

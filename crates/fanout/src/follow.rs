@@ -189,7 +189,7 @@ impl Follower {
                 }
                 let unread = UnreadValues { bytes_min: self.hub.config.unread_value_bytes_min, is_memory_short };
                 let before = self.hub.published.load().snapshot.clone();
-                self.store = Store::at(begin, before.past, &facts, least, unread);
+                self.store = Store::at(begin, before.history_number, &facts, least, unread);
                 self.store.begin_deletes(self.hub.source.transfer_deletes());
                 // If every member's disk was rolled back, the members don't know that they are reusing revisions, so
                 // the fanout has to detect it.
@@ -241,7 +241,10 @@ impl Follower {
         if !published.serves {
             return;
         }
-        let snapshot = ReadSnapshot { past: published.snapshot.past + 1, ..ReadSnapshot::clone(&published.snapshot) };
+        let snapshot = ReadSnapshot {
+            history_number: published.snapshot.history_number + 1,
+            ..ReadSnapshot::clone(&published.snapshot)
+        };
         self.lost = Some(snapshot.cursor.history);
         self.hub.note_discarded(snapshot.cursor.revision);
         let lost = Published {

@@ -36,7 +36,7 @@ pub struct ReadSnapshot {
     /// Positions and revisions are comparable only while this number stays the same. Until the next state is loaded,
     /// `cursor` still belongs to the discarded state. Use [`Fanout::visible`] to get a position that matches this
     /// number.
-    pub past: u64,
+    pub history_number: u64,
     /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
     /// The leader, as reported by the tail.
@@ -184,13 +184,13 @@ impl Fanout {
         arc_swap::access::Access::load(&self.hub.published.map(snapshot_of))
     }
 
-    /// Returns [`ReadSnapshot::past`], and the visible position in that log history. Returns `None` while there is no
+    /// Returns [`ReadSnapshot::history_number`], and the visible position in that log history. Returns `None` while there is no
     /// state.
     #[must_use]
     #[inline]
     pub fn visible(&self) -> Option<(u64, Position)> {
         let published = self.hub.published.load();
-        published.serves.then(|| (published.snapshot.past, published.snapshot.cursor.position))
+        published.serves.then(|| (published.snapshot.history_number, published.snapshot.cursor.position))
     }
 
     /// Whether `auth`, taken from [`ReadSnapshot::auth`], is still current. Cheaper than taking a snapshot.

@@ -83,7 +83,7 @@ impl Store {
         least: Option<Cursor>,
         unread: UnreadValues,
     ) -> Self {
-        let snapshot = ReadSnapshot { cursor, past: history_number, ..ReadSnapshot::default() };
+        let snapshot = ReadSnapshot { cursor, history_number, ..ReadSnapshot::default() };
         let mut store = Self { snapshot, unread, ..Self::default() };
         if let Some(least) = least {
             store.least = least.position;

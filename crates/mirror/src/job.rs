@@ -151,7 +151,7 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
         abandon(shared).await;
         let request = tokio::select! {
             biased;
-            _ = shared.until(|view| matches!(view.state.phase(), Phase::Closing | Phase::Returning)) => continue,
+            _ = shared.until(|view| matches!(view.state.phase(), Phase::Closing | Phase::Undoing)) => continue,
             request = shared.jobs.next() => request,
         };
         let attempt = shared.state().attempt;
@@ -181,7 +181,7 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
 async fn abandon(shared: &Shared) {
     loop {
         let state = shared.state();
-        if !matches!(state.phase(), Phase::Closing | Phase::Returning) {
+        if !matches!(state.phase(), Phase::Closing | Phase::Undoing) {
             return;
         }
         match shared.step(&state, Change::Abandon(Empty {})).await {
@@ -216,7 +216,7 @@ async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
     }
     match (action, state.phase()) {
         (Action::Plan, Phase::Following) => plan::for_move(shared).await.map(drop),
-        (Action::Plan, Phase::Moved) => plan::for_return(shared).await,
+        (Action::Plan, Phase::Moved) => plan::for_undo(shared).await,
         (Action::Move, Phase::Following) => attempt::take_over(shared).await,
         (Action::Move, Phase::Moved) => attempt::prove_move(shared).await,
         (Action::Undo, Phase::Moved) => attempt::hand_back(shared).await,

@@ -7,7 +7,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::archive::NotesResponse;
+use tailwater_api::archive::JournalResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::command::Command;
 use tailwater_model::{LeaseId, Position};
@@ -65,7 +65,7 @@ impl Plane for Mirror {
             Request::Leases if !shared.state().takes_writes() => reply(shared.leases(), Response::Leases),
             Request::Journal(_) => {
                 let refusal = "a mirror can be archived only after its move is finished".to_owned();
-                reply(ready(Ok(Box::new(NotesResponse { refusal, ..NotesResponse::default() }))), Response::Journal)
+                reply(ready(Ok(Box::new(JournalResponse { refusal, ..JournalResponse::default() }))), Response::Journal)
             }
             Request::Leases
             | Request::CheckLease(..)

@@ -172,7 +172,7 @@ impl Shared {
             Phase::Following => format!("Following the etcd at {source}{}.", behind(Side::Source)),
             Phase::Closing => format!("Taking over from the etcd at {source}; writes are paused."),
             Phase::Moved => format!("Took over from the etcd at {source} at revision {}.", state.moved_at),
-            Phase::Returning => "Handing over to the standby; writes are paused.".to_owned(),
+            Phase::Undoing => "Handing over to the standby; writes are paused.".to_owned(),
             Phase::Finished => format!("The move at revision {} is finished.", state.moved_at),
         };
         if standby.is_empty() { own } else { format!("{own} The standby is at {standby}{}.", behind(Side::Standby)) }

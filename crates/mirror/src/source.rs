@@ -73,7 +73,7 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
 fn duty(state: &State) -> (u64, Phase) {
     let phase = match state.phase() {
         Phase::Closing => Phase::Following,
-        Phase::Returning => Phase::Moved,
+        Phase::Undoing => Phase::Moved,
         phase => phase,
     };
     (state.epoch, phase)

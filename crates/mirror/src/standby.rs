@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::mirror::{EndReturn, Phase, State, step::Change};
+use tailwater_api::mirror::{EndUndo, Phase, State, step::Change};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_model::{Event, HistoryError, LeaseId};
 use tokio::time::{Instant, sleep, timeout};
@@ -156,20 +156,20 @@ impl Feeder<'_> {
         let mut upkeep = Instant::now();
         loop {
             let view = self.shared.view();
-            let is_returning = view.state.phase() == Phase::Returning;
-            if is_returning || Instant::now() >= upkeep {
+            let is_undoing = view.state.phase() == Phase::Undoing;
+            if is_undoing || Instant::now() >= upkeep {
                 self.catch_up_wholly().await?;
                 upkeep = Instant::now() + UPKEEP_INTERVAL;
             } else {
                 self.catch_up(view.log.revision.0).await?;
             }
-            if is_returning {
+            if is_undoing {
                 self.shared.check_users_unchanged(self.etcd).await?;
                 // Renew all leases, because clients expect a full TTL from their last renewal in the cell.
                 self.leases.renew_all().await?;
-                let end = EndReturn { revision: self.revision, standby_cluster_id: self.etcd.cluster_id };
+                let end = EndUndo { revision: self.revision, standby_cluster_id: self.etcd.cluster_id };
                 // This fails if the attempt was abandoned, and the job reports that.
-                self.shared.step(&view.state, Change::EndReturn(end)).await.ok();
+                self.shared.step(&view.state, Change::EndUndo(end)).await.ok();
             }
             let news = self.shared.until(|now| now.log.revision.0 > self.revision || now.state != view.state);
             timeout(UPKEEP_INTERVAL, news).await.ok();

@@ -127,18 +127,18 @@ pub struct AuthFacts {
     pub token_secret: Bytes,
     /// Whether the password hashes and the token secret are redacted. A redacted secret is a digest that changes with
     /// the secret but doesn't reveal it.
-    pub has_marks: bool,
+    pub is_redacted: bool,
 }
 
 impl From<AuthState> for AuthFacts {
-    fn from(AuthState { enabled, revision, users, roles, token_secret, has_marks }: AuthState) -> Self {
-        Self { enabled, revision, users, roles, token_secret, has_marks }
+    fn from(AuthState { enabled, revision, users, roles, token_secret, is_redacted }: AuthState) -> Self {
+        Self { enabled, revision, users, roles, token_secret, is_redacted }
     }
 }
 
 impl From<AuthFacts> for AuthState {
-    fn from(AuthFacts { enabled, revision, users, roles, token_secret, has_marks }: AuthFacts) -> Self {
-        Self { enabled, revision, users, roles, token_secret, has_marks }
+    fn from(AuthFacts { enabled, revision, users, roles, token_secret, is_redacted }: AuthFacts) -> Self {
+        Self { enabled, revision, users, roles, token_secret, is_redacted }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::pin::Pin;
 
-use tailwater_api::archive::{NotesRequest, NotesResponse};
+use tailwater_api::archive::{JournalRequest, JournalResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::tenants;
@@ -106,7 +106,7 @@ pub enum Request {
     /// Fetches the home state from the home cell's leader, or asks another cell's leader to apply that state.
     Cells(Box<LeaderRequest>),
     /// Reads the metadata journal. The first request enables the journal in the cell.
-    Journal(Box<NotesRequest>),
+    Journal(Box<JournalRequest>),
     /// Reports or queries the busiest clients, queries sizes, or lists or changes quotas.
     Tenants(Box<tenants::LeaderRequest>),
 }
@@ -152,7 +152,7 @@ responses! {
     /// The home state, or the position at which it was applied.
     Cells(Box<LeaderResponse>),
     /// The journal entries, or the reason why none were returned.
-    Journal(Box<NotesResponse>),
+    Journal(Box<JournalResponse>),
     /// Only the field that matches the request is set.
     Tenants(Box<tenants::LeaderResponse>),
 }

@@ -298,7 +298,7 @@ impl RaftLog {
         self.guarded(|log| log.reset(point))
     }
 
-    /// Records that the discarded end of this log held nothing that the cell is missing. [`Recovered::doubtful`] will
+    /// Records that the discarded end of this log held nothing that the cell is missing. [`Recovered::is_recovering`] will
     /// be `false` when the log is reopened.
     ///
     /// # Errors
@@ -308,7 +308,7 @@ impl RaftLog {
     }
 
     /// Records that this member may have acknowledged entries that are missing from its log.
-    /// [`Recovered::doubtful`] will be `true` when the log is reopened. `committed` is an index known to be
+    /// [`Recovered::is_recovering`] will be `true` when the log is reopened. `committed` is an index known to be
     /// committed, which [`FoundLog::lost`] reports as long as the log ends below it. Durable on return.
     ///
     /// # Errors

@@ -85,7 +85,7 @@ impl FoundLog {
                 first_index: shared.trim.index + 1,
                 last_index: shared.last.index,
                 cut: newest.and_then(|newest| newest.cut),
-                doubtful: is_recovering,
+                is_recovering,
             };
             (recovered, shared.last, shared.trim)
         };

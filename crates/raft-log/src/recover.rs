@@ -25,7 +25,7 @@ pub struct Recovered {
     pub cut: Option<Cut>,
     /// Whether the log may lack acknowledged data. Set when a recovery discards anything other than a partly written
     /// sync mark. Stays set across restarts until the cell confirms that nothing was lost.
-    pub doubtful: bool,
+    pub is_recovering: bool,
 }
 
 /// Invalid bytes at the end of the log that, as far as recovery can tell, were never synced.

@@ -74,7 +74,7 @@ fn entries_and_hard_state_come_back_after_reopening() {
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(
         recovered,
-        Recovered { hard_state: HardState::default(), first_index: 1, last_index: 0, cut: None, doubtful: false }
+        Recovered { hard_state: HardState::default(), first_index: 1, last_index: 0, cut: None, is_recovering: false }
     );
     put(&mut log, &entries(1..=10, 1), Some(&hard(1, 0)));
     put(&mut log, &entries(11..=40, 2), Some(&hard(2, 10)));
@@ -86,7 +86,7 @@ fn entries_and_hard_state_come_back_after_reopening() {
     let (log, recovered) = open(&disk).unwrap();
     assert_eq!(
         recovered,
-        Recovered { hard_state: hard(3, 40), first_index: 1, last_index: 40, cut: None, doubtful: false }
+        Recovered { hard_state: hard(3, 40), first_index: 1, last_index: 40, cut: None, is_recovering: false }
     );
     assert_eq!(all(&log), [entries(1..=10, 1), entries(11..=40, 2)].concat());
     assert_eq!((log.view().term(10).unwrap(), log.view().term(11).unwrap(), log.view().term(0).unwrap()), (1, 2, 0));

@@ -13,7 +13,7 @@ pub struct Shape {
     /// gap after that revision.
     pub compacted: i64,
     /// The history above this revision is complete: no revision or event is missing.
-    pub fold_point: i64,
+    pub merge_point: i64,
 }
 
 impl Shape {
@@ -57,7 +57,7 @@ impl Shape {
             whole_above = compacted;
         }
         // A watch may start at the compacted revision, so keep its record in the log if it exists.
-        let fold_point = whole_above.max(compacted - 1).max(0);
-        Ok((Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point }, put_bytes))
+        let merge_point = whole_above.max(compacted - 1).max(0);
+        Ok((Self { revision, compacted: compacted.max(whole_above.min(merge_point)), merge_point }, put_bytes))
     }
 }

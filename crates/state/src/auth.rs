@@ -25,7 +25,7 @@ mod tests;
 
 pub use permits::Right;
 use permits::UserPermits;
-pub use redacted::{Authenticated, LoginMark, Shown};
+pub use redacted::{Authenticated, RedactedSecret, Shown};
 pub use requests::LeaseKeys;
 
 /// The name of both the user that is allowed to enable auth and the role that has all permissions.
@@ -115,7 +115,7 @@ pub struct Auth {
     revision: u64,
     token_secret: Bytes,
     /// Whether the token secret and the password hashes have been redacted.
-    has_marks: bool,
+    is_redacted: bool,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
 }
@@ -132,7 +132,7 @@ impl Default for Auth {
             enabled: false,
             revision: FIRST_REVISION,
             token_secret: Bytes::new(),
-            has_marks: false,
+            is_redacted: false,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
         }
@@ -155,7 +155,7 @@ impl Auth {
             enabled: facts.enabled,
             revision: facts.revision.max(FIRST_REVISION),
             token_secret: facts.token_secret.clone(),
-            has_marks: facts.has_marks,
+            is_redacted: facts.is_redacted,
             ..Self::default()
         };
         let known: HashMap<&Bytes, (&String, &Arc<Role>)> =
@@ -193,7 +193,7 @@ impl Auth {
             users: self.users.values().map(|user| user.encoded.clone()).collect(),
             roles: self.roles.values().map(|role| role.encoded.clone()).collect(),
             token_secret: self.token_secret.clone(),
-            has_marks: self.has_marks,
+            is_redacted: self.is_redacted,
         }
     }
 

@@ -29,7 +29,7 @@ pub mod revision_clock;
 mod stored;
 
 pub use answer::{Answer, Applied, ApplyError};
-pub use auth::{Auth, AuthError, Authenticated, LeaseKeys, LoginMark, ROOT, Right, Shown};
+pub use auth::{Auth, AuthError, Authenticated, LeaseKeys, ROOT, RedactedSecret, Right, Shown};
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
     grows_auth,

@@ -54,10 +54,10 @@ pub use tail::{
     ask_maintenance,
 };
 pub use tail::{
-    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, DescribeClient, DescribeFailed, HashFailed, HeldCopy,
-    LoginChecker, NodeReport, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SnapshotMessages, TailService,
-    TailServiceConfig, Topology, copy_member_state, fetch_hash, fetch_hash_kv, fetch_outline, fetch_report,
-    fetch_snapshot,
+    ClusterReport, CodecError, CopyConfig, CopyFailed, DescribeClient, DescribeFailed, HashFailed, HeldCopy,
+    LoginChecker, NodeReport, Reader, RejectedNode, RemoteSource, RemoteSourceConfig, SnapshotMessages, SourceView,
+    TailService, TailServiceConfig, Topology, copy_member_state, fetch_hash, fetch_hash_kv, fetch_outline,
+    fetch_report, fetch_snapshot,
 };
 pub use workers::LinkWorkers;
 pub use write::Reach;

@@ -90,7 +90,7 @@ pub trait PeerSink: Send + Sync {
     }
 
     /// Returns a summary of the local member's log history, to send to a peer.
-    fn past(&self) -> LogHistory {
+    fn log_history(&self) -> LogHistory {
         LogHistory::default()
     }
 
@@ -139,7 +139,7 @@ impl PeerSink for Consensus {
         Self::has_left_behind(self, member)
     }
 
-    fn past(&self) -> LogHistory {
+    fn log_history(&self) -> LogHistory {
         Self::log_history(self)
     }
 

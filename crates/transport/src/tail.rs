@@ -43,7 +43,7 @@ pub use neighbors::Neighbors;
 pub use own_node::{Answering, OwnNode};
 pub use ranking::UpstreamPolicy;
 pub use remote::{Followed, RemoteSource, RemoteSourceConfig};
-pub use server::{CoreWord, LoginChecker, Maintainer, SnapshotMessages, TailService, TailServiceConfig};
+pub use server::{LoginChecker, Maintainer, SnapshotMessages, SourceView, TailService, TailServiceConfig};
 pub use settings::SettingsClient;
 pub use topology::{Reader, Topology};
 pub use uplink::Sources;

@@ -44,7 +44,11 @@ impl Consensus {
         // The other member may see a difference in entries that have been trimmed from this log.
         match difference.or(is_refused.then_some(Difference::Entries)) {
             Some(difference) => {
-                self.note_diverged(DivergedPeer { member: from, past: other.clone(), difference }, &own, is_refused);
+                self.note_diverged(
+                    DivergedPeer { member: from, log_history: other.clone(), difference },
+                    &own,
+                    is_refused,
+                );
                 self.withdraw_report(from);
                 return false;
             }
@@ -56,7 +60,7 @@ impl Consensus {
     }
 
     fn note_diverged(&self, peer: DivergedPeer, own: &LogHistory, is_told: bool) {
-        let DivergedPeer { member, past: log_history, difference } = peer.clone();
+        let DivergedPeer { member, log_history, difference } = peer.clone();
         if !self.shared.note_diverged(peer, is_told) {
             return;
         }
@@ -106,7 +110,7 @@ impl Consensus {
     /// To rank higher, a cell must have a leader, and either more voters or as many voters and a newer leader. While
     /// there is a rival, this member must not serve, because the rival's cell is continuing with different data.
     ///
-    /// A member that this one has yielded to stays its rival, even if it doesn't answer. Its `past` is then empty.
+    /// A member that this one has yielded to stays its rival, even if it doesn't answer. Its `log_history` is then empty.
     #[must_use]
     pub fn rival(&self) -> Option<DivergedPeer> {
         self.shared.rival()

@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message as _;
-use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
+use tailwater_api::archive::{
+    ArchivePoint, JournalEntry, JournalRequest, JournalResponse, WriterReport, journal_response::Sequel,
+};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
 use tailwater_plane::{Proposal, ProposeError};
@@ -24,8 +26,8 @@ const ASKED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// See [`tailwater_plane::Request::Journal`].
-    pub(crate) async fn read_journal(&self, request: NotesRequest) -> Result<NotesResponse, ProposeError> {
-        let refused = |refusal: String| Ok(NotesResponse { refusal, ..NotesResponse::default() });
+    pub(crate) async fn read_journal(&self, request: JournalRequest) -> Result<JournalResponse, ProposeError> {
+        let refused = |refusal: String| Ok(JournalResponse { refusal, ..JournalResponse::default() });
         self.barrier().await?;
         *self.shared.journal_asked.lock() = Some((self.shared.ticks.load(Ordering::Relaxed), request.url));
         let table = self.shared.cells.table.borrow().clone();
@@ -35,21 +37,22 @@ impl Consensus {
         if let Err(members) = self.want_level(if table.is_some() { REPAIRS_LEVEL } else { JOURNAL_LEVEL }, None) {
             return refused(super::healing::level_reason(&members));
         }
-        if self.shared.mark.lock().is_none() {
+        if self.shared.point.lock().is_none() {
             // The 0 is a placeholder. The next batch records the real time.
             self.execute(Proposal::internal(Command::Clock(Clock { unix_ms: 0 }))).await?;
         }
-        let Some(end) = *self.shared.mark.lock() else { return Err(ProposeError::LeaderChanged) };
+        let Some(end) = *self.shared.point.lock() else { return Err(ProposeError::LeaderChanged) };
         let cluster_id = self.shared.config.cluster_id;
         let restored = restored_digest(&self.events)?;
         let table = table.and_then(|table| table.as_part(cluster_id));
-        let mut response = NotesResponse { end: Some(end), cluster_id, restored, table, ..NotesResponse::default() };
+        let mut response =
+            JournalResponse { end: Some(end), cluster_id, restored, table, ..JournalResponse::default() };
         match request.report {
             Some(report) => self.keep_report(report),
             None => response.reports.clone_from(&self.shared.writer_reports.lock()),
         }
         if let Some(after) = request.after {
-            let sequel = self.entries_between(after, end, &mut response.notes)?;
+            let sequel = self.entries_between(after, end, &mut response.entries)?;
             response.set_sequel(sequel);
         }
         if let Some(from) = request.rows_from {
@@ -74,33 +77,38 @@ impl Consensus {
         reports.truncate(REPORTS_MAX);
     }
 
-    fn entries_between(&self, after: Mark, end: Mark, entries: &mut Vec<Note>) -> Result<Sequel, StorageError> {
+    fn entries_between(
+        &self,
+        after: ArchivePoint,
+        end: ArchivePoint,
+        entries: &mut Vec<JournalEntry>,
+    ) -> Result<Sequel, StorageError> {
         let terms = self.log.terms();
         let begun = terms.partition_point(|(first, _)| *first <= Position(after.position));
         let term = begun.checked_sub(1).map_or(Term(0), |at| terms[at].1);
         let has_other_term = term != Term(0) && after.term != 0 && term.0 != after.term;
-        let is_ahead = after.position > end.position || after.revision > end.revision || after.notes > end.notes;
+        let is_ahead = after.position > end.position || after.revision > end.revision || after.entries > end.entries;
         if after.history_id != end.history_id || is_ahead || has_other_term {
-            return Ok(Sequel::OtherPast);
+            return Ok(Sequel::OtherHistory);
         }
-        if after.notes == end.notes {
+        if after.entries == end.entries {
             return Ok(Sequel::Follows);
         }
-        let rows = self.events.state_page(NOTE, &note_key(after.notes), PAGE_BYTES)?;
-        if rows.first().is_none_or(|(key, _)| *key != note_key(after.notes)) {
+        let rows = self.events.state_page(NOTE, &note_key(after.entries), PAGE_BYTES)?;
+        if rows.first().is_none_or(|(key, _)| *key != note_key(after.entries)) {
             return Ok(Sequel::Lost);
         }
-        for (number, (_, value)) in (after.notes..end.notes).zip(rows) {
+        for (number, (_, value)) in (after.entries..end.entries).zip(rows) {
             let unreadable = |error| {
                 StorageError::Inconsistent(format!("entry {number} of the metadata journal can't be read: {error}"))
             };
             // Skip the format byte.
-            entries.push(Note::decode(value.get(1..).unwrap_or_default()).map_err(unreadable)?);
+            entries.push(JournalEntry::decode(value.get(1..).unwrap_or_default()).map_err(unreadable)?);
         }
         Ok(Sequel::Follows)
     }
 
-    fn rows_from(&self, from: &[u8], response: &mut NotesResponse) -> Result<(), StorageError> {
+    fn rows_from(&self, from: &[u8], response: &mut JournalResponse) -> Result<(), StorageError> {
         for prefix in ARCHIVED {
             let rows = self.events.state_page(prefix, from, PAGE_BYTES)?;
             if let Some((last, _)) = rows.last() {

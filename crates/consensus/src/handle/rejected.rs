@@ -13,7 +13,7 @@ pub enum RejectReason {
     /// The member has committed entries that its leader lacks. The leader ignores its responses.
     Ahead,
     /// The member's log may lack entries that it had acknowledged. The member votes again once it has recovered them.
-    Doubtful,
+    Recovering,
 }
 
 /// A member that is excluded from the cell because its data is missing or has diverged.
@@ -22,7 +22,7 @@ pub struct RejectedMember {
     /// The excluded member, which may be the reporting member itself.
     pub member: MemberId,
     /// The reason.
-    pub misfit: RejectReason,
+    pub reason: RejectReason,
     /// The member's commit index; 0 if unknown.
     pub position: Position,
     /// A member on the other side of the data mismatch; 0 if unknown.
@@ -54,7 +54,7 @@ impl Consensus {
         let diverged = mismatches.diverged.iter().filter(|(member, _)| !has_diverged(*member));
         let diverged = diverged.map(|(member, position)| RejectedMember {
             member: *member,
-            misfit: RejectReason::Ahead,
+            reason: RejectReason::Ahead,
             position: *position,
             other: own,
             other_position: log_history.committed,
@@ -63,21 +63,21 @@ impl Consensus {
         let leader = self.status().leader;
         let is_recovering = mismatches.missing.map(|missing| RejectedMember {
             member: own,
-            misfit: RejectReason::Doubtful,
+            reason: RejectReason::Recovering,
             position: log_history.committed,
             other: leader,
             other_position: missing,
             other_goes_on: leader != MemberId(0),
         });
         let differing = diverged_peers.iter().map(|peer| {
-            let DivergedPeer { member, past: other, difference } = peer;
+            let DivergedPeer { member, log_history: other, difference } = peer;
             let this = (own, log_history.committed);
             let that = (*member, other.committed);
             let is_quarantined = has_yielded || other.rank > log_history.rank;
             let (rejection, against) = if is_quarantined { (this, that) } else { (that, this) };
             RejectedMember {
                 member: rejection.0,
-                misfit: RejectReason::Differs(*difference),
+                reason: RejectReason::Differs(*difference),
                 position: rejection.1,
                 other: against.0,
                 other_position: against.1,

@@ -71,7 +71,7 @@ pub(crate) fn go_on_alone(
     // The operator has chosen this member's data.
     log.note_yielded_to(None).map_err(raft_log_error)?;
     recovered.hard_state = hard_state;
-    recovered.doubtful = false;
+    recovered.is_recovering = false;
     if revision > 0 {
         tracing::info!(
             from = machine.state().revision.0,

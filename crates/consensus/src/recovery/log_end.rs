@@ -120,7 +120,7 @@ pub(crate) fn follow_state(log: &mut RaftLog, recovered: &mut Recovered, state: 
     }
     if applied > valid_end(&log.view(), state) {
         log.mark_as_recovering(applied).map_err(raft_log_error)?;
-        recovered.doubtful = true;
+        recovered.is_recovering = true;
         settle_install(log, recovered, Installed { applied: state.applied, term: state.applied_term })?;
     }
     Ok(())

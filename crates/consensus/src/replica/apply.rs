@@ -337,7 +337,7 @@ impl Applier {
         }
         let answered = (waiter, position, answer);
         match merge_wanted.filter(|_| answered.2.is_ok()) {
-            Some(fold_point) => self.physical.push_back((fold_point, answered)),
+            Some(merge_point) => self.physical.push_back((merge_point, answered)),
             None => self.answers.push(answered),
         }
         Ok(())
@@ -506,9 +506,9 @@ impl Applier {
     /// Responds to the physical compactions that have finished merging into the base. Later compactions may still be
     /// pending.
     fn answer_physical(&mut self) {
-        let fold_point = self.events.state().fold_point;
+        let merge_point = self.events.state().merge_point;
         while let Some((_, (waiter, position, answer))) =
-            self.physical.pop_front_if(|(wanted, _)| *wanted <= fold_point)
+            self.physical.pop_front_if(|(wanted, _)| *wanted <= merge_point)
         {
             answer_waiter(waiter, position, answer);
         }

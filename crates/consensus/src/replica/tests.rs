@@ -199,12 +199,12 @@ fn compaction_is_merged_even_after_a_restart() {
         }
         consensus.execute(Proposal::internal(compact(20, true))).await.unwrap();
     });
-    assert_eq!(consensus.events.state().fold_point, Revision(19), "a physical compaction waits for folding");
+    assert_eq!(consensus.events.state().merge_point, Revision(19), "a physical compaction waits for folding");
     runtime.block_on(consensus.execute(Proposal::internal(compact(40, false)))).unwrap();
     stop(consensus, source);
     let (consensus, source) = start(config(dir.path()));
     let began = Instant::now();
-    while source.log.state().fold_point < Revision(39) {
+    while source.log.state().merge_point < Revision(39) {
         assert!(began.elapsed() < PATIENCE, "not folded");
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -244,7 +244,7 @@ fn each_physical_compaction_waits_for_its_own_merge() {
             let clone = consensus.clone();
             waiting.push(tokio::spawn(async move {
                 match clone.execute(Proposal::internal(compact(revision))).await {
-                    Ok(_) => assert!(clone.events.state().fold_point >= Revision(revision - 1)),
+                    Ok(_) => assert!(clone.events.state().merge_point >= Revision(revision - 1)),
                     // A later compaction was applied first.
                     Err(error) => {
                         assert!(matches!(error, ProposeError::Refused(ApplyError::Compacted)))
@@ -256,7 +256,7 @@ fn each_physical_compaction_waits_for_its_own_merge() {
             tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap();
         }
     });
-    assert_eq!(consensus.events.state().fold_point, Revision(189));
+    assert_eq!(consensus.events.state().merge_point, Revision(189));
     consensus.stop();
 }
 

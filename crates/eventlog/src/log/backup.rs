@@ -137,7 +137,7 @@ impl Backup {
     /// # Errors
     /// Fails if the spill file can't be read.
     pub fn events(&self) -> Result<BackupEvents<'_>, StorageError> {
-        let next = (self.hold.point().fold_point.next(), 0);
+        let next = (self.hold.point().merge_point.next(), 0);
         Ok(BackupEvents { backup: self, base: Some(self.base.merge()?), piece: Vec::new().into_iter(), next })
     }
 }

@@ -54,10 +54,12 @@ pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> R
     let mut rows = engine.rows(Family::Heads, &[], None);
     while let Some((key, head)) = rows.row()? {
         let (envelope, value_bytes) = format::decode_head_envelope(key, head)?;
-        if envelope.revision > state.fold_point {
+        if envelope.revision > state.merge_point {
             let key = key.escape_ascii();
-            let fold_point = state.fold_point;
-            return Err(StorageError::Inconsistent(format!("base row of key {key} is above merge point {fold_point}")));
+            let merge_point = state.merge_point;
+            return Err(StorageError::Inconsistent(format!(
+                "base row of key {key} is above merge point {merge_point}"
+            )));
         }
         index.insert_envelope(key, &envelope, value_bytes);
         rows.step();

@@ -22,7 +22,7 @@ pub struct CopyPoint {
     pub history: HistoryId,
     /// The `base` column family holds the versions that are live at this revision, though it may lack some (see
     /// `compacted`). The log starts above this revision.
-    pub fold_point: Revision,
+    pub merge_point: Revision,
     /// The `base` column family may lack versions that were superseded at or below this revision. So a copy that uses
     /// these `base` rows must be compacted to at least this revision when it is finished.
     pub compacted: Revision,
@@ -31,7 +31,7 @@ pub struct CopyPoint {
 impl CopyPoint {
     /// Whether both points have the same history and merge point.
     pub(super) fn is_at(self, other: Self) -> bool {
-        (self.history, self.fold_point) == (other.history, other.fold_point)
+        (self.history, self.merge_point) == (other.history, other.merge_point)
     }
 }
 
@@ -61,7 +61,7 @@ pub enum CopyError {
     /// Rows that the copy still needs were merged into the base, or the history has changed. Restart the copy from this
     /// point.
     #[error("the copy must restart: the source has compacted data that the copy still needs, or its history has changed \
-         (now compacted to revision {}, history ID {:x})", .0.fold_point, .0.history.0)]
+         (now compacted to revision {}, history ID {:x})", .0.merge_point, .0.history.0)]
     Moved(CopyPoint),
     /// A storage error occurred.
     #[error(transparent)]
@@ -139,7 +139,7 @@ impl EventLog {
         // mid-record.
         copy.complete = if copy.is_end { last.0.max(reached) } else { Revision(last.0.0 - 1) };
         let now = stored_point(&current)?;
-        let is_there = now.fold_point < start.0;
+        let is_there = now.merge_point < start.0;
         if now.history == history && is_there { Ok(copy) } else { Err(CopyError::Moved(now)) }
     }
 
@@ -164,9 +164,9 @@ impl EventLog {
             let content = format::unsealed(&key, value.clone())?;
             match key.as_ref() {
                 format::NUMBERS_KEY => {
-                    state = LogState { fold_point: state.fold_point, ..format::decode_numbers(&content)? };
+                    state = LogState { merge_point: state.merge_point, ..format::decode_numbers(&content)? };
                 }
-                format::MERGE_POINT_KEY => state.fold_point = format::decode_merge_point(&content)?,
+                format::MERGE_POINT_KEY => state.merge_point = format::decode_merge_point(&content)?,
                 // The counters sort before all keys with this prefix, so they have already been read.
                 own if own.starts_with(format::STATE_PREFIX) => {
                     bytes += key.len() + value.len();
@@ -188,17 +188,17 @@ impl EventLog {
 }
 
 pub(super) fn point_of(state: &LogState) -> CopyPoint {
-    CopyPoint { history: state.history, fold_point: state.fold_point, compacted: state.compacted }
+    CopyPoint { history: state.history, merge_point: state.merge_point, compacted: state.compacted }
 }
 
 /// Reads the current copy point from RocksDB, to validate rows that were just read. The merge point in memory may be
 /// stale, because it is updated only after a merge step's batch is written.
 pub(super) fn stored_point(generation: &Generation) -> Result<CopyPoint, StorageError> {
-    let fold_point = match generation.engine.get(Family::State, format::MERGE_POINT_KEY)? {
+    let merge_point = match generation.engine.get(Family::State, format::MERGE_POINT_KEY)? {
         Some(value) => format::decode_merge_point(&format::unsealed(format::MERGE_POINT_KEY, value)?)?,
         None => Revision(0),
     };
-    Ok(CopyPoint { fold_point, ..point_of(&generation.state()) })
+    Ok(CopyPoint { merge_point, ..point_of(&generation.state()) })
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Deletes {
         };
         let (known, summary) = stored.map_or((Revision(0), None), |it| (Revision(it.revision), it.summary));
         let mut summary = summary.map(DeleteSummary::from).unwrap_or_default();
-        if known < state.fold_point {
+        if known < state.merge_point {
             summary.raise_floor(state.compacted);
         }
         if is_reused {

@@ -68,18 +68,18 @@ pub(super) fn write_flushed(path: &Path, flushed: &LogState) -> Result<(), Stora
 pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<Position, StorageError> {
     let file = path.join(FLUSHED_FILE);
     let Some(line) = read_if_there(&file)? else { return Ok(Position(0)) };
-    let Some((applied, fold_point)) = format::parse_flushed_line(&line) else { return Err(damaged(&file)) };
-    if found.applied >= applied && found.fold_point >= fold_point {
+    let Some((applied, merge_point)) = format::parse_flushed_line(&line) else { return Err(damaged(&file)) };
+    if found.applied >= applied && found.merge_point >= merge_point {
         return Ok(applied);
     }
     let manifest = read_if_there(&path.join(CURRENT_FILE))?.unwrap_or_default();
     let manifest = path.join(manifest.trim_end());
     Err(StorageError::Inconsistent(format!(
-        "{} has applied position {} and merge point {}, but {applied} and {fold_point} were flushed: the file is \
+        "{} has applied position {} and merge point {}, but {applied} and {merge_point} were flushed: the file is \
          damaged or was replaced by an older one",
         manifest.display(),
         found.applied,
-        found.fold_point,
+        found.merge_point,
     )))
 }
 

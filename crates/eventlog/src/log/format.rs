@@ -228,15 +228,15 @@ pub(super) fn decode_numbers(value: &[u8]) -> Result<LogState, StorageError> {
         history: HistoryId(u64::from_le_bytes(history)),
         revision: Revision(i64::from_le_bytes(revision)),
         compacted: Revision(i64::from_le_bytes(compacted)),
-        fold_point: Revision(0),
+        merge_point: Revision(0),
         applied: Position(u64::from_le_bytes(applied)),
         applied_term: Term(u64::from_le_bytes(term)),
     })
 }
 
 pub(super) fn decode_merge_point(value: &[u8]) -> Result<Revision, StorageError> {
-    let [fold_point] = words(MERGE_POINT_KEY, value)?;
-    Ok(Revision(i64::from_le_bytes(fold_point)))
+    let [merge_point] = words(MERGE_POINT_KEY, value)?;
+    Ok(Revision(i64::from_le_bytes(merge_point)))
 }
 
 pub(super) fn decode_last_record(value: &[u8]) -> Result<Revision, StorageError> {
@@ -257,7 +257,7 @@ pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {
     let mut value = vec![VALUE_VERSION];
     let (revision, sub) = progress.log_last.unwrap_or_default();
     value.extend_from_slice(&progress.point.history.0.to_le_bytes());
-    value.extend_from_slice(&progress.point.fold_point.0.to_le_bytes());
+    value.extend_from_slice(&progress.point.merge_point.0.to_le_bytes());
     value.extend_from_slice(&progress.point.compacted.0.to_le_bytes());
     value.extend_from_slice(&u64::from(progress.base_done).to_le_bytes());
     value.extend_from_slice(&revision.0.to_le_bytes());
@@ -271,13 +271,13 @@ pub(super) fn decode_progress(value: &Bytes) -> Result<Progress, StorageError> {
     const NUMBERS_BYTES: usize = 1 + 7 * 8;
     let numbers = value.slice(..value.len().min(NUMBERS_BYTES));
     let key = value.slice(value.len().min(NUMBERS_BYTES)..);
-    let [history, fold_point, compacted, base_done, revision, sub, complete] = words(STAGING_KEY, &numbers)?;
+    let [history, merge_point, compacted, base_done, revision, sub, complete] = words(STAGING_KEY, &numbers)?;
     let revision = Revision(i64::from_le_bytes(revision));
     let sub = u32::try_from(u64::from_le_bytes(sub)).unwrap_or(u32::MAX);
     Ok(Progress {
         point: CopyPoint {
             history: HistoryId(u64::from_le_bytes(history)),
-            fold_point: Revision(i64::from_le_bytes(fold_point)),
+            merge_point: Revision(i64::from_le_bytes(merge_point)),
             compacted: Revision(i64::from_le_bytes(compacted)),
         },
         base_last: (!key.is_empty()).then_some(key),
@@ -320,13 +320,13 @@ pub(super) fn parse_format_line(line: &str) -> Option<u32> {
 
 /// Returns the contents of the `FLUSHED` file.
 pub(super) fn flushed_line(flushed: &LogState) -> String {
-    sealed_line(&format!("{FLUSHED_TEXT}{} {}", flushed.applied, flushed.fold_point))
+    sealed_line(&format!("{FLUSHED_TEXT}{} {}", flushed.applied, flushed.merge_point))
 }
 
 /// Parses the applied position and merge point in the `FLUSHED` file. Returns `None` if the line is damaged.
 pub(super) fn parse_flushed_line(line: &str) -> Option<(Position, Revision)> {
-    let (applied, fold_point) = unsealed_line(line)?.strip_prefix(FLUSHED_TEXT)?.split_once(' ')?;
-    Some((Position(applied.parse().ok()?), Revision(fold_point.parse().ok()?)))
+    let (applied, merge_point) = unsealed_line(line)?.strip_prefix(FLUSHED_TEXT)?.split_once(' ')?;
+    Some((Position(applied.parse().ok()?), Revision(merge_point.parse().ok()?)))
 }
 
 /// Returns the contents of the file that names the current generation.

@@ -55,7 +55,7 @@ impl<'a> From<&'a mvccpb::KeyValue> for RestoredPut<'a> {
 pub struct Founder {
     engine: Engine,
     config: EventLogConfig,
-    fold_point: Revision,
+    merge_point: Revision,
     last: (Revision, u32),
     index: KeyIndex,
     loader: Loader<()>,
@@ -67,12 +67,12 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// Creates a store in the directory `path`, which must not exist. Events up to and including `fold_point` must be
+    /// Creates a store in the directory `path`, which must not exist. Events up to and including `merge_point` must be
     /// added first.
     ///
     /// # Errors
     /// Fails if the directory already exists or can't be written.
-    pub fn new(path: &Path, fold_point: Revision) -> Result<Self, StorageError> {
+    pub fn new(path: &Path, merge_point: Revision) -> Result<Self, StorageError> {
         if path.exists() {
             return Err(StorageError::Engine(format!("{}: exists already", path.display())));
         }
@@ -81,18 +81,18 @@ impl Founder {
             memtable_bytes: MEMTABLE_BYTES,
             block_cache_bytes: BLOCK_CACHE_BYTES,
         };
-        Self::in_directory(config, fold_point)
+        Self::in_directory(config, merge_point)
     }
 
     /// Like [`Founder::new`], but the directory may already exist, as long as it holds no store.
-    pub(super) fn in_directory(config: EventLogConfig, fold_point: Revision) -> Result<Self, StorageError> {
+    pub(super) fn in_directory(config: EventLogConfig, merge_point: Revision) -> Result<Self, StorageError> {
         files::check_format(&config.path)?;
         let engine = Engine::open(&config)?;
         let last = (Revision(0), 0);
         let index = KeyIndex::default();
         let loader = Loader::new(&config)?;
         let newest = BTreeMap::new();
-        Ok(Self { engine, config, fold_point, last, index, loader, newest, deletes: None })
+        Ok(Self { engine, config, merge_point, last, index, loader, newest, deletes: None })
     }
 
     /// Records that the store starts above every revision that clients have seen, so none is reused.
@@ -169,7 +169,7 @@ impl Founder {
         // A watch may begin at the compacted revision, so the events of that revision belong in the log.
         let last: Vec<Event> =
             std::mem::take(&mut self.newest).into_values().filter(|it| it.revision() == revision).collect();
-        self.fold_point = Revision(revision.0 - i64::from(!last.is_empty()));
+        self.merge_point = Revision(revision.0 - i64::from(!last.is_empty()));
         for (sub, event) in (0..).zip(last) {
             self.loader.add_base(Event::delete(revision, sub, event.key(), None));
             self.add(match event.kind() {
@@ -196,7 +196,7 @@ impl Founder {
         let numbers = LogState {
             revision,
             compacted,
-            fold_point: self.fold_point,
+            merge_point: self.merge_point,
             applied: Position(POSITION),
             applied_term: Term(POSITION),
             ..LogState::default()
@@ -223,7 +223,7 @@ impl Founder {
         }
         for (key, value) in [
             (format::NUMBERS_KEY, format::encode_numbers(&numbers)),
-            (format::MERGE_POINT_KEY, format::encode_revision(self.fold_point)),
+            (format::MERGE_POINT_KEY, format::encode_revision(self.merge_point)),
         ] {
             batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
         }
@@ -247,7 +247,7 @@ impl Founder {
     /// Returns the (revision, sub) of the key's newest version below `revision`, if the key was live then.
     fn prev(&self, key: &[u8], revision: Revision) -> Option<(Revision, u32)> {
         // Events at or below the merge point never need their previous version.
-        let is_asked = revision > self.fold_point;
+        let is_asked = revision > self.merge_point;
         let prev = is_asked.then(|| self.index.get(key, Revision(revision.0 - 1))).flatten();
         prev.map(|prev| (prev.mod_revision, prev.sub))
     }
@@ -261,9 +261,9 @@ impl Founder {
         if place <= self.last && self.last != (Revision(0), 0) {
             return wrong("is out of order");
         }
-        if place.0 > self.fold_point {
+        if place.0 > self.merge_point {
             let before =
-                if self.last.0 > self.fold_point { self.last } else { (self.fold_point.max(Revision(1)), u32::MAX) };
+                if self.last.0 > self.merge_point { self.last } else { (self.merge_point.max(Revision(1)), u32::MAX) };
             let row = event.to_row();
             if !format::follows(before, place, &row) {
                 return wrong("follows a gap in the log");

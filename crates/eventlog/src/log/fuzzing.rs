@@ -24,8 +24,8 @@ pub fn state_values(data: &[u8]) -> bool {
             assert_eq!(encode_numbers(&state), rest, "numbers have one encoding");
             true
         }),
-        1 => decode_merge_point(rest).is_ok_and(|fold_point| {
-            assert_eq!(encode_revision(fold_point), rest, "a merge point has one encoding");
+        1 => decode_merge_point(rest).is_ok_and(|merge_point| {
+            assert_eq!(encode_revision(merge_point), rest, "a merge point has one encoding");
             true
         }),
         2 => decode_progress(&Bytes::copy_from_slice(rest)).is_ok_and(|progress| {
@@ -62,9 +62,9 @@ fn lines(data: &[u8]) -> bool {
             assert_eq!(parse_format_line(&format_line(format)), Some(format));
             known = true;
         }
-        if let Some((applied, fold_point)) = parse_flushed_line(&line) {
-            let state = LogState { applied, fold_point, ..LogState::default() };
-            assert_eq!(parse_flushed_line(&flushed_line(&state)), Some((applied, fold_point)));
+        if let Some((applied, merge_point)) = parse_flushed_line(&line) {
+            let state = LogState { applied, merge_point, ..LogState::default() };
+            assert_eq!(parse_flushed_line(&flushed_line(&state)), Some((applied, merge_point)));
             known = true;
         }
         if let Some(marker) = parse_generation_line(&line) {
@@ -105,12 +105,12 @@ pub fn state_value_seeds() -> Vec<Vec<u8>> {
         history: HistoryId(0x0102_0304_0506_0708),
         revision: Revision(300),
         compacted: Revision(20),
-        fold_point: Revision(10),
+        merge_point: Revision(10),
         applied: Position(512),
         applied_term: Term(3),
     };
     let progress = super::staging::Progress {
-        point: CopyPoint { history: state.history, fold_point: state.fold_point, compacted: state.compacted },
+        point: CopyPoint { history: state.history, merge_point: state.merge_point, compacted: state.compacted },
         base_last: Some(Bytes::from_static(b"last")),
         base_done: false,
         log_last: Some((Revision(12), 1)),
@@ -130,7 +130,7 @@ pub fn state_value_seeds() -> Vec<Vec<u8>> {
     let seed = |kind: u8, value: &[u8]| [&[kind][..], value].concat();
     vec![
         seed(0, &encode_numbers(&state)),
-        seed(1, &encode_revision(state.fold_point)),
+        seed(1, &encode_revision(state.merge_point)),
         seed(2, &encode_progress(&progress)),
         seed(3, &log_key(Revision(300), 2)),
         seed(7, &encode_head(&head, 5)),

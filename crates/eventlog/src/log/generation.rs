@@ -65,7 +65,7 @@ impl Generation {
     /// Whether all records above `revision` are still in the log, with none merged into the base. Call this after a
     /// scan, to check that the scan missed nothing.
     pub(crate) fn is_whole_after(&self, revision: Revision) -> Result<bool, StorageError> {
-        Ok(super::copy::stored_point(self)?.fold_point <= revision)
+        Ok(super::copy::stored_point(self)?.merge_point <= revision)
     }
 
     /// Returns the compacted revision at which the `base` column family was last cleaned up, or 0 (unknown) after
@@ -94,7 +94,7 @@ impl Generation {
     pub(crate) fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError> {
         // Check the log first: rows move from the log to the base atomically, and never back.
         let engine = &self.engine;
-        let is_merged = revision <= self.state().fold_point;
+        let is_merged = revision <= self.state().merge_point;
         if !is_merged && let Some(row) = engine.get(Family::Log, &format::log_key(revision, sub))? {
             let event = format::read_log_row(revision, sub, row)?;
             if event.key() != key {

@@ -128,7 +128,7 @@ type Superseding = BTreeMap<Bytes, Option<(Revision, u32)>>;
 
 fn superseding(log: &Generation, state: &LogState) -> Result<Superseding, StorageError> {
     let mut last = BTreeMap::new();
-    let mut scan = log.scan((state.fold_point.next(), 0), state.compacted);
+    let mut scan = log.scan((state.merge_point.next(), 0), state.compacted);
     while let Some(event) = scan.next_event()? {
         let place = (event.kind() == EventKind::Put).then(|| (event.revision(), event.sub()));
         last.insert(Bytes::copy_from_slice(event.key()), place);
@@ -145,7 +145,7 @@ impl Held<'_> {
                 each(&format::read_base_row(&key, row)?);
             }
         }
-        let mut scan = self.log.scan((self.state.fold_point.next(), 0), self.state.compacted);
+        let mut scan = self.log.scan((self.state.merge_point.next(), 0), self.state.compacted);
         while let Some(event) = scan.next_event()? {
             if self.superseding.get(event.key()) == Some(&Some((event.revision(), event.sub()))) {
                 each(&event);
@@ -182,7 +182,7 @@ impl Held<'_> {
 
     /// Visits the events after the compacted revision, in order.
     fn each_later(&self, mut each: impl FnMut(&Event)) -> Result<(), StorageError> {
-        let from = self.state.compacted.max(self.state.fold_point).next();
+        let from = self.state.compacted.max(self.state.merge_point).next();
         let mut scan = self.log.scan((from, 0), self.revision);
         while let Some(event) = scan.next_event()? {
             each(&event);

@@ -35,7 +35,7 @@ impl Omitted {
     /// reader loads only the values that have changed since.
     pub(super) fn of(log: &Generation, bytes_min: usize) -> Self {
         let is_large = log.sizes.space().counted >= LARGE_STORE_BYTES;
-        Self { bytes_min, changed_until: if is_large { log.state().fold_point } else { Revision(0) } }
+        Self { bytes_min, changed_until: if is_large { log.state().merge_point } else { Revision(0) } }
     }
 
     fn covers(self, version: &Version) -> bool {
@@ -129,7 +129,7 @@ pub(super) fn read_at(
 struct Lookup<'a> {
     log: &'a Generation,
     /// Events up to this revision are either in the `base` column family or superseded.
-    fold_point: Revision,
+    merge_point: Revision,
     /// Whether `base` is scanned sequentially, which is much cheaper than point lookups. A read of only a few keys may
     /// be repeated, so it uses point lookups, which fill the block cache.
     scans_base: bool,
@@ -144,17 +144,17 @@ struct Lookup<'a> {
 impl<'a> Lookup<'a> {
     /// Prepares to read about `keys` keys.
     fn new(log: &'a Generation, keys: usize) -> Self {
-        let fold_point = log.state().fold_point;
+        let merge_point = log.state().merge_point;
         let scans_base = keys >= KEYS_PER_LOOKUP;
-        Self { log, fold_point, scans_base, has_small_rows: false, base: None, omitted: None }
+        Self { log, merge_point, scans_base, has_small_rows: false, base: None, omitted: None }
     }
 
     /// Returns the events for `wanted`, skipping any that no longer exist. The keys must be greater than those in the
     /// previous call.
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<Vec<Arc<Event>>, StorageError> {
-        let Self { fold_point, omitted, .. } = *self;
+        let Self { merge_point, omitted, .. } = *self;
         let is_omitted = |version: &Version| omitted.is_some_and(|omitted| omitted.covers(version));
-        let is_merged = |revision: Revision| revision <= fold_point;
+        let is_merged = |revision: Revision| revision <= merge_point;
         let above = wanted.iter().filter(|(_, version)| !is_merged(version.revision) && !is_omitted(version));
         let above: Vec<_> = above.map(|(_, version)| format::log_key(version.revision, version.sub)).collect();
         let above = self.log.engine.multi_get(Family::Log, &above, self.scans_base && !self.has_small_rows)?;

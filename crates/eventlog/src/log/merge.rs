@@ -1,6 +1,6 @@
 //! Merges the log's oldest records into the `base` column family, once a compaction has made them unreadable.
 //!
-//! Invariant: `fold_point < compacted`. Each step first removes unreadable rows from base. Then one batch adds the new
+//! Invariant: `merge_point < compacted`. Each step first removes unreadable rows from base. Then one batch adds the new
 //! rows and stores the new merge point. After a crash, the next step continues from the stored merge point. The merged
 //! records are dropped from the log once that batch is flushed.
 //!
@@ -45,20 +45,20 @@ pub(super) fn step(
 ) -> Result<MergeProgress, StorageError> {
     let state = log.state();
     let target = Revision(state.compacted.0 - 1);
-    if state.fold_point >= target && log.cleared() >= state.compacted {
+    if state.merge_point >= target && log.cleared() >= state.compacted {
         return Ok(MergeProgress::Done);
     }
     // Checked under the lock, so a hold taken later sees the merge point after this step.
     if holds.is_held() {
-        report_lag(target, state.fold_point);
+        report_lag(target, state.merge_point);
         return Ok(MergeProgress::Held);
     }
     *merging = target;
     let mut batch = WriteBatch::default();
     let mut removals = Removals { log, compacted: state.compacted, batch: WriteBatch::default() };
     let mut merged = 0;
-    let mut reached = state.fold_point;
-    if state.fold_point < target {
+    let mut reached = state.merge_point;
+    if state.merge_point < target {
         (merged, reached) = merge(log, &state, events_max, &mut batch, &mut removals)?;
     }
     let is_done = reached >= target;
@@ -67,7 +67,7 @@ pub(super) fn step(
     }
     removals.write()?;
     log.engine.write(batch)?;
-    log.state.lock().fold_point = reached;
+    log.state.lock().merge_point = reached;
     metrics::counter!(crate::metrics::ROWS_FOLDED).increment(merged as u64);
     report_lag(target, reached);
     Ok(if is_done { MergeProgress::Done } else { MergeProgress::More })
@@ -96,16 +96,16 @@ fn merge(
     let mut merged = 0;
     let mut bytes = 0;
     let mut dropped = 0;
-    let mut fold_point = state.fold_point;
+    let mut merge_point = state.merge_point;
     let mut reached = target;
-    let mut scan = log.scan((state.fold_point.next(), 0), target);
+    let mut scan = log.scan((state.merge_point.next(), 0), target);
     while let Some(event) = scan.next_event()? {
         let full = merged >= events_max || bytes >= BATCH_BYTES_MAX;
-        if full && event.revision() != fold_point && merged > 0 {
-            reached = fold_point;
+        if full && event.revision() != merge_point && merged > 0 {
+            reached = merge_point;
             break;
         }
-        fold_point = event.revision();
+        merge_point = event.revision();
         merged += 1;
         bytes += event.bytes().len();
         let place = (event.revision(), event.sub());
@@ -129,7 +129,7 @@ fn merge(
 
 /// Removes the `base` rows that are superseded by the record at the compacted revision.
 fn clear_superseded(log: &Generation, state: &LogState, removals: &mut Removals<'_>) -> Result<(), StorageError> {
-    if state.fold_point >= state.compacted {
+    if state.merge_point >= state.compacted {
         // In a restored store, the record at the compacted revision is itself in `base`.
         return Ok(());
     }
@@ -199,7 +199,7 @@ pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<MergeHold
     loop {
         let current = log.current();
         let merging = current.merging.lock();
-        if current.state().fold_point >= *merging {
+        if current.state().merge_point >= *merging {
             return Ok(MergeHold::new(&log.home.holds, point_of(&current.state()), lifetime).for_backup());
         }
         drop(merging);

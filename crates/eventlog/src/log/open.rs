@@ -87,9 +87,9 @@ fn read_numbers(engine: &Engine) -> Result<LogState, StorageError> {
         }
     };
     if let Some(value) = read(format::MERGE_POINT_KEY)? {
-        state.fold_point = format::decode_merge_point(&value)?;
+        state.merge_point = format::decode_merge_point(&value)?;
     }
-    let ordered = state.fold_point <= state.compacted && state.compacted <= state.revision;
+    let ordered = state.merge_point <= state.compacted && state.compacted <= state.revision;
     if ordered {
         Ok(state)
     } else {
@@ -127,9 +127,9 @@ fn load_log(
 ) -> Result<Revision, StorageError> {
     // Skip rows at or below the merge point. They may reappear after files have been dropped, but `base` already
     // reflects them.
-    let scan = Scan::new(engine, (state.fold_point.next(), 0), Revision(i64::MAX - 1));
+    let scan = Scan::new(engine, (state.merge_point.next(), 0), Revision(i64::MAX - 1));
     // A fresh store is at revision 1, which has no record.
-    let mut last = state.fold_point.max(Revision(1));
+    let mut last = state.merge_point.max(Revision(1));
     let mut scan = scan.after(last);
     let mut deletes: Vec<Event> = Vec::new();
     while let Some(event) = scan.next_event()? {

@@ -34,7 +34,7 @@ impl EventLog {
         let number = generations::number_above_copies(&self.home.config.path, marker.number)?;
         let config = generations::config_of(&self.home.config, number);
         generations::create_disposable(&config.path).map_err(|error| files::failed(&config.path, &error))?;
-        let mut founder = Founder::in_directory(config, numbers.fold_point)?;
+        let mut founder = Founder::in_directory(config, numbers.merge_point)?;
         let deletes = founder.deletes.insert(DeleteSummary::default());
         if before.revision > Revision(1) {
             deletes.note_reuse(numbers.compacted, SystemTime::now());
@@ -63,7 +63,7 @@ mod tests {
     fn rebuild(log: &EventLog, history: u64, revision: i64) -> Result<KeyIndex, StorageError> {
         let (history, applied, revision) = (HistoryId(history), Position(history), Revision(revision));
         let numbers =
-            LogState { history, revision, compacted: revision, fold_point: revision, applied, ..LogState::default() };
+            LogState { history, revision, compacted: revision, merge_point: revision, applied, ..LogState::default() };
         let put = RestoredPut { key: b"k", value: b"v", create_revision: revision, version: 1, lease: LeaseId(0) };
         log.rebuild(numbers, &[(b"row".to_vec(), b"kept".to_vec())], |founder| founder.put(revision, 0, &put))
     }

@@ -190,7 +190,7 @@ impl EventLog {
     pub fn reclaim(&self, is_worthwhile: impl Fn(Space) -> bool) -> Result<(), StorageError> {
         let current = self.current();
         let dropped = current.sizes.index.dropped.load(Relaxed);
-        let merged = format::log_key(current.state().fold_point, u32::MAX);
+        let merged = format::log_key(current.state().merge_point, u32::MAX);
         let is_done = || {
             self.measure_disk();
             !is_worthwhile(self.space())

@@ -47,9 +47,9 @@ impl CopyStep {
         own.history == source.history
             && own.compacted <= source.compacted
             && match self {
-                Self::Base { .. } => own.fold_point == source.fold_point,
-                Self::Log { after: (revision, u32::MAX) } => source.fold_point <= *revision,
-                Self::Log { after: (revision, _) } => source.fold_point < *revision,
+                Self::Base { .. } => own.merge_point == source.merge_point,
+                Self::Log { after: (revision, u32::MAX) } => source.merge_point <= *revision,
+                Self::Log { after: (revision, _) } => source.merge_point < *revision,
             }
     }
 }
@@ -227,7 +227,7 @@ impl Staging {
         match log_last {
             _ if !base_done => CopyStep::Base { after: base_last.clone() },
             // A fresh store is at revision 1, which has no record.
-            None => CopyStep::Log { after: (point.fold_point.max(Revision(1)), u32::MAX) },
+            None => CopyStep::Log { after: (point.merge_point.max(Revision(1)), u32::MAX) },
             Some((revision, _)) if complete >= revision => CopyStep::Log { after: (*revision, u32::MAX) },
             Some(last) => CopyStep::Log { after: *last },
         }
@@ -271,7 +271,7 @@ impl Staging {
             if progress.base_done || last.is_some_and(|last| last >= event.key()) {
                 return Err(row_error(place(), RowError::Malformed("out of order")));
             }
-            if event.revision() > progress.point.fold_point {
+            if event.revision() > progress.point.merge_point {
                 return Err(row_error(
                     place(),
                     RowError::Malformed("its revision is newer than the compacted data being copied"),
@@ -392,7 +392,7 @@ impl Staging {
         drop(loader);
         // The source's `complete` revision may be one that has no record, so it doesn't prove that the newest record
         // has arrived. Check that separately.
-        let copied = progress.log_last.map_or(progress.point.fold_point.max(Revision(1)), |last| last.0);
+        let copied = progress.log_last.map_or(progress.point.merge_point.max(Revision(1)), |last| last.0);
         let newest = super::open::read_last_record(&engine)?.unwrap_or(state.revision);
         if copied < newest {
             return Err(StorageError::Inconsistent(format!("the copied records end at {copied}, not at {newest}")));
@@ -401,13 +401,13 @@ impl Staging {
         let log_last = progress.log_last.map(|last| if last > kept { kept } else { last });
         let complete = progress.complete.min(state.revision);
         let progress = Progress { log_last, complete, ..progress };
-        let state = LogState { fold_point: progress.point.fold_point, ..state };
+        let state = LogState { merge_point: progress.point.merge_point, ..state };
         let mut batch = WriteBatch::default();
         let start = format::log_key(state.revision.next(), 0);
         let end = format::log_key(Revision(i64::MAX), u32::MAX);
         batch.delete_range_cf(engine.family(Family::Log), start, end);
         put_number(&engine, &mut batch, format::NUMBERS_KEY, format::encode_numbers(&state));
-        put_number(&engine, &mut batch, format::MERGE_POINT_KEY, format::encode_revision(state.fold_point));
+        put_number(&engine, &mut batch, format::MERGE_POINT_KEY, format::encode_revision(state.merge_point));
         put_number(&engine, &mut batch, format::STAGING_KEY, format::encode_progress(&progress));
         engine.write(batch)?;
         engine.flush()?;

@@ -126,11 +126,11 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
         assert_eq!(found.is_whole(), whole.envelope().version > 1 || whole.value().len() < 4);
         assert!(found == whole || **found == whole.without_value(), "{found:?} for {whole:?}");
     }
-    let as_if_large = Some(live::Omitted { bytes_min: 4, changed_until: state.fold_point });
+    let as_if_large = Some(live::Omitted { bytes_min: 4, changed_until: state.merge_point });
     let loaded = live::read(&log.current(), &KeyRange::all(), None, .., usize::MAX, as_if_large).unwrap().events;
     assert_eq!(loaded.len(), live.len());
     for (found, whole) in loaded.iter().zip(&live) {
-        let is_hot = whole.envelope().version > 1 && whole.revision() > state.fold_point;
+        let is_hot = whole.envelope().version > 1 && whole.revision() > state.merge_point;
         assert_eq!(found.is_whole(), is_hot || whole.value().len() < 4);
         assert_eq!((found.without_value().bytes(), found.sub()), (whole.without_value().bytes(), whole.sub()));
     }
@@ -145,8 +145,8 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
         }
     }
     let current = log.current();
-    let mut scan = current.scan((state.fold_point.next(), 0), state.revision);
-    let above = model.events.iter().filter(|event| event.revision() > state.fold_point);
+    let mut scan = current.scan((state.merge_point.next(), 0), state.revision);
+    let above = model.events.iter().filter(|event| event.revision() > state.merge_point);
     for event in above.filter(|event| event.revision() <= state.revision) {
         assert_eq!(scan.next_event().unwrap().as_ref(), Some(event.as_ref()));
     }
@@ -301,10 +301,10 @@ fn merge_resumes_after_a_crash_at_any_step() {
             }
             let copy = crash_copy(dir.path());
             let (log, index) = EventLog::open(&config(copy.path())).unwrap();
-            assert_eq!(log.state().fold_point == writer.log.state().fold_point, flush);
+            assert_eq!(log.state().merge_point == writer.log.state().merge_point, flush);
             check(&log, &index, &writer);
             while log.merge_step(1000).unwrap() == MergeProgress::More {}
-            assert_eq!(log.state().fold_point, Revision(249));
+            assert_eq!(log.state().merge_point, Revision(249));
             check(&log, &index, &writer);
         }
         steps += 1;
@@ -313,7 +313,7 @@ fn merge_resumes_after_a_crash_at_any_step() {
         }
     }
     assert!(steps > 5, "{steps} steps");
-    assert_eq!(writer.log.state().fold_point, Revision(249));
+    assert_eq!(writer.log.state().merge_point, Revision(249));
     writer.mixed(20);
     check(&writer.log, &writer.index, &writer);
 }
@@ -395,7 +395,7 @@ fn hundred_thousand_events_merge() {
     let copy = crash_copy(dir.path());
     let (log, index) = EventLog::open(&config(copy.path())).unwrap();
     check(&log, &index, &writer);
-    assert_eq!(log.state().fold_point.next(), log.state().compacted);
+    assert_eq!(log.state().merge_point.next(), log.state().compacted);
 }
 
 #[test]
@@ -653,7 +653,7 @@ fn state_values_equal_the_golden_file() {
         history: HistoryId(0x1122_3344_5566_7788),
         revision: Revision(1000),
         compacted: Revision(900),
-        fold_point: Revision(0),
+        merge_point: Revision(0),
         applied: Position(12345),
         applied_term: Term(6),
     };
@@ -661,7 +661,7 @@ fn state_values_equal_the_golden_file() {
     let at = Installed { applied: Position(12345), term: Term(6) };
     let installed = Marker { number: 4, installed: Some(at) };
     let progress = Progress {
-        point: CopyPoint { history: state.history, fold_point: Revision(899), compacted: state.compacted },
+        point: CopyPoint { history: state.history, merge_point: Revision(899), compacted: state.compacted },
         base_last: Some(Bytes::from_static(b"key")),
         base_done: true,
         log_last: Some((Revision(1000), 3)),
@@ -682,7 +682,7 @@ fn state_values_equal_the_golden_file() {
         format::sealed(format::MERGE_POINT_KEY, format::encode_revision(Revision(899))),
         format::sealed(&own, b"value".to_vec()),
         format::format_line(1).into_bytes(),
-        format::flushed_line(&LogState { fold_point: Revision(899), ..state }).into_bytes(),
+        format::flushed_line(&LogState { merge_point: Revision(899), ..state }).into_bytes(),
         format::log_key(Revision(1000), 3).to_vec(),
         format::generation_line(&Marker { number: 3, installed: None }).into_bytes(),
         format::generation_line(&installed).into_bytes(),

@@ -71,13 +71,13 @@ impl Generation {
     ) -> Result<StoredChunk, StorageError> {
         // Revision 1 has no record.
         let sent_to = from.sent_to.max(Revision(1));
-        let fold_point = self.state().fold_point;
+        let merge_point = self.state().merge_point;
         let by_key = |to, after| self.read_by_key(range, (sent_to, to), after, bytes_max);
         let (rows, next) = match &from.keys {
             _ if sent_to >= begun => (Vec::new(), TransferPoint { sent_to, keys: None }),
             Some((to, after)) => by_key(*to, Some(after))?,
-            None if self.has_few_keys(range, sent_to.max(fold_point), begun) => by_key(begun, None)?,
-            None if fold_point > sent_to => by_key(fold_point.min(begun), None)?,
+            None if self.has_few_keys(range, sent_to.max(merge_point), begun) => by_key(begun, None)?,
+            None if merge_point > sent_to => by_key(merge_point.min(begun), None)?,
             None => {
                 let span = (sent_to, begun);
                 live.take_if(|live| !live.covers(range, span));

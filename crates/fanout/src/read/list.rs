@@ -66,7 +66,7 @@ pub struct ListStream {
     query: ListQuery,
     at: Revision,
     header_revision: Revision,
-    /// The value of [`crate::ReadSnapshot::past`] when the list started. The list's revisions are valid only while that
+    /// The value of [`crate::ReadSnapshot::history_number`] when the list started. The list's revisions are valid only while that
     /// value is unchanged.
     history_number: u64,
     /// The last key visited.
@@ -100,7 +100,7 @@ enum Rest {
 impl ListStream {
     pub(crate) fn new(hub: Arc<Hub>, query: ListQuery) -> Result<Self, ReadError> {
         let published = hub.published.load();
-        let history_number = published.snapshot.past;
+        let history_number = published.snapshot.history_number;
         let header_revision = published.revision();
         let at = query.revision.filter(|revision| revision.0 > 0).unwrap_or(header_revision);
         if at > header_revision {
@@ -177,7 +177,7 @@ impl ListStream {
     /// Reads the next chunk from memory. Returns `None` if the revision or the next value is not in memory.
     fn find(&self) -> Result<Option<Found>, ReadError> {
         let published = self.hub.published.load_full();
-        if !self.hub.is_serving() || published.snapshot.past != self.history_number {
+        if !self.hub.is_serving() || published.snapshot.history_number != self.history_number {
             return Err(ReadError::Stopped);
         }
         if self.at < published.snapshot.compacted {
@@ -254,7 +254,7 @@ impl ListStream {
         let history_number = self.history_number;
         self.job = Some(tokio::task::spawn_blocking(move || {
             let published = hub.published.load_full();
-            if published.snapshot.past != history_number {
+            if published.snapshot.history_number != history_number {
                 return Err(ReadError::Stopped);
             }
             let state = StateRead {

@@ -27,7 +27,7 @@ pub(crate) struct Pages {
 
 /// The key count of one range at one revision.
 struct Left {
-    /// See [`crate::ReadSnapshot::past`].
+    /// See [`crate::ReadSnapshot::history_number`].
     history_number: u64,
     at: Revision,
     /// Copied, so that it doesn't keep the request's buffer alive.

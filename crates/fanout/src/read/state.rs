@@ -53,7 +53,7 @@ impl StateRead<'_> {
             None => query.range.clone(),
         };
         let changed = self.hub.source.changed_state_at(&StateQuery { range, ..query.clone() }, floor)?;
-        if self.hub.published.load().snapshot.past != self.published.snapshot.past {
+        if self.hub.published.load().snapshot.history_number != self.published.snapshot.history_number {
             return Err(HistoryError::Unavailable("the source has a different history now".into()));
         }
         Ok(merge(known, self.adopt(changed), query.keys_max))

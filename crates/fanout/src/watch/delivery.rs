@@ -142,7 +142,7 @@ pub(crate) struct Delivery {
     job: Option<Job>,
     progress: Progress,
     slices: Vec<Bytes>,
-    /// The value of [`crate::ReadSnapshot::past`] when the stream was opened.
+    /// The value of [`crate::ReadSnapshot::history_number`] when the stream was opened.
     history_number: u64,
     ids: NodeIds,
     /// The version of the table of cells when the stream was opened, and whether the cell was detached.
@@ -172,7 +172,7 @@ impl Delivery {
             job: None,
             progress: Progress::default(),
             slices: Vec::new(),
-            history_number: snapshot.past,
+            history_number: snapshot.history_number,
             ownership: snapshot.ownership(),
             move_step: snapshot.move_step(),
             given_up: Vec::new(),

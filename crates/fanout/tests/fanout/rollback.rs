@@ -110,10 +110,10 @@ fn reads_do_not_wait_for_discarded_revisions() {
     let choice = Choice::new(vec![old.clone(), new.clone()]);
     let fanout = Fanout::start(config(), choice.clone());
     old.settle(&fanout);
-    let history_number = fanout.snapshot().past;
+    let history_number = fanout.snapshot().history_number;
     choice.go(1);
     wait_until("the fanout shows what the members have", || keys(&fanout) == expected(7, 3));
-    assert_eq!(fanout.snapshot().past, history_number + 1);
+    assert_eq!(fanout.snapshot().history_number, history_number + 1);
     fanout.stop();
 }
 
@@ -128,7 +128,7 @@ fn watchers_are_told_to_list_again() {
     let watchers = 300;
     (0..watchers).for_each(|_| control.create(watch(KeyRange::all(), 0), None));
     choice.go(1);
-    wait_until("the state is given up", || fanout.snapshot().past == 1);
+    wait_until("the state is given up", || fanout.snapshot().history_number == 1);
     let (responses, code) = rest(&mut stream);
     let mut open = std::collections::BTreeSet::new();
     for response in &responses {

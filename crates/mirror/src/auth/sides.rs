@@ -21,7 +21,7 @@ impl Shared {
     }
 
     /// Checks that the cell can follow the standby without changing anyone's permissions.
-    pub(crate) async fn check_users_for_return(&self, standby: &Etcd) -> Result<(), Trouble> {
+    pub(crate) async fn check_users_for_undo(&self, standby: &Etcd) -> Result<(), Trouble> {
         if !self.has_users_of(standby).await? {
             return Err(Trouble::Unsuitable(format!(
                 "{} doesn't have the same users, passwords and roles as this cluster; restore the standby from a new \

@@ -104,7 +104,7 @@ fn unproved(shared: &Shared, trouble: &Trouble) -> Result<(), Failed> {
 
 /// Stops the cell's writes, and starts following the standby once the feeder has brought it up to the last revision.
 pub(super) async fn hand_back(shared: &Shared) -> Result<(), Failed> {
-    plan::for_return(shared).await?;
+    plan::for_undo(shared).await?;
     if timeout(PATIENCE, standby_is_close(shared)).await.is_err() {
         let lag = shared.lag(Side::Standby).map_or("far".to_owned(), |lag| format!("{lag} revisions"));
         return Err(Failed::Interrupted(format!(
@@ -114,8 +114,8 @@ pub(super) async fn hand_back(shared: &Shared) -> Result<(), Failed> {
     shared.jobs.commit()?;
     let before = shared.state();
     let pause = Pause::begin();
-    shared.step(&before, Change::BeginReturn(Empty {})).await?;
-    let ended = shared.until(|view| view.state.phase() != Phase::Returning);
+    shared.step(&before, Change::BeginUndo(Empty {})).await?;
+    let ended = shared.until(|view| view.state.phase() != Phase::Undoing);
     let revision = timeout_at(pause.deadline(), ended).await.map_err(|_| too_slow())?.log.revision;
     // Writes stay paused until the new source has been checked too.
     let mut sessions = shared.session.subscribe();

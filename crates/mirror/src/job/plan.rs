@@ -85,7 +85,7 @@ pub(super) async fn session(shared: &Shared) -> Result<Arc<Session>, Failed> {
 }
 
 /// Checks that the standby can take over from the cell.
-pub(super) async fn for_return(shared: &Shared) -> Result<(), Failed> {
+pub(super) async fn for_undo(shared: &Shared) -> Result<(), Failed> {
     if shared.state().standby_urls.is_empty() {
         return Err(Failed::blocked(
             "There is no standby. Restore a snapshot into a new etcd, and specify it with --standby.",
@@ -93,7 +93,7 @@ pub(super) async fn for_return(shared: &Shared) -> Result<(), Failed> {
     }
     let fed = standby(shared).await?;
     clients::warn_of_problems(shared);
-    shared.check_users_for_return(&fed.etcd).await?;
+    shared.check_users_for_undo(&fed.etcd).await?;
     match shared.compare_all(&fed.etcd, fed.revision).await {
         Err(trouble @ Trouble::OtherHistory(_)) => return Err(Failed::blocked(standby::describe(&trouble))),
         proof => shared.jobs.say(format!("The standby's data is equal: {}.", proof?)),

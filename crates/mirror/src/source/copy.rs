@@ -69,7 +69,7 @@ async fn keep_own_data(shared: &Shared) {
 /// Reads the snapshot's metadata: everything except the rows.
 fn describe(snapshot: &SnapshotReader<File>) -> Result<EndCopy, SnapshotError> {
     let facts = snapshot.facts()?;
-    let Shape { revision, compacted, fold_point } = Shape::of(snapshot, &facts)?;
+    let Shape { revision, compacted, merge_point } = Shape::of(snapshot, &facts)?;
     let mut stored = snapshot.leases()?;
     let mut leases = Vec::new();
     while let Some(lease) = stored.next()? {
@@ -79,7 +79,7 @@ fn describe(snapshot: &SnapshotReader<File>) -> Result<EndCopy, SnapshotError> {
     Ok(EndCopy {
         revision,
         compacted,
-        fold_point,
+        merge_point,
         leases,
         auth_revision,
         auth_enabled,

@@ -26,7 +26,7 @@ impl Shared {
         let configured = &self.config.source_urls;
         let reached = self.reached.lock().clone();
         let was_reached = |url| reached.as_ref().is_some_and(|(id, at)| (*id, at) == (state.source_cluster_id, url));
-        let is_current = |url| !state.has_returned || state.source_urls.contains(url) || was_reached(url);
+        let is_current = |url| !state.is_undone || state.source_urls.contains(url) || was_reached(url);
         if configured.iter().any(is_current) { configured } else { &state.source_urls }
     }
 

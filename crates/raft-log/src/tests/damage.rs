@@ -111,7 +111,7 @@ fn a_missing_segment_is_an_error_unless_it_is_the_newest() {
         let found = find(&copy);
         assert_eq!(found.lost().unwrap().last_index, last_index);
         let (log, recovered) = found.open().unwrap();
-        assert!(recovered.doubtful && recovered.last_index == 80);
+        assert!(recovered.is_recovering && recovered.last_index == 80);
         assert_eq!(all(&log), entries(recovered.first_index..=80, 1));
     }
 }
@@ -144,7 +144,7 @@ fn a_log_that_lost_synced_bytes_says_which_entries_are_missing_and_changes_nothi
         let again = find(&copy);
         assert_eq!(again.lost().is_some(), last < 84, "{end}");
         let (mut log, recovered) = again.open().unwrap();
-        assert_eq!(recovered.doubtful, is_lost, "{end}");
+        assert_eq!(recovered.is_recovering, is_lost, "{end}");
         log.settle().unwrap();
         drop(log);
         assert!(find(&copy).lost().is_none());
@@ -165,7 +165,7 @@ fn damage_to_the_newest_segment_can_be_accepted() {
     let (log, recovered) = found.open().unwrap();
     let copy = format!("{name}.{:08x}.damaged", crc32c::crc32c(&damaged));
     assert_eq!(disk.read(&copy).unwrap(), damaged);
-    assert!(recovered.doubtful && recovered.last_index == 80);
+    assert!(recovered.is_recovering && recovered.last_index == 80);
     assert_eq!(all(&log), entries(recovered.first_index..=80, 1));
 }
 
@@ -234,20 +234,20 @@ fn a_cut_is_remembered_across_power_losses_until_it_is_settled() {
         interrupted.fail_after(Some(interrupted.writes() + after));
         let opened = open(&interrupted).is_ok();
         let (_, recovered) = open(&interrupted.cut(after)).unwrap();
-        assert!(recovered.doubtful, "after {after} operations");
+        assert!(recovered.is_recovering, "after {after} operations");
         if opened {
             break;
         }
     }
     let (mut log, recovered) = open(&disk).unwrap();
-    assert!(recovered.cut.is_some() && recovered.doubtful);
+    assert!(recovered.cut.is_some() && recovered.is_recovering);
     drop(log);
     let (again, recovered) = open(&disk).unwrap();
-    assert!(recovered.cut.is_none() && recovered.doubtful);
+    assert!(recovered.cut.is_none() && recovered.is_recovering);
     log = again;
     log.settle().unwrap();
     log.settle().unwrap();
-    assert!(!open(&disk.kill()).unwrap().1.doubtful);
+    assert!(!open(&disk.kill()).unwrap().1.is_recovering);
 }
 
 #[test]
@@ -263,11 +263,11 @@ fn a_lost_commit_index_is_reported_until_the_log_reaches_it() {
     let lost = found.lost().unwrap();
     assert_eq!((lost.last_index, lost.commit), (Some(last + 2), last + 2));
     let (mut log, recovered) = found.open().unwrap();
-    assert!(recovered.doubtful);
+    assert!(recovered.is_recovering);
     put(&mut log, &entries(last + 1..=last + 2, 9), None);
     drop(log);
     assert!(find(&disk).lost().is_none());
-    assert!(open(&disk).unwrap().1.doubtful);
+    assert!(open(&disk).unwrap().1.is_recovering);
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn only_a_torn_mark_is_cut_without_a_recovery() {
             torn.put(&name, &bytes[..start + left]);
             let (_, recovered) = open(&torn).unwrap();
             assert!(recovered.cut.is_some());
-            assert_eq!(recovered.doubtful, is_recovering, "{left} bytes behind {start}");
+            assert_eq!(recovered.is_recovering, is_recovering, "{left} bytes behind {start}");
         }
     }
 }

@@ -201,7 +201,7 @@ fn data_from_a_failed_sync_is_durable_after_the_next_start() {
         assert!(matches!(log.sync(), Err(RaftLogError::Io { operation: "sync", .. })));
         let disk = disk.kill();
         let (mut log, recovered) = open_as(&disk, seed).unwrap();
-        assert_eq!((recovered.last_index, recovered.doubtful), (8, false));
+        assert_eq!((recovered.last_index, recovered.is_recovering), (8, false));
         put(&mut log, &entries(9..=12, 1), None);
         log.sync().unwrap();
         let (log, _) = open(&disk.cut(seed)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -243,13 +243,13 @@ fn preallocated_space_is_not_a_torn_tail() {
     log.sync().unwrap();
     assert_eq!(len(&disk.open(&name).unwrap()), length);
     let (log, recovered) = open_with_room(&disk.kill()).unwrap();
-    assert_eq!((recovered.last_index, recovered.cut, recovered.doubtful), (4, None, false));
+    assert_eq!((recovered.last_index, recovered.cut, recovered.is_recovering), (4, None, false));
     assert_eq!(all(&log), entries(1..=4, 1));
     // A partial record followed by zeros is still a torn tail.
     let torn = disk.kill();
     torn.open(&name).unwrap().write_at(length - 100, b"torn").unwrap();
     let (_, recovered) = open_with_room(&torn).unwrap();
-    assert!(recovered.cut.is_some() && recovered.doubtful && recovered.last_index == 4);
+    assert!(recovered.cut.is_some() && recovered.is_recovering && recovered.last_index == 4);
     // A torn mark from the last sync causes no doubt.
     let end = usize::try_from(log.current.bytes).unwrap() - MARK_BYTES;
     for left in 1..MARK_BYTES {
@@ -258,7 +258,7 @@ fn preallocated_space_is_not_a_torn_tail() {
         bytes[end - MARK_BYTES + left..].fill(0);
         torn.put(&name, &bytes);
         let (_, recovered) = open_with_room(&torn).unwrap();
-        assert!(recovered.last_index == 4 && !recovered.doubtful, "{left} bytes of it are left");
+        assert!(recovered.last_index == 4 && !recovered.is_recovering, "{left} bytes of it are left");
     }
     // Sealed and closed segments have no preallocated space.
     let (mut log, _) = open_with_room(&disk).unwrap();

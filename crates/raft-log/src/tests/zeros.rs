@@ -145,6 +145,6 @@ fn real_files_with_zeros_open_after_a_kill() {
     assert_eq!(steps > 1, log.current.file.overwrite_block_bytes().is_some());
     drop(log);
     let (log, recovered) = reopen();
-    assert_eq!((recovered.cut, recovered.doubtful), (None, false));
+    assert_eq!((recovered.cut, recovered.is_recovering), (None, false));
     assert_eq!(all(&log), entries(1..=8000, 1));
 }

@@ -139,7 +139,7 @@ impl Machine {
             Change::Join(join) => self.join(join)?,
             Change::Add(add) => self.add_cell(add)?,
             Change::Locate(cell) => self.locate(self.home_table()?, cell)?,
-            Change::Hear(word) => self.hear(word)?,
+            Change::Hear(home_state) => self.hear(home_state)?,
             Change::Close(_) => {}
             Change::Meet(contact) => self.meet(&contact)?,
             Change::Remember(told) => self.remember(told.points),

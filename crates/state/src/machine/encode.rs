@@ -24,7 +24,7 @@
 //! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
 //! | `cells` | encoded `tailwater.cells.v1.State`; from format level 4 on |
 //! | `layout` | encoded `tailwater.cells.v1.Table` without its secret, for the archive; from format level 8 on; never loaded |
-//! | `note/` + number (8 bytes) | encoded `tailwater.archive.v1.Note`; from format level 5 on |
+//! | `entry/` + number (8 bytes) | encoded `tailwater.archive.v1.JournalEntry`; from format level 5 on |
 //! | `quota/p` + prefix, `quota/u` + user | encoded `tailwater.tenants.v1.Quota`; from format level 7 on |
 //! | `counting/` + prefix | encoded `tailwater.tenants.v1.Counting`; a restored quota has none |
 //! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
@@ -270,7 +270,7 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
     } else if let Some(number) = key.strip_prefix(NOTE) {
         machine.journal.count(
             u64::from_be_bytes(number.try_into().ok()?),
-            &archive::Note::decode(value).ok()?,
+            &archive::JournalEntry::decode(value).ok()?,
             value.len(),
         );
     } else if !key.starts_with(PIECE) && key != LAYOUT {

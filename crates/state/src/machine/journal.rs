@@ -1,6 +1,6 @@
 //! The metadata journal: a numbered record of the changes that have no revision, kept for the archive.
 //!
-//! Each journal entry, a `Note`, holds either a changed lease, user or role row, or just the leader's clock. The
+//! Each journal entry, a `JournalEntry`, holds either a changed lease, user or role row, or just the leader's clock. The
 //! entries are state rows, so they are stored atomically with their raft entry and are included when the state is
 //! copied. A cell starts the journal on its first `Clock` command, and drops the oldest entries once the journal
 //! exceeds [`BYTES_MAX`].
@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tailwater_api::archive::{Mark, Note, Row};
+use tailwater_api::archive::{ArchivePoint, JournalEntry, Row};
 use tailwater_api::write::Clock;
 
 use super::level::JOURNAL_LEVEL;
@@ -34,12 +34,12 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Accounts for a stored journal entry of `len` bytes.
-    pub(super) fn count(&mut self, number: u64, note: &Note, len: usize) {
+    pub(super) fn count(&mut self, number: u64, entry: &JournalEntry, len: usize) {
         self.sizes.push_back(len + OVERHEAD_BYTES);
         self.bytes += len + OVERHEAD_BYTES;
         if number >= self.next {
             self.next = number.saturating_add(1);
-            self.clock_ms = note.clock_ms;
+            self.clock_ms = entry.clock_ms;
         }
     }
 }
@@ -62,13 +62,13 @@ impl Machine {
     }
 
     /// Returns the current point in history, if the cell keeps a metadata journal.
-    pub fn mark(&self) -> Option<Mark> {
-        (!self.journal.sizes.is_empty()).then_some(Mark {
+    pub fn point(&self) -> Option<ArchivePoint> {
+        (!self.journal.sizes.is_empty()).then_some(ArchivePoint {
             history_id: self.state.history.0,
             revision: self.state.revision.0,
             position: self.state.applied.0,
             term: self.state.applied_term.0,
-            notes: self.journal.next,
+            entries: self.journal.next,
             clock_ms: self.journal.clock_ms,
         })
     }
@@ -76,9 +76,9 @@ impl Machine {
     fn add_note(&mut self, row: Option<Row>) {
         let journal = &mut self.journal;
         let rows = &mut self.output.write.state;
-        let note = Note { revision: self.state.revision.0, clock_ms: journal.clock_ms, row };
-        rows.push((encode::note_key(journal.next), Some(encode::sealed(note.encode_to_vec()))));
-        journal.count(journal.next, &note, note.encoded_len());
+        let entry = JournalEntry { revision: self.state.revision.0, clock_ms: journal.clock_ms, row };
+        rows.push((encode::note_key(journal.next), Some(encode::sealed(entry.encode_to_vec()))));
+        journal.count(journal.next, &entry, entry.encoded_len());
         while journal.bytes > BYTES_MAX && journal.sizes.len() > 1 {
             rows.push((encode::note_key(journal.next.saturating_sub(journal.sizes.len() as u64)), None));
             journal.bytes -= journal.sizes.pop_front().expect("there are at least two");

@@ -73,8 +73,8 @@ impl Machine {
                 self.mirror.state.standby_urls = standby.urls;
                 self.store_mirror();
             }
-            Change::BeginReturn(_) => self.begin_attempt(Phase::Returning),
-            Change::EndReturn(end) => self.follow_standby(end.standby_cluster_id),
+            Change::BeginUndo(_) => self.begin_attempt(Phase::Undoing),
+            Change::EndUndo(end) => self.follow_standby(end.standby_cluster_id),
             Change::Finish(_) => {
                 self.mirror.state.standby_urls.clear();
                 self.enter(Phase::Finished);
@@ -97,11 +97,11 @@ impl Machine {
             Change::Users(users) => state.phase() == Phase::Following && self.may_replace_users(users),
             Change::Close(_) => is_in(Phase::Following),
             Change::Open(open) => is_in(Phase::Closing) && open.revision == revision,
-            Change::Abandon(_) => is_in(Phase::Closing) || is_in(Phase::Returning),
+            Change::Abandon(_) => is_in(Phase::Closing) || is_in(Phase::Undoing),
             Change::Standby(_) => matches!(state.phase(), Phase::Following | Phase::Moved),
-            Change::BeginReturn(_) if self.auth.is_enabled() && !self.mirrors_auth() => false,
-            Change::BeginReturn(_) => is_in(Phase::Moved) && !state.standby_urls.is_empty(),
-            Change::EndReturn(end) => is_in(Phase::Returning) && end.revision == revision,
+            Change::BeginUndo(_) if self.auth.is_enabled() && !self.mirrors_auth() => false,
+            Change::BeginUndo(_) => is_in(Phase::Moved) && !state.standby_urls.is_empty(),
+            Change::EndUndo(end) => is_in(Phase::Undoing) && end.revision == revision,
             Change::Finish(_) => is_in(Phase::Moved),
         }
     }
@@ -138,7 +138,7 @@ impl Machine {
     fn follow_standby(&mut self, cluster_id: u64) {
         self.mirror.state.source_urls = std::mem::take(&mut self.mirror.state.standby_urls);
         self.mirror.state.source_cluster_id = cluster_id;
-        self.mirror.state.has_returned = true;
+        self.mirror.state.is_undone = true;
         self.mirror.state.moved_at = 0;
         self.mirror.state.direct_put_at = 0;
         self.mirror.state.epoch += 1;

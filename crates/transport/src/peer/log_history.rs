@@ -31,7 +31,7 @@ pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result
             None => tokio::time::sleep(SINK_PAUSE).await,
         }
     };
-    let question = peer::Past { hello: Some(inner.greeter.hello(to)), ..message(&sink.past()) };
+    let question = peer::LogHistory { hello: Some(inner.greeter.hello(to)), ..message(&sink.log_history()) };
     let answer = match ComparisonClient::new(channel).compare(question).await {
         Ok(answer) => answer.into_inner(),
         Err(status) if lacks_service(&status) => return Ok(true),
@@ -60,7 +60,7 @@ impl ComparisonService {
 
 #[tonic::async_trait]
 impl Comparison for ComparisonService {
-    async fn compare(&self, request: Request<peer::Past>) -> Result<Response<peer::Past>, Status> {
+    async fn compare(&self, request: Request<peer::LogHistory>) -> Result<Response<peer::LogHistory>, Status> {
         let remote = request.remote_addr();
         let refused = request.extensions().get::<Refused>().cloned();
         let question = request.into_inner();
@@ -75,7 +75,7 @@ impl Comparison for ComparisonService {
     }
 }
 
-fn answer(inner: &Inner, question: &peer::Past, refused: Option<Refused>) -> Result<peer::Past, Status> {
+fn answer(inner: &Inner, question: &peer::LogHistory, refused: Option<Refused>) -> Result<peer::LogHistory, Status> {
     let from = inner.check_hello(question.hello.as_ref())?;
     if let Some(Refused(refusal)) = refused {
         inner.check_removed(from)?;
@@ -85,11 +85,11 @@ fn answer(inner: &Inner, question: &peer::Past, refused: Option<Refused>) -> Res
         return Err(Status::unavailable("this member has not started yet"));
     };
     let is_other = !sink.compare(from, &log_history(question)?, false);
-    Ok(peer::Past { is_other, ..message(&sink.past()) })
+    Ok(peer::LogHistory { is_other, ..message(&sink.log_history()) })
 }
 
-fn message(log_history: &LogHistory) -> peer::Past {
-    peer::Past {
+fn message(log_history: &LogHistory) -> peer::LogHistory {
+    peer::LogHistory {
         restored: log_history.restored.clone(),
         committed: log_history.committed.0,
         committed_term: log_history.term.0,
@@ -100,7 +100,7 @@ fn message(log_history: &LogHistory) -> peer::Past {
     }
 }
 
-fn log_history(message: &peer::Past) -> Result<LogHistory, Status> {
+fn log_history(message: &peer::LogHistory) -> Result<LogHistory, Status> {
     if message.restored.len() > DIGEST_BYTES_MAX {
         return Err(Status::invalid_argument("invalid peer request: the backup digest is too long"));
     }

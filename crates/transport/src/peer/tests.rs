@@ -64,7 +64,7 @@ impl PeerSink for Recorder {
         self.left_behind.lock().contains(&member)
     }
 
-    fn past(&self) -> LogHistory {
+    fn log_history(&self) -> LogHistory {
         LogHistory {
             committed: Position(7),
             term: Term(3),
@@ -75,7 +75,7 @@ impl PeerSink for Recorder {
     }
 
     fn compare(&self, _from: MemberId, log_history: &LogHistory, is_refused: bool) -> bool {
-        assert_eq!(log_history, &self.past(), "it comes over as it is");
+        assert_eq!(log_history, &self.log_history(), "it comes over as it is");
         !is_refused && !self.is_strange.load(Ordering::SeqCst)
     }
 

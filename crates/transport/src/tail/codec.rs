@@ -210,7 +210,7 @@ pub(super) fn member_in(member: wire::Member) -> Member {
 pub(super) fn point_out(point: CopyPoint) -> wire::CopyPoint {
     wire::CopyPoint {
         history_id: point.history.0,
-        fold_point: point.fold_point.0,
+        merge_point: point.merge_point.0,
         compacted_revision: point.compacted.0,
     }
 }
@@ -218,7 +218,7 @@ pub(super) fn point_out(point: CopyPoint) -> wire::CopyPoint {
 pub(super) fn point_in(point: &wire::CopyPoint) -> CopyPoint {
     CopyPoint {
         history: HistoryId(point.history_id),
-        fold_point: Revision(point.fold_point),
+        merge_point: Revision(point.merge_point),
         compacted: Revision(point.compacted_revision),
     }
 }
@@ -227,7 +227,7 @@ pub(super) fn numbers_out(state: &LogState) -> wire::CopyNumbers {
     wire::CopyNumbers {
         revision: state.revision.0,
         compacted_revision: state.compacted.0,
-        fold_point: state.fold_point.0,
+        merge_point: state.merge_point.0,
         position: state.applied.0,
         term: state.applied_term.0,
     }
@@ -238,7 +238,7 @@ pub(super) fn numbers_in(history: HistoryId, numbers: &wire::CopyNumbers) -> Log
         history,
         revision: Revision(numbers.revision),
         compacted: Revision(numbers.compacted_revision),
-        fold_point: Revision(numbers.fold_point),
+        merge_point: Revision(numbers.merge_point),
         applied: Position(numbers.position),
         applied_term: Term(numbers.term),
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
-use tailwater_api::tail::vouch_request::Shown as Wire;
+use tailwater_api::tail::delegated_auth_request::Shown as Wire;
 use tailwater_model::Position;
-use tailwater_state::{Authenticated, LoginMark, Shown};
+use tailwater_state::{Authenticated, RedactedSecret, Shown};
 
 use super::codec::{CodecError, PROTOCOL_VERSION};
 use super::hash::HashFailed;
@@ -76,29 +76,30 @@ impl LoginLink {
         }
     }
 
-    async fn call(&self, at: Position, shown: Option<Wire>) -> Result<wire::VouchResponse, HashFailed> {
+    async fn call(&self, at: Position, shown: Option<Wire>) -> Result<wire::DelegatedAuthResponse, HashFailed> {
         let Self { cluster_id, jwt, .. } = *self;
-        let request = wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown, jwt };
+        let request =
+            wire::DelegatedAuthRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown, jwt };
         let mut client = uplink::client(self.channel.clone());
         let answer = tokio::time::timeout(self.timeout, client.vouch(request)).await.map_err(|_| HashFailed::Silent)?;
         Ok(answer.map_err(HashFailed::Failed)?.into_inner())
     }
 }
 
-fn authenticated_in(answer: wire::VouchResponse) -> Result<Option<Authenticated>, CodecError> {
-    let wire::VouchResponse { user, token, mark, .. } = answer;
+fn authenticated_in(answer: wire::DelegatedAuthResponse) -> Result<Option<Authenticated>, CodecError> {
+    let wire::DelegatedAuthResponse { user, token, redacted_secret, .. } = answer;
     if user.is_empty() {
         return Ok(None);
     }
-    let mark = LoginMark::try_from(&mark[..]).map_err(|_| CodecError::Missing("mark"))?;
-    Ok(Some(Authenticated { user, token, mark }))
+    let redacted_secret = RedactedSecret::try_from(&redacted_secret[..]).map_err(|_| CodecError::Missing("mark"))?;
+    Ok(Some(Authenticated { user, token, redacted_secret }))
 }
 
-pub(super) fn authenticated_out(authenticated: Option<Authenticated>) -> wire::VouchResponse {
-    let answer = |Authenticated { user, token, mark }| wire::VouchResponse {
+pub(super) fn authenticated_out(authenticated: Option<Authenticated>) -> wire::DelegatedAuthResponse {
+    let answer = |Authenticated { user, token, redacted_secret }| wire::DelegatedAuthResponse {
         user,
         token,
-        mark: mark.to_vec().into(),
+        redacted_secret: redacted_secret.to_vec().into(),
         jwt: false,
     };
     authenticated.map(answer).unwrap_or_default()
@@ -118,11 +119,11 @@ mod tests {
 
     #[test]
     fn an_answer_survives_the_wire() {
-        let authenticated = Authenticated { user: "u".into(), token: "t".into(), mark: [7; 32] };
+        let authenticated = Authenticated { user: "u".into(), token: "t".into(), redacted_secret: [7; 32] };
         for answer in [None, Some(authenticated)] {
             assert_eq!(authenticated_in(authenticated_out(answer.clone())).expect("its own"), answer);
         }
-        let cut = wire::VouchResponse { user: "u".into(), ..Default::default() };
+        let cut = wire::DelegatedAuthResponse { user: "u".into(), ..Default::default() };
         assert!(authenticated_in(cut).is_err());
     }
 }

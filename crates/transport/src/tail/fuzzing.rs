@@ -152,7 +152,7 @@ pub fn fact_seeds() -> Vec<Vec<u8>> {
         users: vec![Bytes::from_static(b"\n\x01u")],
         roles: vec![Bytes::from_static(b"\n\x01r")],
         token_secret: Bytes::from_static(b"secret"),
-        has_marks: false,
+        is_redacted: false,
     };
     let alarm =
         tailwater_model::Alarm { member: tailwater_model::MemberId(9), kind: tailwater_model::AlarmKind::Corrupt };

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::description::ClusterReport;
 use super::hash::HashFailed;
 use super::neighbors::Neighbors;
-use super::server::{CoreWord, SnapshotMessages};
+use super::server::{SnapshotMessages, SourceView};
 
 /// The future answer to another node's request. `None` if this node doesn't serve such requests, or not yet.
 pub type Answering<T, E = Status> = Option<BoxFuture<'static, Result<T, E>>>;
@@ -26,12 +26,12 @@ pub trait OwnNode: Send + Sync {
     fn source(&self) -> Arc<dyn Source>;
 
     /// Returns this node's current view of the cell's status.
-    fn core_word(&self) -> CoreWord;
+    fn source_view(&self) -> SourceView;
 
     /// Without a report, readers assume that this node is up to date.
     fn freshness(&self) -> Option<FreshnessReport>;
 
-    /// Returns the quota of the member that [`CoreWord::store_bytes`] is from.
+    /// Returns the quota of the member that [`SourceView::store_bytes`] is from.
     fn quota_bytes(&self) -> Option<u64>;
 
     /// Describes this node and its cell. The service adds the list of readers.

@@ -20,7 +20,7 @@ use super::held_copy::HeldCopy;
 use super::metrics;
 use super::neighbors::Neighbors;
 use super::ranking::{Routes, UpstreamPolicy};
-use super::server::CoreWord;
+use super::server::SourceView;
 use super::uplink::{Sources, Uplink, Wishes};
 use crate::LinkConfig;
 
@@ -168,7 +168,7 @@ impl Shared {
 #[derive(Default)]
 struct Contact {
     /// The cell status from the latest heartbeat.
-    word: Option<CoreWord>,
+    view: Option<SourceView>,
     quota_bytes: Option<u64>,
     /// The source, if it has said that its route to the leader is broken.
     broken_relay: Option<MemberId>,
@@ -291,16 +291,16 @@ impl RemoteSource {
     /// Returns the cell status to send to this node's own readers, with this node appended to the path. Returns `None`
     /// before the first heartbeat.
     #[must_use]
-    pub fn core_word(&self) -> Option<CoreWord> {
+    pub fn source_view(&self) -> Option<SourceView> {
         let contact = self.shared.contact.lock();
-        contact.word.as_ref().map(|word| {
-            let mut path = word.path.clone();
+        contact.view.as_ref().map(|view| {
+            let mut path = view.path.clone();
             path.push(self.shared.config.reader_id.0);
-            CoreWord { path, age: word.age + contact.silence(), ..*word }
+            SourceView { path, age: view.age + contact.silence(), ..*view }
         })
     }
 
-    /// Returns the quota of the member that [`CoreWord::store_bytes`] is from, if the source reports it.
+    /// Returns the quota of the member that [`SourceView::store_bytes`] is from, if the source reports it.
     #[must_use]
     pub fn quota_bytes(&self) -> Option<u64> {
         self.shared.contact.lock().quota_bytes
@@ -355,7 +355,7 @@ impl RemoteSource {
     #[must_use]
     pub fn silence(&self) -> Option<Duration> {
         let contact = self.shared.contact.lock();
-        contact.word.is_some().then(|| contact.silence())
+        contact.view.is_some().then(|| contact.silence())
     }
 
     /// Returns the number of rows and bytes received so far in the latest transfer.

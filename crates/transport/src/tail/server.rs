@@ -91,7 +91,7 @@ impl Default for TailServiceConfig {
 
 /// A node's view of the cell's status: the path to the cell and the time since the last contact.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CoreWord {
+pub struct SourceView {
     /// Node IDs from the cell down to and including this node.
     pub path: Vec<u64>,
     /// Time since the last contact with the cell. Zero on the leader; on other members, the age of the leader's last
@@ -479,7 +479,10 @@ impl Tail for TailService {
         Ok(Response::new(running.await?))
     }
 
-    async fn vouch(&self, request: Request<wire::VouchRequest>) -> Result<Response<wire::VouchResponse>, Status> {
+    async fn vouch(
+        &self,
+        request: Request<wire::DelegatedAuthRequest>,
+    ) -> Result<Response<wire::DelegatedAuthResponse>, Status> {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let shown = shown_in(request.shown).ok_or_else(|| Status::invalid_argument("no credentials were given"))?;
@@ -488,7 +491,7 @@ impl Tail for TailService {
         let checking =
             checking.ok_or_else(|| Status::unavailable("this node is not ready to authenticate clients yet"))?;
         let authenticated = checking.await?;
-        Ok(Response::new(wire::VouchResponse { jwt: request.jwt, ..authenticated_out(authenticated) }))
+        Ok(Response::new(wire::DelegatedAuthResponse { jwt: request.jwt, ..authenticated_out(authenticated) }))
     }
 }
 

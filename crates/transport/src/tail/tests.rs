@@ -120,17 +120,17 @@ struct Node {
 
 impl Node {
     fn start(writer: &Writer, config: TailServiceConfig) -> Self {
-        Self::start_with(writer, config, || CoreWord { path: vec![1], age: Duration::ZERO, ..Default::default() })
+        Self::start_with(writer, config, || SourceView { path: vec![1], age: Duration::ZERO, ..Default::default() })
     }
 
-    /// Starts a node whose cell status comes from `word`.
+    /// Starts a node whose cell status comes from `view`.
     fn start_with(
         writer: &Writer,
         config: TailServiceConfig,
-        word: impl Fn() -> CoreWord + Send + Sync + 'static,
+        view: impl Fn() -> SourceView + Send + Sync + 'static,
     ) -> Self {
         let source = writer.source();
-        let own = Arc::new(PlainNode::new(move || Arc::new(source.clone()), word));
+        let own = Arc::new(PlainNode::new(move || Arc::new(source.clone()), view));
         let service = TailService::new(config, own.clone(), Some(writer.log.clone()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = std::net::TcpListener::bind(("127.0.0.1", free_port())).unwrap();

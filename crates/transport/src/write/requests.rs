@@ -29,7 +29,7 @@ pub(super) fn encode_request(request: Request) -> WireRequest {
         Request::Move(request) => WireRequest::Move(request),
         Request::Tenants(request) => WireRequest::Tenants(request),
         Request::Cells(request) => WireRequest::Cells(request),
-        Request::Journal(request) => WireRequest::Notes(request),
+        Request::Journal(request) => WireRequest::Journal(request),
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
         WireRequest::Move(request) => Request::Move(request),
         WireRequest::Tenants(request) => Request::Tenants(request),
         WireRequest::Cells(request) => Request::Cells(request),
-        WireRequest::Notes(request) => Request::Journal(request),
+        WireRequest::Journal(request) => Request::Journal(request),
     })
 }
 
@@ -66,7 +66,7 @@ pub(super) fn encode_response(response: Response) -> WireResponse {
         Response::Move(response) => WireResponse::Move(response),
         Response::Tenants(response) => WireResponse::Tenants(response),
         Response::Cells(response) => WireResponse::Cells(response),
-        Response::Journal(response) => WireResponse::Notes(response),
+        Response::Journal(response) => WireResponse::Journal(response),
     }
 }
 
@@ -83,6 +83,6 @@ pub(super) fn decode_response(response: WireResponse) -> Option<Response> {
         WireResponse::Move(response) => Response::Move(response),
         WireResponse::Tenants(response) => Response::Tenants(response),
         WireResponse::Cells(response) => Response::Cells(response),
-        WireResponse::Notes(response) => Response::Journal(response),
+        WireResponse::Journal(response) => Response::Journal(response),
     })
 }

@@ -109,7 +109,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, is_recovering: bool) -> Node {
         strict_reconfig_check: true,
         expects_rollbacks: false,
         run_id: id,
-        is_recovering: is_recovering || recovered.doubtful,
+        is_recovering: is_recovering || recovered.is_recovering,
         is_quarantined: false,
         lost_commit,
         initial_voters: Vec::new(),

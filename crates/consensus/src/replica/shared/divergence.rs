@@ -45,14 +45,14 @@ impl Shared {
         let before = diverged_peers.get(&peer.member);
         let is_told = is_told || before.is_some_and(|heard| heard.is_told);
         let led_before = before.filter(|heard| self.is_recent(heard.tick)).and_then(|heard| heard.led_since);
-        let led_since = (peer.past.rank != Rank::default()).then(|| led_before.unwrap_or(tick));
+        let led_since = (peer.log_history.rank != Rank::default()).then(|| led_before.unwrap_or(tick));
         let mut led_at = tick;
-        if let Some(before) = before.filter(|_| peer.past.rank == Rank::default()) {
+        if let Some(before) = before.filter(|_| peer.log_history.rank == Rank::default()) {
             // The other cell has no leader, and so no rank. Keep its previous rank for a while, because this member
             // must not resume serving just because that cell is holding an election.
             led_at = before.led_at;
             if self.is_recent(led_at) {
-                peer.past.rank = before.peer.past.rank;
+                peer.log_history.rank = before.peer.log_history.rank;
             }
         }
         diverged_peers.insert(peer.member, Heard { tick, led_at, led_since, peer, is_told }).is_none()
@@ -82,15 +82,15 @@ impl Shared {
             return self.yielded_to();
         }
         let own = self.rank();
-        let outranking = diverged_peers.into_iter().filter(|other| other.past.rank > own);
-        outranking.max_by_key(|other| other.past.rank).or_else(|| self.yielded_to())
+        let outranking = diverged_peers.into_iter().filter(|other| other.log_history.rank > own);
+        outranking.max_by_key(|other| other.log_history.rank).or_else(|| self.yielded_to())
     }
 
     /// Returns the member to whose side this one has yielded, without its log history.
     pub(crate) fn yielded_to(&self) -> Option<DivergedPeer> {
         let member = (*self.yielded_to.lock())?;
         let difference = if self.left_behind.contains(&member.0) { Difference::LeftBehind } else { Difference::Forced };
-        Some(DivergedPeer { member, past: LogHistory::default(), difference })
+        Some(DivergedPeer { member, log_history: LogHistory::default(), difference })
     }
 
     /// Returns the member that this one must yield to from now on, if `--force-new-cluster` has split the two.

@@ -21,7 +21,7 @@ fn the_smaller_side_is_rejected() {
         let told = consensus.rejected_members();
         assert_eq!(told.len(), 1, "{told:?}");
         assert_eq!((told[0].member, told[0].other_goes_on), (MemberId(away), goes_on), "{rank:?}");
-        assert_eq!(told[0].misfit, RejectReason::Differs(Difference::Backup));
+        assert_eq!(told[0].reason, RejectReason::Differs(Difference::Backup));
         let positions = [told[0].position, told[0].other_position];
         assert_eq!(positions, if away == 9 { [Position(99), own.committed] } else { [own.committed, Position(99)] });
     }

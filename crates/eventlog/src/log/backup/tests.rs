@@ -41,14 +41,14 @@ fn backup_holds_live_base_rows_and_later_events_in_order() {
     check(&writer, Revision(289));
 }
 
-fn check(writer: &Writer, fold_point: Revision) {
+fn check(writer: &Writer, merge_point: Revision) {
     let backup = writer.log.backup(&BackupConfig::default()).unwrap();
     let found = all(&backup);
     assert_eq!(*backup.numbers(), writer.log.state());
     assert!(found.is_sorted_by_key(|event| (event.revision(), event.sub())));
-    assert_eq!(writer.log.state().fold_point, fold_point);
+    assert_eq!(writer.log.state().merge_point, merge_point);
     let mut live = std::collections::BTreeMap::new();
-    for event in writer.events.iter().filter(|event| event.revision() <= fold_point) {
+    for event in writer.events.iter().filter(|event| event.revision() <= merge_point) {
         match event.kind() {
             EventKind::Put => live.insert(event.key().to_vec(), Event::clone(event)),
             EventKind::Delete => live.remove(event.key()),
@@ -58,7 +58,7 @@ fn check(writer: &Writer, fold_point: Revision) {
     let compacted = writer.log.state().compacted;
     writer.events.iter().filter(|event| event.revision() == compacted).for_each(|event| drop(live.remove(event.key())));
     let mut wanted: Vec<Event> = live.into_values().collect();
-    wanted.extend(writer.events.iter().filter(|event| event.revision() > fold_point).map(|event| Event::clone(event)));
+    wanted.extend(writer.events.iter().filter(|event| event.revision() > merge_point).map(|event| Event::clone(event)));
     wanted.sort_by_key(|event| (event.revision(), event.sub()));
     assert_eq!(found, wanted);
     // A second read gives the same result. So does a backup that spills to a file every few rows.
@@ -153,21 +153,21 @@ fn a_store_whose_merge_point_is_its_revision_takes_writes() {
     writer.log.flush().unwrap();
     drop(writer);
     let writer = Writer::open(&path);
-    assert_eq!((writer.log.state().revision, writer.log.state().fold_point), (Revision(1002), Revision(1000)));
+    assert_eq!((writer.log.state().revision, writer.log.state().merge_point), (Revision(1002), Revision(1000)));
     while writer.log.merge_step(16).unwrap() != MergeProgress::Done {}
-    assert_eq!(writer.log.state().fold_point, Revision(1000));
+    assert_eq!(writer.log.state().merge_point, Revision(1000));
 }
 
 #[test]
 fn restore_rejects_gaps_and_out_of_order_events() {
     let directory = tempfile::tempdir().unwrap();
     let put = RestoredPut { key: b"a", value: b"v", create_revision: Revision(2), version: 1, lease: LeaseId(0) };
-    let founded = |name: &str, fold_point, places: &[(i64, u32)]| {
-        let mut founder = Founder::new(&directory.path().join(name), Revision(fold_point)).unwrap();
+    let founded = |name: &str, merge_point, places: &[(i64, u32)]| {
+        let mut founder = Founder::new(&directory.path().join(name), Revision(merge_point)).unwrap();
         places.iter().try_for_each(|&(revision, sub)| founder.put(Revision(revision), sub, &put))
     };
     founded("whole", 0, &[(2, 0), (2, 1), (3, 0)]).unwrap();
-    for (name, fold_point, places) in [
+    for (name, merge_point, places) in [
         ("first", 0, &[(3, 0)][..]),
         ("hole", 0, &[(2, 0), (4, 0)]),
         ("sub", 0, &[(2, 1)]),
@@ -175,7 +175,7 @@ fn restore_rejects_gaps_and_out_of_order_events() {
         ("twice", 9, &[(4, 0), (4, 0)]),
         ("above", 9, &[(4, 0), (11, 0)]),
     ] {
-        founded(name, fold_point, places).expect_err(name);
+        founded(name, merge_point, places).expect_err(name);
     }
     assert!(Founder::new(&directory.path().join("whole"), Revision(0)).is_err());
 }

@@ -208,7 +208,7 @@ fn copy_detects_rows_removed_at_the_same_merge_point() {
     hold.renew(Duration::ZERO);
     assert_eq!(writer.log.merge_step(10).unwrap(), MergeProgress::Done);
     let Err(CopyError::Moved(now)) = writer.log.copy_base(hold.point(), None, 1) else { panic!("a row is gone") };
-    assert_eq!((now.fold_point, now.compacted), (Revision(9), Revision(10)));
+    assert_eq!((now.merge_point, now.compacted), (Revision(9), Revision(10)));
     assert_eq!(writer.log.copy_base(now, None, usize::MAX).unwrap().len(), 1);
 }
 
@@ -262,7 +262,7 @@ fn merging_waits_for_a_hold_and_no_longer() {
     second.renew(Duration::ZERO);
     assert_eq!(writer.log.merge_step(5).unwrap(), MergeProgress::More);
     let moved = writer.log.copy_base(second.point(), None, 100);
-    assert!(matches!(moved, Err(CopyError::Moved(now)) if now.fold_point > Revision(0)), "{moved:?}");
+    assert!(matches!(moved, Err(CopyError::Moved(now)) if now.merge_point > Revision(0)), "{moved:?}");
     second.renew(HOLD);
     assert_eq!(writer.log.merge_step(5).unwrap(), MergeProgress::Held);
     let above = writer.log.copy_log(second.point().history, (Revision(1), u32::MAX), 100);
@@ -271,7 +271,7 @@ fn merging_waits_for_a_hold_and_no_longer() {
     assert!(matches!(other, Err(CopyError::Moved(_))), "{other:?}");
     drop(second);
     while writer.log.merge_step(100).unwrap() == MergeProgress::More {}
-    assert_eq!(writer.log.state().fold_point, Revision(39));
+    assert_eq!(writer.log.state().merge_point, Revision(39));
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn a_crash_between_removals_and_the_new_merge_point_loses_nothing() {
     writer.log.flush().unwrap();
     let copy = crash_copy(dir.path());
     let (log, index) = EventLog::open(&config(copy.path())).unwrap();
-    assert_eq!((based(&log), log.state().fold_point), (vec!["kept".into()], Revision(2)));
+    assert_eq!((based(&log), log.state().merge_point), (vec!["kept".into()], Revision(2)));
     check(&log, &index, &writer);
     assert_eq!(log.merge_step(1000).unwrap(), MergeProgress::Done);
     check(&log, &index, &writer);

@@ -35,7 +35,7 @@ impl Delivery {
     /// the state has not been discarded since the stream was opened.
     pub(super) fn give_up(&mut self) -> Option<Bytes> {
         let published = self.hub.published.load_full();
-        if published.snapshot.past == self.history_number {
+        if published.snapshot.history_number == self.history_number {
             return None;
         }
         if let Some(piece) = self.under_way.pop_front() {

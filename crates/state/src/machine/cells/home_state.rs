@@ -1,4 +1,4 @@
-//! The home state (`Word`): the table of cells, the compacted revision, users and leases, as of one log position in the
+//! The home state (`HomeState`): the table of cells, the compacted revision, users and leases, as of one log position in the
 //! home cell.
 //!
 //! A cell applies a home state only if it continues from the home cell position that the cell last applied. The cell
@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tailwater_api::cells::{Cell, Grant, Leases, Point, Word, WordRequest};
+use tailwater_api::cells::{Cell, Grant, HomeState, HomeStateRequest, Leases, Point};
 use tailwater_api::tail::AuthState;
 use tailwater_model::{AuthFacts, HistoryId, LeaseId, Position, Revision, Slot};
 
@@ -50,10 +50,10 @@ impl Machine {
     }
 
     /// Returns the request that this cell's leader sends to the home cell, or `None` if this cell doesn't follow one.
-    pub fn word_request(&self) -> Option<WordRequest> {
+    pub fn home_state_request(&self) -> Option<HomeStateRequest> {
         let cells = self.cells.membership.as_ref().filter(|cells| !self.is_home() && !cells.table.is_detached())?;
         let (history, heard) = cells.heard;
-        Some(WordRequest {
+        Some(HomeStateRequest {
             heard: heard.0,
             heard_history: history.0,
             leases: Vec::new(),
@@ -66,7 +66,7 @@ impl Machine {
 
     /// Returns the home state for a cell's request. Also returns the cells whose peer URLs in the table are out of
     /// date.
-    pub fn word(&self, request: &WordRequest) -> Result<(Word, Vec<Cell>), ApplyError> {
+    pub fn home_state(&self, request: &HomeStateRequest) -> Result<(HomeState, Vec<Cell>), ApplyError> {
         let mut table = self.home_table()?;
         let after = Position(request.heard);
         // If this home cell was rolled back, sending its state would revoke the leases that it lost in the rollback.
@@ -95,7 +95,7 @@ impl Machine {
         let compacted = Some(self.state.compacted.0).filter(|compacted| *compacted > table.cells[0].since).unwrap_or(0);
         let (opened, ttls) =
             request.leases.iter().filter_map(|id| Some((*id, self.leases.get(&LeaseId(*id))?.ttl))).unzip();
-        let word = Word {
+        let home_state = HomeState {
             after: after.0,
             position: self.state.applied.0,
             history: self.state.history.0,
@@ -109,24 +109,30 @@ impl Machine {
             opened,
             ttls,
         };
-        Ok((word, moved))
+        Ok((home_state, moved))
     }
 
     /// Applies the home state.
-    pub(super) fn hear(&mut self, word: Word) -> Result<(), ApplyError> {
+    pub(super) fn hear(&mut self, home_state: HomeState) -> Result<(), ApplyError> {
         let cells =
             self.cells.membership.as_ref().filter(|cells| cells.slot != Some(Slot::HOME) && !cells.table.is_detached());
-        let cells = cells.filter(|cells| cells.heard.1 == Position(word.after)).ok_or(ApplyError::OtherCell)?;
-        let table = checked_table(word.table.unwrap_or_default())?;
-        let compacted = self.checked(Revision(word.compacted))?;
+        let cells = cells.filter(|cells| cells.heard.1 == Position(home_state.after)).ok_or(ApplyError::OtherCell)?;
+        let table = checked_table(home_state.table.unwrap_or_default())?;
+        let compacted = self.checked(Revision(home_state.compacted))?;
         let has_repairs = self.level >= REPAIRS_LEVEL;
         if has_repairs && cells.slot.is_some_and(|own| !cells.table.continues_with(&table, own)) {
             return Err(ApplyError::OtherCell);
         }
-        let auth = word.auth.map(decoded_auth).transpose()?;
+        let auth = home_state.auth.map(decoded_auth).transpose()?;
         let Cell { cluster_id, since, .. } = table[Slot::HOME];
-        let point = Point { cluster_id, since, history: word.history, position: word.position, term: word.term };
-        let floor = self.checked(Revision(word.revision))?;
+        let point = Point {
+            cluster_id,
+            since,
+            history: home_state.history,
+            position: home_state.position,
+            term: home_state.term,
+        };
+        let floor = self.checked(Revision(home_state.revision))?;
         let since = table.slot_of(self.cluster_id).map(|slot| Revision(table.cells()[slot.0].since));
         if table != *cells.table {
             self.set_table(table);
@@ -138,21 +144,21 @@ impl Machine {
         if let Some(auth) = auth {
             self.replace_auth(auth);
         }
-        let ended = match word.all {
-            Some(all) => self.ended_among(&all, Position(word.after)),
-            None => word.ended.into_iter().rev().map(LeaseId).collect(),
+        let ended = match home_state.all {
+            Some(all) => self.ended_among(&all, Position(home_state.after)),
+            None => home_state.ended.into_iter().rev().map(LeaseId).collect(),
         };
         for id in ended {
             self.revoke(id);
         }
-        let mut ttls = word.ttls.into_iter().filter(|_| has_repairs);
-        for id in word.opened.into_iter().map(LeaseId) {
+        let mut ttls = home_state.ttls.into_iter().filter(|_| has_repairs);
+        for id in home_state.opened.into_iter().map(LeaseId) {
             let ttl = ttls.next().unwrap_or(0);
             self.leases.entry(id).or_default().ttl = ttl;
             self.store(encode::lease_key(id), Some(encode::lease(&LeaseRecord { ttl, ..LeaseRecord::default() })));
         }
         self.cells.membership.as_mut().expect("checked above").heard =
-            (HistoryId(word.history), Position(word.position));
+            (HistoryId(home_state.history), Position(home_state.position));
         self.remember(has_repairs.then_some(point));
         Ok(())
     }

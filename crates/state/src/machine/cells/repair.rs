@@ -27,13 +27,13 @@ impl Machine {
         };
         let planned = request.planned.map(checked_table);
         let empty_ranges = planned.iter().flatten().flat_map(|planned| self.empty_moved_ranges(planned)).collect();
-        let misfit = planned.and_then(|planned| planned.and_then(check).err());
+        let rejection = planned.and_then(|planned| planned.and_then(check).err());
         let leases = self.held_leases().take_while(|_| request.with_state);
         Inspected {
             contact: Some(self.contact(0)),
             secret: self.table().map(|table| table.message().secret.clone()).unwrap_or_default(),
             keys: self.index.count(&KeyRange::all(), self.state.revision) as u64,
-            misfit: misfit.map(|error| error.to_string()).unwrap_or_default(),
+            rejection: rejection.map(|error| error.to_string()).unwrap_or_default(),
             left: self.left(),
             empty_ranges,
             auth: request.with_state.then(|| self.auth.to_facts().into()),

@@ -54,7 +54,7 @@ impl Machine {
             history: HistoryId(self.state.history.0.wrapping_add(1).max(1)),
             revision: Revision(end.revision),
             compacted: Revision(end.compacted),
-            fold_point: Revision(end.fold_point),
+            merge_point: Revision(end.merge_point),
             ..self.state
         };
         let mut rows = kept_rows(events, &unwritten)?;

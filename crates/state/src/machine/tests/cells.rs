@@ -1,6 +1,6 @@
 //! Tests a cell among several: its revisions, its keys, and what it hears from the home.
 
-use tailwater_api::cells::{self as proto, Cell, Span, Word, step::Change};
+use tailwater_api::cells::{self as proto, Cell, HomeState, Span, step::Change};
 
 use super::*;
 
@@ -28,13 +28,13 @@ impl World {
         self.run(Command::LeaseRevoke(pb::LeaseRevokeRequest { id })).unwrap();
     }
 
-    fn word_for(&self, cell: &Self, leases: &[i64]) -> Word {
-        let request = proto::WordRequest { leases: leases.to_vec(), ..cell.machine.word_request().unwrap() };
-        self.machine.word(&request).unwrap().0
+    fn home_state_for(&self, cell: &Self, leases: &[i64]) -> HomeState {
+        let request = proto::HomeStateRequest { leases: leases.to_vec(), ..cell.machine.home_state_request().unwrap() };
+        self.machine.home_state(&request).unwrap().0
     }
 
     fn hear_from(&mut self, home: &Self, leases: &[i64]) {
-        self.steer(Change::Hear(home.word_for(self, leases))).unwrap();
+        self.steer(Change::Hear(home.home_state_for(self, leases))).unwrap();
     }
 
     fn put_leased(&mut self, key: &'static str, lease: i64) -> Result<(), ApplyError> {
@@ -157,7 +157,7 @@ fn a_key_ends_with_its_lease_even_if_the_id_is_granted_again() {
 fn a_late_word_does_not_bring_back_a_lease() {
     let (mut home, mut other) = two();
     home.grant_lease(1);
-    let late = home.word_for(&other, &[1]);
+    let late = home.home_state_for(&other, &[1]);
     home.revoke_lease(1);
     other.hear_from(&home, &[]);
     assert_eq!(other.steer(Change::Hear(late)), Err(ApplyError::OtherCell));

@@ -7,7 +7,7 @@ use super::*;
 
 const CLOSE: Change = Change::Close(Empty {});
 const ABANDON: Change = Change::Abandon(Empty {});
-const BEGIN_RETURN: Change = Change::BeginReturn(Empty {});
+const BEGIN_UNDO: Change = Change::BeginUndo(Empty {});
 
 impl World {
     /// Returns a cell that follows an empty source.
@@ -52,8 +52,8 @@ fn open(revision: i64) -> Change {
     Change::Open(proto::Open { revision, ..Default::default() })
 }
 
-fn end_return(revision: i64) -> Change {
-    Change::EndReturn(proto::EndReturn { revision, standby_cluster_id: 8 })
+fn end_undo(revision: i64) -> Change {
+    Change::EndUndo(proto::EndUndo { revision, standby_cluster_id: 8 })
 }
 
 fn standby() -> Change {
@@ -70,14 +70,14 @@ fn deleted(key: &'static str, revision: i64) -> mvccpb::Event {
 }
 
 #[test]
-fn the_cell_takes_writes_only_between_a_move_and_a_return() {
+fn the_cell_takes_writes_only_between_a_move_and_an_undo() {
     let mut world = World::following();
     assert!(!world.takes_put());
-    for (change, takes) in [(CLOSE, false), (open(1), true), (standby(), true), (BEGIN_RETURN, false)] {
+    for (change, takes) in [(CLOSE, false), (open(1), true), (standby(), true), (BEGIN_UNDO, false)] {
         world.step(change.clone()).unwrap();
         assert_eq!(world.takes_put(), takes, "{change:?}");
     }
-    world.step(end_return(3)).unwrap();
+    world.step(end_undo(3)).unwrap();
     assert!(!world.takes_put());
     let state = world.machine.mirror();
     assert_eq!((state.source_cluster_id, &state.source_urls[0][..]), (8, "http://standby:1"));
@@ -94,8 +94,8 @@ fn the_sides_change_only_at_the_last_revision() {
     world.step(open(2)).unwrap();
     world.step(standby()).unwrap();
     world.put("a", "1");
-    world.step(BEGIN_RETURN).unwrap();
-    assert_eq!(world.step(end_return(2)), Err(ApplyError::WrongPhase));
+    world.step(BEGIN_UNDO).unwrap();
+    assert_eq!(world.step(end_undo(2)), Err(ApplyError::WrongPhase));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_direct_put_is_remembered_until_the_source_changes() {
     world.step(Change::Records(proto::Records { events: Vec::new(), direct_put_at: 7, has_forwarded: true })).unwrap();
     world.repeat([written("a", 2, 2, 1)]);
     assert_eq!(noted(&world), (7, true));
-    for change in [CLOSE, open(2), standby(), BEGIN_RETURN, end_return(2)] {
+    for change in [CLOSE, open(2), standby(), BEGIN_UNDO, end_undo(2)] {
         world.step(change).unwrap();
     }
     assert_eq!(noted(&world), (0, true));
@@ -130,7 +130,7 @@ fn records_of_an_earlier_source_are_refused() {
     let late = || Change::Records(proto::Records { events: vec![written("a", 2, 2, 1)], ..Default::default() });
     let mut world = World::moved();
     assert_eq!(world.step(late()), Err(ApplyError::WrongPhase));
-    for change in [standby(), BEGIN_RETURN, end_return(1)] {
+    for change in [standby(), BEGIN_UNDO, end_undo(1)] {
         world.step(change).unwrap();
     }
     assert_eq!(world.step_of(0, 2, late()), Err(ApplyError::WrongPhase));
@@ -140,10 +140,10 @@ fn records_of_an_earlier_source_are_refused() {
 #[test]
 fn a_return_needs_a_standby_and_an_unfinished_move() {
     let mut world = World::moved();
-    assert_eq!(world.step(BEGIN_RETURN), Err(ApplyError::WrongPhase));
+    assert_eq!(world.step(BEGIN_UNDO), Err(ApplyError::WrongPhase));
     world.step(standby()).unwrap();
     world.step(Change::Finish(Empty {})).unwrap();
-    for change in [standby(), BEGIN_RETURN, Change::BeginCopy(Empty {})] {
+    for change in [standby(), BEGIN_UNDO, Change::BeginCopy(Empty {})] {
         assert_eq!(world.step(change), Err(ApplyError::WrongPhase));
     }
     assert!(world.takes_put());

@@ -23,7 +23,7 @@ use crate::tail::held_copy::LACKS_WRITES;
 use crate::tail::level::announcing_level;
 use crate::tail::pieces::Assembly;
 use crate::tail::ranking::Departure;
-use crate::tail::server::CoreWord;
+use crate::tail::server::SourceView;
 use crate::tail::uplink::{Connected, FRESH_AGE_MAX, Standing};
 
 /// If at least this many bytes arrive within the silence timeout, the source is sending a large message and doesn't
@@ -352,14 +352,14 @@ impl Open {
         let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, quota_bytes, .. } = heartbeat;
         let broken_relay = path.last().filter(|_| heartbeat.has_broken_route).map(|id| MemberId(*id));
         let age = Duration::from_millis(core_age_ms);
-        let word = CoreWord { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
-        if word.path.contains(&shared.config.reader_id.0) {
+        let view = SourceView { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
+        if view.path.contains(&shared.config.reader_id.0) {
             return Some("it is downstream of this node".into());
         }
         self.is_accepted = true;
-        self.publish(shared, &word);
-        let is_old = word.age > shared.config.core_age_max;
-        *shared.contact.lock() = Contact { word: Some(word), quota_bytes, broken_relay, heard: Some(self.heard) };
+        self.publish(shared, &view);
+        let is_old = view.age > shared.config.core_age_max;
+        *shared.contact.lock() = Contact { view: Some(view), quota_bytes, broken_relay, heard: Some(self.heard) };
         shared.freshness.lock().on_report(report, self.heard);
         if shared.uplink.has_others() {
             self.source.note_standing(self.standing(shared, is_old));
@@ -369,13 +369,13 @@ impl Open {
 
     /// Tells the node whom it follows, so that its calls take the same route. After a move, this waits until the reader
     /// is sure to stay.
-    fn publish(&mut self, shared: &Shared, word: &CoreWord) {
+    fn publish(&mut self, shared: &Shared, view: &SourceView) {
         if self.is_published || (self.source.is_move && !self.source.is_served()) {
             return;
         }
         self.is_published = true;
         let Connected { name, url, is_move, .. } = self.source.clone();
-        *shared.followed.lock() = word.path.last().map(|id| Followed { id: MemberId(*id), name, url, is_move });
+        *shared.followed.lock() = view.path.last().map(|id| Followed { id: MemberId(*id), name, url, is_move });
     }
 
     fn standing(&self, shared: &Shared, is_old: bool) -> Standing {

@@ -40,7 +40,7 @@ pub(super) fn serve(
     let step = if goes_on { step } else { CopyStep::Base { after: None } };
     tracing::info!(
         reader = format!("{:x}", request.reader_id),
-        fold_point = here.fold_point.0,
+        merge_point = here.merge_point.0,
         resumed = goes_on,
         "sending a copy of the state to a member"
     );
@@ -97,7 +97,7 @@ impl Copy<'_> {
             self.sink.send_rows(message, bytes)?;
             self.hold.renew();
             if is_end {
-                return Ok((self.point.fold_point.max(Revision(1)), u32::MAX));
+                return Ok((self.point.merge_point.max(Revision(1)), u32::MAX));
             }
         }
     }

@@ -160,7 +160,7 @@ impl Follower {
             }
             // Add a heartbeat to every piece after the first. A huge record takes seconds to send, and the reader must
             // not conclude that the stream is dead in the meantime.
-            let heartbeat = (is_due || index > 0).then(|| word(&self.inner, cursor));
+            let heartbeat = (is_due || index > 0).then(|| view(&self.inner, cursor));
             let neighbors = if heartbeat.is_some() { new_neighbors(&self.inner) } else { Vec::new() };
             self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None, neighbors }));
         }
@@ -178,7 +178,7 @@ impl Follower {
     /// Sends a heartbeat. The message also names the leader, unless the reader has been told.
     async fn send_heartbeat(&mut self) -> Result<(), Gone> {
         let frames = self.leader_correction().into_iter().collect();
-        let heartbeat = Some(word(&self.inner, self.wanted.cursor));
+        let heartbeat = Some(view(&self.inner, self.wanted.cursor));
         let neighbors = new_neighbors(&self.inner);
         self.sink.room().await?.send(Ok(wire::FollowResponse { frames, heartbeat, resync: None, neighbors }));
         Ok(())
@@ -230,8 +230,8 @@ fn new_neighbors(inner: &Inner) -> Vec<wire::Neighbor> {
     inner.node.neighbors().map(|known| known.news(Instant::now().into_std())).unwrap_or_default()
 }
 
-fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
-    let word = inner.node.core_word();
+fn view(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
+    let view = inner.node.source_view();
     let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let freshness = inner.node.freshness().map(|report| wire::Freshness {
         position: report.position.0,
@@ -243,10 +243,10 @@ fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
     });
     wire::Heartbeat {
         reached: Some(cursor_out(cursor)),
-        path: word.path,
-        core_age_ms: milliseconds(word.age),
-        store_bytes: word.store_bytes.0,
-        store_bytes_in_use: word.store_bytes.1,
+        path: view.path,
+        core_age_ms: milliseconds(view.age),
+        store_bytes: view.store_bytes.0,
+        store_bytes_in_use: view.store_bytes.1,
         quota_bytes: inner.node.quota_bytes(),
         freshness,
         has_broken_route: inner.node.route().is_some_and(|route| route.is_broken),

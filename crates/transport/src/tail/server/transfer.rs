@@ -115,7 +115,7 @@ fn resumed(
     for _ in 0..BEHIND_LOOKS {
         let (here, facts) = source.transfer_begin().map_err(|error| failed(error, sink))?;
         level.check_facts(&facts).map_err(|status| sink.fail(status))?;
-        let merged = inner.log.as_ref().map(|log| log.state().fold_point);
+        let merged = inner.log.as_ref().map(|log| log.state().merge_point);
         if here.contradicts(at) || merged.is_some_and(|merged| merged > at.revision) {
             let reason = if here.contradicts(at) { Reason::OtherHistory } else { Reason::Compacted };
             let resync = Some(wire::Resync { reason: reason.into(), history_id: 0 });

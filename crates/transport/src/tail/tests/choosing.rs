@@ -19,7 +19,7 @@ fn member(writer: &Writer, id: u64, leader: &Arc<AtomicU64>, transfers_max: usiz
     let counted = heartbeats.clone();
     let node = Node::start_with(writer, TailServiceConfig { transfers_max, ..Default::default() }, move || {
         counted.fetch_add(1, Ordering::SeqCst);
-        CoreWord { path: vec![id], ..Default::default() }
+        SourceView { path: vec![id], ..Default::default() }
     });
     let (counted, leader) = (asked.clone(), leader.clone());
     node.own.describe_with(move || {
@@ -61,7 +61,7 @@ fn a_move_that_would_need_a_transfer_is_undone() {
         assert_eq!(remote.followed().map(|source| source.id), Some(MemberId(1)), "calls keep their route");
         has_tried |= compacted.heartbeats.load(Ordering::SeqCst) > 0;
         has_tried
-            && remote.core_word().is_some_and(|word| word.path == [1, 50])
+            && remote.source_view().is_some_and(|view| view.path == [1, 50])
             && compacted.node.service.streams() == 0
     });
 }

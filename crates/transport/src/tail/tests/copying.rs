@@ -93,7 +93,7 @@ async fn a_cancelled_copy_resumes_at_another_source_after_the_first_dies() {
     let (target, _dir) = receiver();
     let staging = target.staging().unwrap();
     let state = writer.log.state();
-    let point = CopyPoint { history: HISTORY, fold_point: state.fold_point, compacted: state.compacted };
+    let point = CopyPoint { history: HISTORY, merge_point: state.merge_point, compacted: state.compacted };
     {
         let (urls, config, progress) = ([first.url()], copy_config(), parking_lot::Mutex::default());
         // The source never reaches this position, so the copy can't complete.
@@ -140,7 +140,7 @@ async fn a_copy_restarts_if_the_source_has_merged_further() {
     writer.compact(200);
     let node = Node::start(&writer, TailServiceConfig::default());
     let staged = copy_member_state(&[node.url()], staging, Position(1), &copy_config()).await.unwrap();
-    assert_eq!(staged.state().fold_point, Revision(199));
+    assert_eq!(staged.state().merge_point, Revision(199));
     let index = target.replace(staged).unwrap();
     assert_equal(&target, &index, &writer);
 }

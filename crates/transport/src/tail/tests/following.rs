@@ -66,20 +66,20 @@ fn large_and_small_records_arrive_complete_and_in_order() {
     // New writes arrive immediately.
     writer.fill(1, 10);
     assert_eq!(follow_to(&remote, cursor, writer.tail.end()).1.len(), 1);
-    assert!(remote.core_word().is_some_and(|word| word.path == [1, 50]));
+    assert!(remote.source_view().is_some_and(|view| view.path == [1, 50]));
 }
 
 #[test]
 fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
     let mut writer = Writer::new();
     writer.fill(10, 10);
-    let old = Node::start_with(&writer, TailServiceConfig::default(), || CoreWord {
+    let old = Node::start_with(&writer, TailServiceConfig::default(), || SourceView {
         path: vec![1],
         age: Duration::from_secs(60),
         ..Default::default()
     });
-    let word = || CoreWord { path: vec![2], age: Duration::ZERO, ..Default::default() };
-    let other = Node::start_with(&writer, TailServiceConfig::default(), word);
+    let view = || SourceView { path: vec![2], age: Duration::ZERO, ..Default::default() };
+    let other = Node::start_with(&writer, TailServiceConfig::default(), view);
     let ready = Arc::new(AtomicBool::new(false));
     let told = ready.clone();
     other.own.describe_with(move || {
@@ -87,7 +87,7 @@ fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
         ClusterReport { node, leader: Some(MemberId(9)), ..Default::default() }
     });
     let remote = remote(&[&old, &other]);
-    let path = || remote.core_word().map(|word| word.path).unwrap_or_default();
+    let path = || remote.source_view().map(|view| view.path).unwrap_or_default();
     let (mut cursor, begun) = (begin(), Instant::now());
     while begun.elapsed() < Duration::from_millis(1500) {
         writer.fill(1, 10);
@@ -218,7 +218,7 @@ fn history_is_merged_as_soon_as_the_reader_of_a_transfer_follows() {
     }
     writer.fill(50, 10);
     writer.compact(140);
-    assert_eq!(writer.log.state().fold_point, Revision(0), "the reader needs what comes behind the transfer");
+    assert_eq!(writer.log.state().merge_point, Revision(0), "the reader needs what comes behind the transfer");
     while cursor != writer.tail.end() {
         let frames = remote.follow(cursor, 1 << 20, Duration::from_secs(9)).unwrap();
         let last = frames.last().expect("there is more");
@@ -226,7 +226,7 @@ fn history_is_merged_as_soon_as_the_reader_of_a_transfer_follows() {
     }
     wait_until("the log is folded", || {
         writer.compact(140);
-        writer.log.state().fold_point == Revision(139)
+        writer.log.state().merge_point == Revision(139)
     });
     drop(node);
 }
@@ -247,7 +247,7 @@ fn a_transfer_that_no_source_can_resume_must_restart() {
     // The first source releases its hold when the transfer's thread exits.
     wait_until("the log is folded", || {
         writer.compact(440);
-        writer.log.state().fold_point == Revision(439)
+        writer.log.state().merge_point == Revision(439)
     });
     let since = Instant::now();
     let failed = loop {

@@ -44,8 +44,8 @@ fn a_source_names_a_leader_that_it_recorded_before_the_readers_position() {
     let gone = Fact::Leader(None, TERM);
     publish(&writer, 1, &gone);
     // With such an age the source counts as leaderless, so the reader doesn't ask again.
-    let word = || CoreWord { path: vec![1], age: Duration::from_millis(1), ..Default::default() };
-    let node = Node::start_with(&writer, TailServiceConfig::default(), word);
+    let view = || SourceView { path: vec![1], age: Duration::from_millis(1), ..Default::default() };
+    let node = Node::start_with(&writer, TailServiceConfig::default(), view);
     let mut reader = Reader::at(&node, Cursor { position: Position(3), ..writer.tail.end() });
     reader.hears(&gone);
     publish(&writer, 3, &LEADER);

@@ -34,8 +34,8 @@ fn fact() -> impl Strategy<Value = Fact> {
     prop_oneof![
         any::<i64>().prop_map(|revision| Fact::Compacted(Revision(revision))),
         (any::<bool>(), any::<u64>(), messages(), messages(), bytes(40), any::<bool>()).prop_map(
-            |(enabled, revision, users, roles, token_secret, has_marks)| {
-                Fact::Auth(AuthFacts { enabled, revision, users, roles, token_secret, has_marks })
+            |(enabled, revision, users, roles, token_secret, is_redacted)| {
+                Fact::Auth(AuthFacts { enabled, revision, users, roles, token_secret, is_redacted })
             }
         ),
         prop::collection::vec(alarm, 0..4).prop_map(Fact::Alarms),
@@ -121,13 +121,13 @@ proptest! {
     fn cursors_copy_points_and_log_states_round_trip(n in any::<[u64; 4]>(), r in any::<[i64; 3]>()) {
         let cursor = Cursor { history: HistoryId(n[0]), revision: Revision(r[0]), position: Position(n[1]), term: Term(n[2]) };
         prop_assert_eq!(codec::cursor_in(&codec::cursor_out(cursor)), cursor);
-        let point = CopyPoint { history: HistoryId(n[0]), fold_point: Revision(r[1]), compacted: Revision(r[2]) };
+        let point = CopyPoint { history: HistoryId(n[0]), merge_point: Revision(r[1]), compacted: Revision(r[2]) };
         prop_assert_eq!(codec::point_in(&codec::point_out(point)), point);
         let state = LogState {
             history: HistoryId(n[0]),
             revision: Revision(r[0]),
             compacted: Revision(r[1]),
-            fold_point: Revision(r[2]),
+            merge_point: Revision(r[2]),
             applied: Position(n[2]),
             applied_term: Term(n[3]),
         };

@@ -10,22 +10,22 @@ use tailwater_model::{FreshnessReport, Position, Revision, Source};
 use tailwater_plane::route_health::RouteVerdict;
 use tailwater_state::{Authenticated, Shown};
 
-use super::{Answering, ClusterReport, CoreWord, HashFailed, Neighbors, OwnNode, SnapshotMessages};
+use super::{Answering, ClusterReport, HashFailed, Neighbors, OwnNode, SnapshotMessages, SourceView};
 
 type Getter<T> = Box<dyn Fn() -> T + Send + Sync>;
 
 pub(super) struct PlainNode {
     source: Getter<Arc<dyn Source>>,
-    word: Getter<CoreWord>,
+    view: Getter<SourceView>,
     description: OnceLock<Getter<ClusterReport>>,
 }
 
 impl PlainNode {
     pub(super) fn new(
         source: impl Fn() -> Arc<dyn Source> + Send + Sync + 'static,
-        word: impl Fn() -> CoreWord + Send + Sync + 'static,
+        view: impl Fn() -> SourceView + Send + Sync + 'static,
     ) -> Self {
-        Self { source: Box::new(source), word: Box::new(word), description: OnceLock::new() }
+        Self { source: Box::new(source), view: Box::new(view), description: OnceLock::new() }
     }
 
     /// Sets the answer to Describe requests, which fail until then.
@@ -39,8 +39,8 @@ impl OwnNode for PlainNode {
         (self.source)()
     }
 
-    fn core_word(&self) -> CoreWord {
-        (self.word)()
+    fn source_view(&self) -> SourceView {
+        (self.view)()
     }
 
     fn description(&self) -> Option<ClusterReport> {
