@@ -5,25 +5,25 @@ use tailwater_raft_log::metrics as raft_log;
 /// Gauge, 0 or 1: whether a leader is known.
 pub const HAS_LEADER: &str = "etcd_server_has_leader";
 /// Gauge, 0 or 1: whether this member is the leader.
-pub const IS_LEADER: &str = "etcd_server_is_leader";
+pub(crate) const IS_LEADER: &str = "etcd_server_is_leader";
 /// Counter: leader changes seen by this member.
-pub const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+pub(crate) const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 /// Gauge: the committed raft index.
-pub const PROPOSALS_COMMITTED: &str = "etcd_server_proposals_committed_total";
+pub(crate) const PROPOSALS_COMMITTED: &str = "etcd_server_proposals_committed_total";
 /// Gauge: the applied raft index.
-pub const PROPOSALS_APPLIED: &str = "etcd_server_proposals_applied_total";
+pub(crate) const PROPOSALS_APPLIED: &str = "etcd_server_proposals_applied_total";
 /// Gauge: commands waiting for a response.
-pub const PROPOSALS_PENDING: &str = "etcd_server_proposals_pending";
+pub(crate) const PROPOSALS_PENDING: &str = "etcd_server_proposals_pending";
 /// Counter: puts applied by this member.
 pub const PUTS: &str = "etcd_mvcc_put_total";
 /// Counter: key deletions applied by this member.
-pub const DELETES: &str = "etcd_mvcc_delete_total";
+pub(crate) const DELETES: &str = "etcd_mvcc_delete_total";
 /// Counter: multi-change writes applied by this member.
-pub const TXNS: &str = "etcd_mvcc_txn_total";
+pub(crate) const TXNS: &str = "etcd_mvcc_txn_total";
 /// Counter: lease grants applied by this member.
-pub const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
+pub(crate) const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
 /// Counter: lease revocations and expiries applied by this member.
-pub const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
+pub(crate) const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
 /// Gauge: the cluster's format level, as applied by this member.
 pub const FORMAT_LEVEL: &str = "tailwater_format_level";
 /// A quota's limit, or 0 once it is removed. Labels: prefix, user, resource.
@@ -33,23 +33,23 @@ pub(crate) const QUOTA_USED: &str = "tailwater_quota_used";
 /// Writes and leases rejected by a quota. Labels: prefix, user.
 pub(crate) const QUOTA_REFUSALS: &str = "tailwater_quota_refusals_total";
 /// Gauge: on the leader, how many more voters may fail before writes stop. 0 on other members.
-pub const SPARE_VOTERS: &str = "tailwater_spare_voters";
+pub(crate) const SPARE_VOTERS: &str = "tailwater_spare_voters";
 /// Gauge: on the leader, the other cells between which and this one revisions may not follow real time.
 pub const CELLS_UNORDERED: &str = "tailwater_cells_unordered";
 /// Gauge: learners that the leader will promote once they have caught up.
-pub const MEMBERS_HEALING: &str = "tailwater_members_healing";
+pub(crate) const MEMBERS_HEALING: &str = "tailwater_members_healing";
 /// Counter: members with empty data directories that this member has admitted as leader.
-pub const MEMBERS_ADMITTED: &str = "tailwater_members_admitted_total";
+pub(crate) const MEMBERS_ADMITTED: &str = "tailwater_members_admitted_total";
 /// Histogram, seconds: one write to the event log.
-pub const COMMIT_SECONDS: &str = "etcd_disk_backend_commit_duration_seconds";
+pub(crate) const COMMIT_SECONDS: &str = "etcd_disk_backend_commit_duration_seconds";
 /// Histogram: commands in one raft entry.
-pub const COMMANDS_PER_ENTRY: &str = "tailwater_commands_per_entry";
+pub(crate) const COMMANDS_PER_ENTRY: &str = "tailwater_commands_per_entry";
 /// Histogram, seconds: one round of applying queued entries, including the write.
-pub const APPLY_SECONDS: &str = "tailwater_apply_seconds";
+pub(crate) const APPLY_SECONDS: &str = "tailwater_apply_seconds";
 /// Counter: apply rounds that took longer than 100 ms.
-pub const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
+pub(crate) const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
 /// Counter: heartbeats that this member, as leader, sent more than one interval late.
-pub const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
+pub(crate) const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
 
 /// Registers these metrics and those of the raft log at startup, because a rate query misses any increase before a
 /// metric's first sample.

@@ -2,17 +2,17 @@
 
 use tailwater_model::metrics::TAIL_HOT_BYTES;
 /// Counter, rows: events written to the log.
-pub const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";
+pub(crate) const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";
 
 /// Counter, rows: events merged from the log into the `base` column family.
-pub const ROWS_FOLDED: &str = "tailwater_eventlog_rows_folded_total";
+pub(crate) const ROWS_FOLDED: &str = "tailwater_eventlog_rows_folded_total";
 
 /// Counter, rows: key versions and tombstones dropped by compactions. Same name as in etcd.
-pub const ROWS_DROPPED: &str = "etcd_debugging_mvcc_db_compaction_keys_total";
+pub(crate) const ROWS_DROPPED: &str = "etcd_debugging_mvcc_db_compaction_keys_total";
 
 /// Gauge, revisions: how many revisions have been compacted but not yet merged into the base; 0 when merging has caught
 /// up.
-pub const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
+pub(crate) const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
 
 /// Gauge, bytes: the state's files and memtables, including garbage.
 pub(crate) const DISK_BYTES: &str = "tailwater_eventlog_disk_bytes";
@@ -21,11 +21,11 @@ pub(crate) const DISK_BYTES: &str = "tailwater_eventlog_disk_bytes";
 pub(crate) const BACKGROUND_ERRORS: &str = "tailwater_eventlog_background_errors_total";
 
 /// Histogram, seconds: duration of a memtable flush, including the sync.
-pub const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
+pub(crate) const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
 
 /// Histogram, seconds: duration of a memtable flush. Uses etcd's name for saving a snapshot, since both operations
 /// allow the raft log to be trimmed.
-pub const SAVE_SECONDS: &str = "etcd_debugging_snap_save_total_duration_seconds";
+pub(crate) const SAVE_SECONDS: &str = "etcd_debugging_snap_save_total_duration_seconds";
 
 /// Registers all metrics at startup, because a rate query misses any increase before a metric's first sample.
 pub(crate) fn register() {

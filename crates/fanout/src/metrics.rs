@@ -11,20 +11,20 @@ use crate::watch::delivery::UNAVAILABLE;
 use crate::watch::delivery::quiet::Since;
 
 /// Gauge: watchers on this node. Same name as in etcd.
-pub const WATCHER_TOTAL: &str = "etcd_debugging_mvcc_watcher_total";
+pub(crate) const WATCHER_TOTAL: &str = "etcd_debugging_mvcc_watcher_total";
 /// Gauge: watchers that are catching up. Same name as in etcd.
-pub const SLOW_WATCHER_TOTAL: &str = "etcd_debugging_mvcc_slow_watcher_total";
+pub(crate) const SLOW_WATCHER_TOTAL: &str = "etcd_debugging_mvcc_slow_watcher_total";
 /// Gauge: open watch streams. Same name as in etcd.
-pub const WATCH_STREAM_TOTAL: &str = "etcd_debugging_mvcc_watch_stream_total";
+pub(crate) const WATCH_STREAM_TOTAL: &str = "etcd_debugging_mvcc_watch_stream_total";
 /// Gauge: queued events; always 0, since nothing is queued per watcher. Same name as in etcd.
-pub const PENDING_EVENTS_TOTAL: &str = "etcd_debugging_mvcc_pending_events_total";
+pub(crate) const PENDING_EVENTS_TOTAL: &str = "etcd_debugging_mvcc_pending_events_total";
 /// Counter: events sent to watchers. Same name as in etcd.
-pub const EVENTS_TOTAL: &str = "etcd_debugging_mvcc_events_total";
+pub(crate) const EVENTS_TOTAL: &str = "etcd_debugging_mvcc_events_total";
 /// Gauge: watchers by `state`: `future`, `catching_up`, `live` or `slow` (catching up after it was live).
 pub const WATCHERS: &str = "tailwater_fanout_watchers";
 /// Counter: watchers that ended, by `reason`: `cancelled` or `closed` (by the client), `compacted`, `refused`, `drained`,
 /// `no_leader` or `overrun` (too many requests).
-pub const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
+pub(crate) const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
 /// Counter: watches that started below the compacted revision, by `outcome`. The outcome is `resumed`, or the reason
 /// why the watch was cancelled: `changed` or `unknown` (the node has no records for those revisions).
 const COMPACTED_STARTS_TOTAL: &str = "tailwater_fanout_compacted_starts_total";
@@ -39,14 +39,14 @@ pub const LAG_REVISIONS: &str = "tailwater_fanout_watch_lag_revisions";
 /// Gauge: seconds since the slowest stream's oldest undelivered revision was applied.
 pub const LAG_SECONDS: &str = "tailwater_fanout_watch_lag_seconds";
 /// Gauge: streams with undelivered events.
-pub const STREAMS_BEHIND: &str = "tailwater_fanout_streams_behind";
+pub(crate) const STREAMS_BEHIND: &str = "tailwater_fanout_streams_behind";
 /// Histogram in Prometheus form (`_bucket` with `le`, `_sum`, `_count`): seconds from applying events to passing them
 /// to a live watcher's connection. Uses a fixed set of counters, regardless of traffic.
-pub const DELIVERY_SECONDS: &str = "tailwater_fanout_delivery_seconds";
+pub(crate) const DELIVERY_SECONDS: &str = "tailwater_fanout_delivery_seconds";
 /// Counter: events sent to watchers that were catching up; its rate is the catch-up rate.
 pub const CATCH_UP_EVENTS_TOTAL: &str = "tailwater_fanout_catch_up_events_total";
 /// Counter: total size in bytes of the events counted in [`CATCH_UP_EVENTS_TOTAL`].
-pub const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
+pub(crate) const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
 /// Gauge: size of the window in bytes, including bookkeeping.
 pub const WINDOW_BYTES: &str = "tailwater_fanout_window_bytes";
 /// Gauge: age of the window's oldest event, in seconds.
@@ -62,15 +62,15 @@ pub const STREAM_BYTES: &str = "tailwater_fanout_stream_bytes";
 /// Gauge: the limit for [`STREAM_BYTES`] (`--watch-memory-bytes`).
 pub const STREAM_BYTES_MAX: &str = "tailwater_fanout_stream_bytes_max";
 /// Gauge: streamed lists in progress (RangeStream). Their memory counts towards [`STREAM_BYTES`].
-pub const LIST_STREAM_TOTAL: &str = "tailwater_fanout_list_streams";
+pub(crate) const LIST_STREAM_TOTAL: &str = "tailwater_fanout_list_streams";
 /// Gauge: bytes held by large single-message lists while they are being sent.
 pub const LIST_BYTES: &str = "tailwater_fanout_list_bytes";
 /// Gauge: the limit for [`LIST_BYTES`] (`--list-memory-bytes`).
 pub const LIST_BYTES_MAX: &str = "tailwater_fanout_list_bytes_max";
 /// Counter: lists rejected because other lists had used up the memory.
-pub const LISTS_REFUSED_TOTAL: &str = "tailwater_fanout_lists_refused_total";
+pub(crate) const LISTS_REFUSED_TOTAL: &str = "tailwater_fanout_lists_refused_total";
 /// Gauge: bytes reserved for client sockets and forwarded calls. Counts towards the memory limit for streams.
-pub const SOCKET_BYTES: &str = "tailwater_fanout_socket_bytes";
+pub(crate) const SOCKET_BYTES: &str = "tailwater_fanout_socket_bytes";
 /// Gauge: groups of watchers with the same range and options.
 pub const GROUPS: &str = "tailwater_fanout_groups";
 /// Gauge: the newest published revision.
@@ -78,9 +78,9 @@ pub const REVISION: &str = "tailwater_fanout_revision";
 /// Counter: events taken from the tail.
 pub const TAIL_EVENTS_TOTAL: &str = "tailwater_fanout_tail_events_total";
 /// Counter: matches between an event and a group. Divide by [`TAIL_EVENTS_TOTAL`] to get matches per event.
-pub const MATCHES_TOTAL: &str = "tailwater_fanout_matches_total";
+pub(crate) const MATCHES_TOTAL: &str = "tailwater_fanout_matches_total";
 /// Counter: reads of history from the source.
-pub const HISTORY_READS_TOTAL: &str = "tailwater_fanout_history_reads_total";
+pub(crate) const HISTORY_READS_TOTAL: &str = "tailwater_fanout_history_reads_total";
 
 /// Sets a gauge to a count. Exact up to 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]

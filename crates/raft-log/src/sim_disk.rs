@@ -163,7 +163,8 @@ impl SimDisk {
 
     /// Makes the next file sync or writeback fail, like a device that rejects one write and then recovers. The
     /// unwritten data stays visible until power is lost, but no later sync writes it.
-    pub fn fail_sync(&self) {
+    #[cfg(test)]
+    pub(crate) fn fail_sync(&self) {
         self.state.lock().sync_fails = true;
     }
 
@@ -245,7 +246,8 @@ impl SimDisk {
 
     /// Durably flips one bit. Returns `false` if the file is missing or too short.
     #[must_use]
-    pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) -> bool {
+    #[cfg(test)]
+    pub(crate) fn flip_bit(&self, name: &str, offset: u64, bit: u8) -> bool {
         let state = self.state.lock();
         let Some(content) = state.visible.get(name) else { return false };
         let Ok(offset) = usize::try_from(offset) else { return false };

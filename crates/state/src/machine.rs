@@ -279,7 +279,7 @@ impl Machine {
     }
 
     /// Returns the users, the roles and whether auth is enabled.
-    pub fn auth_facts(&self) -> AuthFacts {
+    pub(crate) fn auth_facts(&self) -> AuthFacts {
         self.auth.to_facts()
     }
 

@@ -62,7 +62,6 @@ pub struct MergeHold {
     holds: Arc<Holds>,
     id: u64,
     point: CopyPoint,
-    lingers: bool,
 }
 
 impl MergeHold {
@@ -72,7 +71,7 @@ impl MergeHold {
         let id = held.last;
         held.until.insert(id, Instant::now() + lifetime);
         drop(held);
-        Self { holds: Arc::clone(holds), id, point, lingers: false }
+        Self { holds: Arc::clone(holds), id, point }
     }
 
     /// Lets [`Holds::end_backups`] end this hold.
@@ -97,11 +96,6 @@ impl MergeHold {
         self.point
     }
 
-    /// Drops the handle, but keeps the hold active until it expires.
-    pub fn linger(mut self) {
-        self.lingers = true;
-    }
-
     /// Makes the hold last for `lifetime` from now, even if it had expired.
     pub fn renew(&self, lifetime: Duration) {
         self.holds.held.lock().until.insert(self.id, Instant::now() + lifetime);
@@ -112,9 +106,7 @@ impl Drop for MergeHold {
     fn drop(&mut self) {
         let mut held = self.holds.held.lock();
         held.backups.remove(&self.id);
-        if !self.lingers {
-            held.until.remove(&self.id);
-        }
+        held.until.remove(&self.id);
     }
 }
 

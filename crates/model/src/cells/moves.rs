@@ -104,7 +104,7 @@ impl CellTable {
     /// Returns the cells that own any of `keys`.
     #[inline]
     #[must_use]
-    pub fn owners_of(&self, keys: Keys<'_>) -> Slots {
+    pub(crate) fn owners_of(&self, keys: Keys<'_>) -> Slots {
         match keys {
             Keys::Range(key, range_end) => self.owners(key, range_end),
             Keys::Txn(txn) => self.owners_of_txn(txn),

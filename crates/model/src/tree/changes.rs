@@ -15,18 +15,21 @@ use crate::{KeyRange, Revision};
 pub struct LastChange(AtomicI64);
 
 impl LastChange {
+    /// Starts at `revision`.
     #[must_use]
     #[inline]
     pub fn at(revision: Revision) -> Self {
         Self(AtomicI64::new(revision.0))
     }
 
+    /// Returns the revision.
     #[must_use]
     #[inline]
     pub fn get(&self) -> Revision {
         Revision(self.0.load(Ordering::Relaxed))
     }
 
+    /// Raises the revision to `revision`, unless it is higher already.
     #[inline]
     pub fn raise(&self, revision: Revision) {
         if self.get() < revision {

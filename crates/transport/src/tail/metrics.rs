@@ -5,15 +5,15 @@ pub const STREAMS: &str = "tailwater_tail_streams";
 /// Counter, label kind (follow, transfer, history, copy): row bytes sent to readers.
 pub const SENT_BYTES: &str = "tailwater_tail_sent_bytes_total";
 /// Counter: how many times this node has disconnected from a source, to switch sources or to reconnect.
-pub const SOURCES_LEFT: &str = "tailwater_tail_sources_left_total";
+pub(crate) const SOURCES_LEFT: &str = "tailwater_tail_sources_left_total";
 /// Gauge, seconds: the age of this node's data; see [`tailwater_model::Freshness`].
 pub const CORE_AGE_SECONDS: &str = "tailwater_tail_core_age_seconds";
 /// Counter: row bytes received while copying another member's state.
-pub const COPIED_BYTES: &str = "tailwater_tail_member_copy_bytes_total";
+pub(crate) const COPIED_BYTES: &str = "tailwater_tail_member_copy_bytes_total";
 /// Gauge: rows received in the latest state transfer.
-pub const TRANSFERRED_ROWS: &str = "tailwater_tail_transfer_rows";
+pub(crate) const TRANSFERRED_ROWS: &str = "tailwater_tail_transfer_rows";
 /// Gauge: row bytes received in the latest state transfer.
-pub const TRANSFERRED_BYTES: &str = "tailwater_tail_transfer_bytes";
+pub(crate) const TRANSFERRED_BYTES: &str = "tailwater_tail_transfer_bytes";
 
 /// Registers the metrics for serving a tail, so that they are exported from the start. Members also get the copy
 /// metrics.

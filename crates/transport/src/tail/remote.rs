@@ -345,7 +345,7 @@ impl RemoteSource {
 
     /// Switches to another source if one is configured and the current source is known not to have reached `position`.
     /// Called when a read has waited a long time for that position.
-    pub fn leave_if_behind(&self, position: Position) {
+    pub(crate) fn leave_if_behind(&self, position: Position) {
         if self.shared.uplink.has_others() {
             self.following.lock().leave_if_behind(&self.shared, position);
         }
