@@ -63,8 +63,8 @@ impl Coordinator {
     }
 }
 
-/// Fails if a new cell would raise a running cluster from `current` to `next` by more than one command may jump. Only new
-/// cells are raised in steps, because a cluster would keep such long revisions for good.
+/// Fails if a new cell would raise a running cluster from `current` to `next` by more than one command may jump. Only
+/// new cells are raised in steps, because a cluster would keep such long revisions for good.
 pub(crate) fn check_within_reach(current: i64, next: i64) -> Result<(), ProposeError> {
     if next - current > FLOOR_STEP_MAX {
         return Err(refused(format!(

@@ -52,8 +52,8 @@ impl Coordinator {
         Ok(home_state)
     }
 
-    /// Like [`Coordinator::hear_home`], for a call that waits. A call without `leases` may be a revocation, which counts as
-    /// a write in each cell that deletes keys for it.
+    /// Like [`Coordinator::hear_home`], for a call that waits. A call without `leases` may be a revocation, which
+    /// counts as a write in each cell that deletes keys for it.
     pub(crate) async fn hear_for_client(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
         let may_revoke = leases.is_empty();
         let position = self.hear_home(leases).await?;

@@ -25,7 +25,8 @@
 //!
 //! # Invariants
 //! * A step is proposed only after the cell has reached the format level that the step needs.
-//! * After a start or a pause, a step from another node waits for the first round of contacts, as a client's write does.
+//! * After a start or a pause, a step from another node waits for the first round of contacts, as a client's write
+//!   does.
 //! * Nothing here must survive a restart. A new leader goes on from the replicated state.
 
 mod bounds;

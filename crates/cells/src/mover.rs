@@ -195,7 +195,8 @@ impl Coordinator {
         Ok(!read.has_more)
     }
 
-    /// Goes on after a compaction has passed the last carried change. The copy starts again only if the two cells differ.
+    /// Goes on after a compaction has passed the last carried change. The copy starts again only if the two cells
+    /// differ.
     async fn skip_compacted(
         &self,
         table: &CellTable,

@@ -15,7 +15,7 @@
 //!   this member as removed ([`Consensus::report_removed`]);
 //! * have members check that their committed logs agree before they exchange anything else ([`Consensus::log_history`],
 //!   [`Consensus::compare`]);
-//! * reject members that don't support the cell's format level ([`tailwater_plane::ConsensusStatus::format_level`]), and report the
+//! * reject members that don't support the cell's format level (see [`Consensus::status`]), and report the
 //!   level that each member supports ([`PeerTransport::format_level`]);
 //! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member

@@ -6,10 +6,12 @@
 //!
 //! The apply thread owns the [`KeyIndex`] and is the only writer. For each batch of raft entries it:
 //!
-//! 1. encodes each change as an [`Event`], and looks up [`Envelope::prev`] with [`KeyIndex::get`];
+//! 1. encodes each change as an [`Event`](tailwater_model::Event), and looks up
+//!    [`Envelope::prev`](tailwater_model::Envelope::prev) with [`KeyIndex::get`];
 //! 2. adds the event with [`KeyIndex::insert`], so that later commands in the batch see it;
 //! 3. stores all events, its own state and the new [`LogState`] with [`EventLog::write`];
-//! 4. passes the same events to [`Tail::publish`] as [`Frame`]s.
+//! 4. passes the same events to [`Tail::publish`](tailwater_model::Tail::publish) as
+//!    [`Frame`](tailwater_model::Frame)s.
 //!
 //! This order matters: a reader of the tail may look up an event in the log as soon as it is published.
 //!

@@ -379,7 +379,8 @@ impl EventLog {
 }
 
 /// Gives RocksDB's flush and compaction threads a lower priority than latency-sensitive threads; see
-/// [`tailwater_model::Background`]. All databases in the process share these threads. Call this before opening any database.
+/// [`tailwater_model::Background`]. All databases in the process share these threads. Call this before opening any
+/// database.
 ///
 /// # Errors
 /// Fails if the RocksDB environment can't be created.

@@ -184,8 +184,8 @@ impl Fanout {
         arc_swap::access::Access::load(&self.hub.published.map(snapshot_of))
     }
 
-    /// Returns [`ReadSnapshot::history_number`], and the visible position in that log history. Returns `None` while there is no
-    /// state.
+    /// Returns [`ReadSnapshot::history_number`], and the visible position in that log history. Returns `None` while
+    /// there is no state.
     #[must_use]
     #[inline]
     pub fn visible(&self) -> Option<(u64, Position)> {

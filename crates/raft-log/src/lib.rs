@@ -298,8 +298,8 @@ impl RaftLog {
         self.guarded(|log| log.reset(point))
     }
 
-    /// Records that the discarded end of this log held nothing that the cell is missing. [`Recovered::is_recovering`] will
-    /// be `false` when the log is reopened.
+    /// Records that the discarded end of this log held nothing that the cell is missing. [`Recovered::is_recovering`]
+    /// will be `false` when the log is reopened.
     ///
     /// # Errors
     /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.

@@ -110,7 +110,8 @@ impl Consensus {
     /// To rank higher, a cell must have a leader, and either more voters or as many voters and a newer leader. While
     /// there is a rival, this member must not serve, because the rival's cell is continuing with different data.
     ///
-    /// A member that this one has yielded to stays its rival, even if it doesn't answer. Its `log_history` is then empty.
+    /// A member that this one has yielded to stays its rival, even if it doesn't answer. Its `log_history` is then
+    /// empty.
     #[must_use]
     pub fn rival(&self) -> Option<DivergedPeer> {
         self.shared.rival()

@@ -20,8 +20,8 @@ use crate::replica::quota::raise_no_space;
 impl Consensus {
     /// Proposes a command on this member, and waits until it is committed *and applied* here. Unlike
     /// [`Plane::propose`](tailwater_plane::Plane::propose), this doesn't wait until a cell that has just started is
-    /// confirmed. Cancel safe: dropping the future doesn't withdraw the command. A lease or new member without an ID gets
-    /// a random one, and a TTL below the minimum is raised to the minimum.
+    /// confirmed. Cancel safe: dropping the future doesn't withdraw the command. A lease or new member without an ID
+    /// gets a random one, and a TTL below the minimum is raised to the minimum.
     ///
     /// Only `tailwater_cells` may pass a step of cells, which it has prepared the cell for.
     ///

@@ -66,8 +66,8 @@ pub struct ListStream {
     query: ListQuery,
     at: Revision,
     header_revision: Revision,
-    /// The value of [`crate::ReadSnapshot::history_number`] when the list started. The list's revisions are valid only while that
-    /// value is unchanged.
+    /// The value of [`crate::ReadSnapshot::history_number`] when the list started. The list's revisions are valid only
+    /// while that value is unchanged.
     history_number: u64,
     /// The last key visited.
     after: Option<Bytes>,

@@ -1,6 +1,6 @@
 //! Auth state for nodes that don't need the secrets.
 //!
-//! Each password hash and the token-signing secret are replaced by a digest, called the *redacted secret* (`redacted_secret`). The
+//! Each password hash and the token-signing secret are replaced by a digest, called the *redacted secret*. The
 //! digest changes when its secret does, but doesn't reveal it: both kinds of secret contain too many random bytes to be
 //! guessed. A node with redacted secrets checks permissions like any other node. It can't verify passwords or issue
 //! tokens, so it asks a node that has the secrets to authenticate clients ([`Shown`], [`Authenticated`]).

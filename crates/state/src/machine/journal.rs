@@ -1,6 +1,6 @@
 //! The metadata journal: a numbered record of the changes that have no revision, kept for the archive.
 //!
-//! Each journal entry, a `JournalEntry`, holds either a changed lease, user or role row, or just the leader's clock. The
+//! Each journal entry holds either a changed lease, user or role row, or just the leader's clock. The
 //! entries are state rows, so they are stored atomically with their raft entry and are included when the state is
 //! copied. A cell starts the journal on its first `Clock` command, and drops the oldest entries once the journal
 //! exceeds [`BYTES_MAX`].

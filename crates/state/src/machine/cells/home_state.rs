@@ -1,4 +1,4 @@
-//! The home state (`HomeState`): the table of cells, the compacted revision, users and leases, as of one log position in the
+//! The home state: the table of cells, the compacted revision, users and leases, as of one log position in the
 //! home cell.
 //!
 //! A cell applies a home state only if it continues from the home cell position that the cell last applied. The cell

@@ -1,7 +1,7 @@
 //! Decides which readers get the auth secrets: the password hashes and the secret that signs tokens.
 //!
 //! Relays get the secrets because they check logins for downstream fanouts. Fanouts that run the first release also get
-//! the secrets, which they need in order to work. All other readers get redacted secrets, called *marks* in the code
+//! the secrets, which they need in order to work. All other readers get redacted secrets
 //! ([`Auth::without_secrets`]).
 
 use std::sync::Arc;
