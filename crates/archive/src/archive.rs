@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 use prost::Message;
-use tailwater_api::archive::{Base, Kept, Life, Part, Segment};
+use tailwater_api::archive::{Base, Incarnation, Kept, Part, Segment};
 
 use crate::intervals::Intervals;
 use crate::retry::Retry;
@@ -54,7 +54,7 @@ impl Stored<Segment> {
     pub(crate) fn without_changes(self) -> Self {
         // Copy the digest, because a slice would keep the whole object, with all its changes, in memory.
         let previous = Bytes::copy_from_slice(&self.message.previous);
-        Self { message: Segment { previous, events: Vec::new(), notes: Vec::new(), ..self.message }, ..self }
+        Self { message: Segment { previous, events: Vec::new(), entries: Vec::new(), ..self.message }, ..self }
     }
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn base_name(incarnation: u64, number: u64) -> String {
 }
 
 pub(crate) fn parts_folder(base: &Base) -> String {
-    format!("{}-{:016x}", numbered(&folder(base.life, "parts"), base.segment), base.attempt)
+    format!("{}-{:016x}", numbered(&folder(base.incarnation, "parts"), base.segment), base.attempt)
 }
 
 pub(crate) fn part_name(base: &Base, index: usize) -> String {
@@ -161,21 +161,22 @@ impl Archive {
         Some(self.read(&name).await?).filter(fits).ok_or_else(|| damaged(&name, Damage::Foreign))
     }
 
-    pub(crate) async fn incarnation(&self, number: u64) -> Result<Life, ArchiveError> {
+    pub(crate) async fn incarnation(&self, number: u64) -> Result<Incarnation, ArchiveError> {
         Ok(self
-            .read_if::<Life>(numbered(INCARNATIONS, number), |incarnation| incarnation.message.number == number)
+            .read_if::<Incarnation>(numbered(INCARNATIONS, number), |incarnation| incarnation.message.number == number)
             .await?
             .message)
     }
 
     pub(crate) async fn segment(&self, incarnation: u64, number: u64) -> Result<Stored<Segment>, ArchiveError> {
-        let fits = |it: &Stored<Segment>| (it.message.life, it.message.number) == (incarnation, number);
+        let fits = |it: &Stored<Segment>| (it.message.incarnation, it.message.number) == (incarnation, number);
         self.read_if(segment_name(incarnation, number), fits).await
     }
 
     pub(crate) async fn base(&self, incarnation: u64, number: u64) -> Result<Base, ArchiveError> {
-        let fits =
-            |it: &Stored<Base>| (it.message.life, it.message.number) == (incarnation, number) && it.message.segment > 1;
+        let fits = |it: &Stored<Base>| {
+            (it.message.incarnation, it.message.number) == (incarnation, number) && it.message.segment > 1
+        };
         Ok(self.read_if(base_name(incarnation, number), fits).await?.message)
     }
 
@@ -272,7 +273,7 @@ impl Archive {
     }
 
     /// Creates an incarnation record. Returns `false` if another cluster created it first.
-    pub(crate) async fn begin_incarnation(&self, incarnation: &Life) -> Result<bool, StoreError> {
+    pub(crate) async fn begin_incarnation(&self, incarnation: &Incarnation) -> Result<bool, StoreError> {
         let name = numbered(INCARNATIONS, incarnation.number);
         self.create(&name, &self.keys.seal(&name, &incarnation.encode_to_vec())).await
     }

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use tailwater_api::archive::{Base, Mark, Note, Segment};
+use tailwater_api::archive::{ArchivePoint, Base, JournalEntry, Segment};
 use tailwater_model::Event;
 
 use crate::archive::{READS_MAX, Stored, damaged, folder, segment_name};
@@ -16,7 +16,7 @@ type Reads<'a> = Pin<Box<dyn Stream<Item = Result<Stored<Segment>, ArchiveError>
 pub(crate) struct Chain<'a> {
     reads: Reads<'a>,
     /// The end of the last segment that was read.
-    pub(crate) mark: Mark,
+    pub(crate) point: ArchivePoint,
     /// The time of the last segment that was read; 0 if none has been read yet.
     pub(crate) as_of_ms: u64,
     previous: Option<Bytes>,
@@ -27,7 +27,7 @@ pub(crate) struct Chain<'a> {
 /// The next item in a chain.
 pub(crate) enum Link {
     /// A segment's events and metadata journal entries, both in order.
-    Changes(Vec<Event>, Vec<Note>),
+    Changes(Vec<Event>, Vec<JournalEntry>),
     /// Changes are missing here.
     Gap,
     End,
@@ -35,32 +35,32 @@ pub(crate) enum Link {
 
 impl<'a> Chain<'a> {
     pub(crate) async fn after(archive: &'a Archive, base: &Base) -> Result<Self, ArchiveError> {
-        let incarnation = base.life;
+        let incarnation = base.incarnation;
         let last = archive.last(&folder(incarnation, "segments"), base.segment - 1).await?;
         let before = base.segment - 1;
         let reads = stream::iter(base.segment..=last).map(move |number| {
             archive.set_progress("reading segments", number - before, last - before);
             archive.segment(incarnation, number)
         });
-        let mark = base.from.unwrap_or_default();
+        let point = base.from.unwrap_or_default();
         let beyond = segment_name(incarnation, last.saturating_add(1));
-        Ok(Self { reads: Box::pin(reads.buffered(READS_MAX)), mark, as_of_ms: 0, previous: None, beyond })
+        Ok(Self { reads: Box::pin(reads.buffered(READS_MAX)), point, as_of_ms: 0, previous: None, beyond })
     }
 
     pub(crate) async fn next(&mut self) -> Result<Link, ArchiveError> {
         let Some(read) = self.reads.next().await else { return Ok(Link::End) };
         let Stored { message: segment, digest, .. } = read?;
-        let name = segment_name(segment.life, segment.number);
+        let name = segment_name(segment.incarnation, segment.number);
         let is_gap = segment.since == segment.number;
         let is_linked = self.previous.as_ref().is_none_or(|previous| *previous == segment.previous);
-        if !(is_gap || is_linked && segment.from == Some(self.mark)) {
+        if !(is_gap || is_linked && segment.from == Some(self.point)) {
             return Err(damaged(&name, Damage::Foreign));
         }
         let events = events(&name, segment.events)?;
-        self.mark = segment.to.unwrap_or_default();
+        self.point = segment.to.unwrap_or_default();
         self.as_of_ms = segment.as_of_ms;
         self.previous = Some(digest);
-        Ok(if is_gap { Link::Gap } else { Link::Changes(events, segment.notes) })
+        Ok(if is_gap { Link::Gap } else { Link::Changes(events, segment.entries) })
     }
 
     /// Returns the error for a chain that ends before a point that another object refers to.
@@ -72,15 +72,15 @@ impl<'a> Chain<'a> {
     pub(crate) async fn skip(&mut self) -> Result<bool, ArchiveError> {
         let Some(read) = self.reads.next().await else { return Ok(false) };
         let Stored { message, digest, .. } = read?;
-        self.mark = message.to.unwrap_or_default();
+        self.point = message.to.unwrap_or_default();
         self.previous = Some(digest);
         Ok(true)
     }
 }
 
-/// Whether `mark` includes all events and metadata journal entries up to `wanted`.
-pub(crate) fn has_reached(mark: Mark, wanted: Mark) -> bool {
-    mark.revision >= wanted.revision && mark.notes >= wanted.notes
+/// Whether `point` includes all events and metadata journal entries up to `wanted`.
+pub(crate) fn has_reached(point: ArchivePoint, wanted: ArchivePoint) -> bool {
+    point.revision >= wanted.revision && point.entries >= wanted.entries
 }
 
 /// Decodes the events of the object `name`.

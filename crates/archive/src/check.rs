@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures_util::StreamExt as _;
-use tailwater_api::archive::{Base, Mark};
+use tailwater_api::archive::{ArchivePoint, Base};
 use tailwater_model::{Event, KeyRange, StorageError};
 
 use crate::archive::{NONE_KEPT, base_name, folder, numbered, unless_lost};
@@ -73,14 +73,14 @@ impl Archive {
                     read => found.pass(read)?,
                 };
                 let origin = record.and_then(|incarnation| incarnation.origin);
-                restored.extend(origin.and_then(|origin| Some((origin.life, origin.mark?))));
+                restored.extend(origin.and_then(|origin| Some((origin.incarnation, origin.point?))));
                 self.check_incarnation(incarnation, restored.remove(&incarnation), &mut found).await?;
                 self.forget_expired(incarnation, first_kept, &mut found).await?;
             }
             findings.splice(..0, found.0);
         }
         let (latest, warnings) = match self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await {
-            Ok(it) => (it.state().map(|_| it.mark.into()).map_err(|error| error.to_string()), it.warnings),
+            Ok(it) => (it.state().map(|_| it.point.into()).map_err(|error| error.to_string()), it.warnings),
             Err(error @ ArchiveError::Store(_)) if !error.is_cold() => return Err(error),
             Err(error) => (Err(error.to_string()), Vec::new()),
         };
@@ -117,7 +117,7 @@ impl Archive {
     async fn check_incarnation(
         &self,
         incarnation: u64,
-        restored: Option<Mark>,
+        restored: Option<ArchivePoint>,
         found: &mut Findings,
     ) -> Result<(), ArchiveError> {
         let mut bases = pin!(self.bases(incarnation).await?);
@@ -148,7 +148,7 @@ impl Archive {
     async fn check_chain(
         &self,
         base: &Base,
-        proven: [Option<Mark>; 2],
+        proven: [Option<ArchivePoint>; 2],
         found: &mut Findings,
     ) -> Result<(), ArchiveError> {
         let mut chain = Chain::after(self, base).await?;
@@ -160,7 +160,7 @@ impl Archive {
                 None => while found.pass(chain.skip().await)?.is_none() {},
             }
         }
-        if found.0.len() == before && proven.into_iter().flatten().any(|mark| !has_reached(chain.mark, mark)) {
+        if found.0.len() == before && proven.into_iter().flatten().any(|point| !has_reached(chain.point, point)) {
             found.0.push(chain.missing());
         }
         Ok(())

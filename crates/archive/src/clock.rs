@@ -21,7 +21,8 @@ pub(crate) fn jumps(head: &Segment, next: &Segment) -> Vec<ClockJump> {
         }
         to_ms
     };
-    let stamps = next.notes.iter().map(|note| (note.clock_ms, note.revision)).chain([(end.clock_ms, end.revision)]);
+    let stamps =
+        next.entries.iter().map(|entry| (entry.clock_ms, entry.revision)).chain([(end.clock_ms, end.revision)]);
     stamps.fold(head.to.unwrap_or_default().clock_ms, |before, (stamp, revision)| add(before, stamp, revision));
     add(head.as_of_ms, next.as_of_ms, end.revision);
     while jumps.len() > JUMPS_MAX {

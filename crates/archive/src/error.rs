@@ -3,7 +3,7 @@
 use std::fmt;
 
 use chrono::{DateTime, SecondsFormat};
-use tailwater_api::archive::Mark;
+use tailwater_api::archive::ArchivePoint;
 use tailwater_model::{Revision, StorageError};
 
 use crate::StoreError;
@@ -17,9 +17,9 @@ pub struct Point {
     pub clock_ms: u64,
 }
 
-impl From<Mark> for Point {
-    fn from(mark: Mark) -> Self {
-        Self { revision: Revision(mark.revision), clock_ms: mark.clock_ms }
+impl From<ArchivePoint> for Point {
+    fn from(point: ArchivePoint) -> Self {
+        Self { revision: Revision(point.revision), clock_ms: point.clock_ms }
     }
 }
 
@@ -76,14 +76,14 @@ pub enum ArchiveError {
     },
     /// An object can't be used, but the history before it can.
     #[error(
-        "{cause}. Everything up to {reached} can still be restored, with --incarnation={life} --revision={}",
+        "{cause}. Everything up to {reached} can still be restored, with --incarnation={incarnation} --revision={}",
         reached.revision
     )]
     Stopped {
         /// The error for the first unusable object.
         cause: Box<ArchiveError>,
         /// The incarnation that was read.
-        life: u64,
+        incarnation: u64,
         /// The last point that can be restored.
         reached: Point,
     },

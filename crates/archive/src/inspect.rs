@@ -53,7 +53,7 @@ impl Archive {
         (from, to): (Revision, Revision),
         mut each: impl FnMut(Change),
     ) -> Result<Vec<Point>, ArchiveError> {
-        let incarnation = self.base_before(incarnation, to).await?.life;
+        let incarnation = self.base_before(incarnation, to).await?.incarnation;
         let base = self.base_before(Some(incarnation), from).await?;
         let range = KeyRange::Key(key);
         let begun = base.from.unwrap_or_default().revision;
@@ -88,14 +88,14 @@ impl Archive {
             return Err(ArchiveError::TooOld(base.from.map(Point::from)));
         }
         let mut existed = BTreeMap::<Bytes, (bool, bool)>::new();
-        let mut note = |Change { event, .. }: Change| {
+        let mut record = |Change { event, .. }: Change| {
             let is_put = event.kind() == EventKind::Put;
             if event.revision() > from {
                 let before = !is_put || event.envelope().version > 1;
                 existed.entry(Bytes::copy_from_slice(event.key())).or_insert((before, is_put)).1 = is_put;
             }
         };
-        let (gaps, end) = self.changes(&base, range, to, &mut note).await?;
+        let (gaps, end) = self.changes(&base, range, to, &mut record).await?;
         if let Some(before) = gaps.first() {
             return Err(ArchiveError::Gap { before: *before, after: None });
         }
@@ -139,19 +139,22 @@ impl Archive {
     ) -> Result<(Vec<Point>, Point), ArchiveError> {
         let mut chain = Chain::after(self, base).await?;
         let mut gaps = Vec::new();
-        while chain.mark.revision < to.0 {
-            let before = chain.mark;
+        while chain.point.revision < to.0 {
+            let before = chain.point;
             match chain.next().await? {
                 Link::Changes(events, journal) => {
                     for event in events.into_iter().filter(|it| it.revision() <= to && range.contains(it.key())) {
-                        let earlier = &journal[..journal.partition_point(|note| note.revision < event.revision().0)];
-                        each(Change { event, clock_ms: earlier.last().map_or(before.clock_ms, |note| note.clock_ms) });
+                        let earlier = &journal[..journal.partition_point(|entry| entry.revision < event.revision().0)];
+                        each(Change {
+                            event,
+                            clock_ms: earlier.last().map_or(before.clock_ms, |entry| entry.clock_ms),
+                        });
                     }
                 }
                 Link::Gap => gaps.push(before.into()),
                 Link::End => break,
             }
         }
-        Ok((gaps, chain.mark.into()))
+        Ok((gaps, chain.point.into()))
     }
 }

@@ -11,7 +11,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use tailwater_api::archive::{Base, Mark, Note, PartSummary, Row};
+use tailwater_api::archive::{ArchivePoint, Base, JournalEntry, PartSummary, Row};
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::LogState;
 use tailwater_model::{CellTable, Event, EventKind, KeyRange, Revision, StorageError};
@@ -41,7 +41,7 @@ pub enum Target {
     /// down to a tenth of a second.
     Time(u64),
     /// The point at which an earlier replay ended.
-    Mark(Mark),
+    ArchivePoint(ArchivePoint),
 }
 
 /// Receives the keys that a replay produces.
@@ -69,9 +69,9 @@ pub struct Replayed<S> {
     /// Holds the keys.
     pub sink: S,
     /// The incarnation that was read.
-    pub life: u64,
+    pub incarnation: u64,
     /// The point that was reached. Its position and term are meaningless.
-    pub mark: Mark,
+    pub point: ArchivePoint,
     /// Non-fatal problems to show to the operator.
     pub warnings: Vec<String>,
     /// Whether the latest point was wanted, and a cluster has gone on beyond the point that was reached. `warnings`
@@ -106,17 +106,17 @@ impl Target {
             Self::Latest => true,
             Self::Revision(revision) => exact.revision <= revision.0,
             Self::Time(time) => base.made_ms <= time && exact.clock_ms < time - time % CLOCK_STEP_MS,
-            Self::Mark(mark) => has_reached(mark, exact),
+            Self::ArchivePoint(point) => has_reached(point, exact),
         }
     }
 
     /// Whether the metadata journal entry with this number comes after the point.
-    fn ends_before(self, note: &Note, number: u64) -> bool {
+    fn ends_before(self, entry: &JournalEntry, number: u64) -> bool {
         match self {
             Self::Latest => false,
-            Self::Revision(revision) => note.revision > revision.0,
-            Self::Time(time) => note.clock_ms >= time - time % CLOCK_STEP_MS,
-            Self::Mark(mark) => number >= mark.notes,
+            Self::Revision(revision) => entry.revision > revision.0,
+            Self::Time(time) => entry.clock_ms >= time - time % CLOCK_STEP_MS,
+            Self::ArchivePoint(point) => number >= point.entries,
         }
     }
 
@@ -124,17 +124,17 @@ impl Target {
         match self {
             Self::Latest | Self::Time(_) => i64::MAX,
             Self::Revision(revision) => revision.0,
-            Self::Mark(mark) => mark.revision,
+            Self::ArchivePoint(point) => point.revision,
         }
     }
 
-    /// Whether a chain that stops at `mark` has reached the point.
-    fn is_at(self, mark: Mark, as_of_ms: u64) -> bool {
+    /// Whether a chain that stops at `point` has reached the point.
+    fn is_at(self, point: ArchivePoint, as_of_ms: u64) -> bool {
         match self {
             Self::Latest => false,
-            Self::Revision(revision) => mark.revision == revision.0,
+            Self::Revision(revision) => point.revision == revision.0,
             Self::Time(time) => as_of_ms >= time,
-            Self::Mark(wanted) => (mark.revision, mark.notes) == (wanted.revision, wanted.notes),
+            Self::ArchivePoint(wanted) => (point.revision, point.entries) == (wanted.revision, wanted.entries),
         }
     }
 }
@@ -189,7 +189,7 @@ impl Archive {
                         if target == Target::Latest {
                             let successor =
                                 if chosen.is_none() { self.lost_successor(incarnation, last).await? } else { None };
-                            replayed.is_incomplete = successor.is_some() || replayed.mark.revision < proven;
+                            replayed.is_incomplete = successor.is_some() || replayed.point.revision < proven;
                             replayed.warnings.extend(successor);
                         }
                         if let Target::Time(time) = target {
@@ -231,7 +231,7 @@ impl Archive {
             let as_of_ms = chain.as_of_ms;
             match chain.next().await {
                 Ok(Link::Changes(events, journal)) => {
-                    if state.advance((events, journal), chain.mark, target, range)? {
+                    if state.advance((events, journal), chain.point, target, range)? {
                         return Ok((state, None));
                     }
                 }
@@ -241,10 +241,10 @@ impl Archive {
                 Err(error) => return Err(error),
             }
         };
-        if !has_reached(state.mark, base.to.unwrap_or_default()) {
+        if !has_reached(state.point, base.to.unwrap_or_default()) {
             return Err(if let Short::Broken(error) = short { error } else { chain.missing() });
         }
-        if target.is_at(state.mark, as_of_ms.max(base.made_ms)) {
+        if target.is_at(state.point, as_of_ms.max(base.made_ms)) {
             if let Short::Broken(error) = short {
                 state.warnings.push(format!("{error}, so the latest changes to leases and users may be missing"));
             }
@@ -260,12 +260,12 @@ impl Archive {
         range: &KeyRange,
         sink: S,
     ) -> Result<Replayed<S>, ArchiveError> {
-        let incarnation = base.life;
-        let mark = base.from.unwrap_or_default();
+        let incarnation = base.incarnation;
+        let point = base.from.unwrap_or_default();
         let mut state = Replayed {
             sink,
-            life: incarnation,
-            mark,
+            incarnation,
+            point,
             warnings: Vec::new(),
             is_incomplete: false,
             rows: BTreeMap::new(),
@@ -307,11 +307,11 @@ fn judge<S>(
     later: Option<Point>,
     passed: Option<ArchiveError>,
 ) -> Result<Replayed<S>, ArchiveError> {
-    let incarnation = replayed.life;
-    let reached = Point::from(replayed.mark);
+    let incarnation = replayed.incarnation;
+    let reached = Point::from(replayed.point);
     match (short, passed) {
         (Some(Short::Broken(cause)), _) | (Some(Short::Gap), Some(cause)) => {
-            return Err(ArchiveError::Stopped { cause: Box::new(cause), life: incarnation, reached });
+            return Err(ArchiveError::Stopped { cause: Box::new(cause), incarnation, reached });
         }
         (Some(Short::Gap), None) if target == Target::Latest => {
             replayed.warnings.push("later writes can't be restored, because no base follows the last gap".into());
@@ -330,30 +330,30 @@ impl<S: Sink> Replayed<S> {
     /// Applies the changes in a segment that precede `target`. Returns `true` if any change follows `target`.
     fn advance(
         &mut self,
-        (events, journal): (Vec<Event>, Vec<Note>),
-        end: Mark,
+        (events, journal): (Vec<Event>, Vec<JournalEntry>),
+        end: ArchivePoint,
         target: Target,
         range: &KeyRange,
     ) -> Result<bool, StorageError> {
         let mut revision_max = target.revision_max();
         let mut is_past = false;
-        for note in journal {
-            is_past = target.ends_before(&note, self.mark.notes);
+        for entry in journal {
+            is_past = target.ends_before(&entry, self.point.entries);
             if is_past {
-                revision_max = revision_max.min(note.revision);
+                revision_max = revision_max.min(entry.revision);
                 break;
             }
-            self.mark.notes = self.mark.notes.saturating_add(1);
+            self.point.entries = self.point.entries.saturating_add(1);
             // A journal entry at the last revision carries the time of the next write, so don't use its clock.
-            if note.revision < revision_max {
-                self.mark.clock_ms = note.clock_ms;
+            if entry.revision < revision_max {
+                self.point.clock_ms = entry.clock_ms;
             }
-            if let Some(row) = note.row {
+            if let Some(row) = entry.row {
                 self.set_row(row);
             }
         }
         // In a multi-cell cluster, a cell's revision can advance without any events.
-        self.mark.revision = self.mark.revision.max(end.revision.min(revision_max));
+        self.point.revision = self.point.revision.max(end.revision.min(revision_max));
         for event in events.into_iter().take_while(|event| event.revision().0 <= revision_max) {
             if range.contains(event.key()) {
                 self.sink.overlay(event)?;
@@ -370,7 +370,7 @@ impl<S> Replayed<S> {
     /// [`ArchiveError::Incomplete`] if a cluster has gone on beyond the point that was reached.
     pub fn check_complete(&self) -> Result<(), ArchiveError> {
         if self.is_incomplete {
-            return Err(ArchiveError::Incomplete { reasons: self.warnings.join("; "), reached: self.mark.into() });
+            return Err(ArchiveError::Incomplete { reasons: self.warnings.join("; "), reached: self.point.into() });
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ impl Expiry {
     /// Returns the incarnation and the point at which the archive will begin once the plan has run.
     #[must_use]
     pub fn beginning(&self) -> (u64, Point) {
-        (self.oldest.life, first_point(&self.oldest))
+        (self.oldest.incarnation, first_point(&self.oldest))
     }
 
     /// Returns the number of earlier incarnations that are still kept.
@@ -90,8 +90,8 @@ impl Archive {
         kept: Option<Revision>,
         done: Option<&Expiry>,
     ) -> Result<Option<Expiry>, ArchiveError> {
-        let (Some(newest), _) = self.newest_base(head.life).await? else { return Ok(None) };
-        let first_kept = self.first_kept(head.life).await?;
+        let (Some(newest), _) = self.newest_base(head.incarnation).await? else { return Ok(None) };
+        let first_kept = self.first_kept(head.incarnation).await?;
         let total = head.bytes_before.saturating_add(newest.base_bytes_before).saturating_add(newest.bytes);
         let is_too_much =
             |from: &Base| retention.bytes.is_some_and(|max| total.saturating_sub(bytes_before(from)) > max);
@@ -102,7 +102,9 @@ impl Archive {
         };
         let mut bases = Vec::new();
         for number in first_kept..=newest.number {
-            bases.extend(if_whole(self.base(head.life, number).await)?.filter(|base| base.segment <= newest.segment));
+            bases.extend(
+                if_whole(self.base(head.incarnation, number).await)?.filter(|base| base.segment <= newest.segment),
+            );
             if bases.len() > 1 && has_uptime(&bases[bases.len() - 1], head) && !may_begin(&bases, bases.len() - 1) {
                 break;
             }
@@ -119,7 +121,7 @@ impl Archive {
                     && unless_lost(self.prove(base, *base == newest).await)?.is_some()
             {
                 let mut earlier_incarnations = 0;
-                for incarnation in 1..head.life {
+                for incarnation in 1..head.incarnation {
                     earlier_incarnations += u64::from(self.first_kept(incarnation).await? != NONE_KEPT);
                 }
                 return Ok(Some(Expiry { oldest: base.clone(), first: bases[0].clone(), earlier_incarnations }));
@@ -135,7 +137,7 @@ impl Archive {
             self.part(base, index).await?;
         }
         let mut chain = Chain::after(self, base).await?;
-        while !has_reached(chain.mark, base.to.unwrap_or_default()) {
+        while !has_reached(chain.point, base.to.unwrap_or_default()) {
             match chain.next().await {
                 Ok(Link::Changes(..)) => {}
                 Ok(Link::Gap | Link::End) => return Err(chain.missing()),
@@ -152,7 +154,7 @@ impl Archive {
     /// # Errors
     /// Fails on an object store error. Some objects may already have been deleted.
     pub async fn expire(&self, Expiry { oldest, first, .. }: &Expiry) -> Result<(), ArchiveError> {
-        let incarnation = oldest.life;
+        let incarnation = oldest.incarnation;
         let record = async |archive: &Self| {
             for (incarnation, base) in
                 (1..incarnation).map(|earlier| (earlier, NONE_KEPT)).chain([(incarnation, oldest.number)])
@@ -212,8 +214,8 @@ impl Archive {
 
 /// Reconstructs the segment just before a base from the base's record. The result stands in for a lost head.
 pub(crate) fn segment_before(base: &Base) -> Segment {
-    let Base { life: incarnation, uptime_ms, segment_bytes_before: bytes_before, .. } = *base;
-    Segment { life: incarnation, number: base.segment - 1, bytes_before, uptime_ms, ..Segment::default() }
+    let Base { incarnation, uptime_ms, segment_bytes_before: bytes_before, .. } = *base;
+    Segment { incarnation, number: base.segment - 1, bytes_before, uptime_ms, ..Segment::default() }
 }
 
 fn bytes_before(base: &Base) -> u64 {

@@ -49,7 +49,7 @@ impl Archive {
         for number in 1..=self.last_incarnation().await? {
             let incarnation = unless_lost(self.incarnation(number).await)?.unwrap_or_default();
             let origin = incarnation.origin.filter(|origin| !origin.founders.is_empty());
-            let origin = origin.map(|origin| (origin.life, origin.mark.unwrap_or_default().into()));
+            let origin = origin.map(|origin| (origin.incarnation, origin.point.unwrap_or_default().into()));
             incarnations.push(IncarnationSummary {
                 number,
                 cluster_id: incarnation.cluster_id,
@@ -108,7 +108,7 @@ impl Archive {
     async fn end_of_chain(&self, base: &Base, mut number: u64) -> Result<Stored<Segment>, ArchiveError> {
         let mut lost = 0;
         while number >= base.segment {
-            let read = self.segment(base.life, number).await;
+            let read = self.segment(base.incarnation, number).await;
             let is_cold = read.as_ref().is_err_and(ArchiveError::is_cold);
             match if lost < LOST_MAX || is_cold { unless_lost(read)? } else { Some(read?) } {
                 // If this segment is in cold storage, so are the older ones.

@@ -67,12 +67,13 @@ fn wrong_places_are_refused() {
 
 #[tokio::test]
 async fn a_time_that_the_clock_has_passed_twice_gets_a_warning() {
-    use tailwater_api::archive::{Note, Segment};
+    use tailwater_api::archive::{JournalEntry, Segment};
     let folder = tempfile::tempdir().expect("a directory");
     let config = StoreConfig { url: format!("file://{}", folder.path().display()), ..StoreConfig::default() };
     let archive = Archive::new(open_store(&config).expect("a store"), Keys::default());
-    let journal = [10_000, 60_000, 20_000, 95_000, 94_500].map(|clock_ms| Note { clock_ms, ..Note::default() });
-    let mut segment = Segment { life: 1, number: 1, notes: journal.into(), ..Segment::default() };
+    let journal =
+        [10_000, 60_000, 20_000, 95_000, 94_500].map(|clock_ms| JournalEntry { clock_ms, ..JournalEntry::default() });
+    let mut segment = Segment { incarnation: 1, number: 1, entries: journal.into(), ..Segment::default() };
     segment.clock_jumps = clock::jumps(&Segment::default(), &segment);
     archive.put(&archive::segment_name(1, 1), &segment).await.expect("written");
     for (time, is_doubtful) in [(15_000, false), (50_000, true), (94_700, false)] {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tailwater_api::archive::{Base, Life, Mark, NotesRequest, NotesResponse, Segment, WriterReport};
+use tailwater_api::archive::{ArchivePoint, Base, Incarnation, JournalRequest, JournalResponse, Segment, WriterReport};
 use tailwater_api::cells::Table;
 use tailwater_model::Source;
 use tokio::sync::{Mutex, Notify, oneshot};
@@ -48,7 +48,7 @@ const PRESENCE: Duration = Duration::from_secs(2);
 #[async_trait(?Send)]
 pub trait Feed {
     /// Queries the leader. See [`tailwater_plane::Request::Journal`].
-    async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String>;
+    async fn journal(&self, request: JournalRequest) -> Result<JournalResponse, String>;
 
     /// Returns the source from which this node reads all keys. Should return the same source every time, so that the
     /// read position is preserved.
@@ -104,7 +104,7 @@ pub struct Writer {
     /// The last segment, without its changes. Its end is unset if the chain must start over.
     head: RefCell<Stored<Segment>>,
     /// The incarnation record, kept so that it can be rewritten if it is lost.
-    incarnation: RefCell<Life>,
+    incarnation: RefCell<Incarnation>,
     /// The archive's record of its policy, kept so that it can be rewritten if it is lost.
     recorded: Cell<Option<Policy>>,
     /// The policy that this node applies, once it is loaded.
@@ -134,7 +134,7 @@ pub struct Writer {
     /// The history ID of the restored cell whose start this node has recorded. A fanout outlasts several restores.
     marked_restore: Cell<Option<u64>>,
     /// The incarnation that made this node raise CORRUPT, and the cell's mark after the alarm.
-    fenced: Cell<Option<(u64, Mark)>>,
+    fenced: Cell<Option<(u64, ArchivePoint)>>,
     /// The table of cells from the leader's last response.
     table: RefCell<Option<Table>>,
     health: Health,
@@ -196,7 +196,7 @@ impl Writer {
                 });
                 self.queue.borrow_mut().clear();
                 self.health.end_writing();
-                self.health.note(Task::Life, ended).await;
+                self.health.note(Task::Incarnation, ended).await;
             }
         };
         tokio::select! {
@@ -212,7 +212,7 @@ impl Writer {
     async fn write_incarnation(&self) -> Result<(), ArchiveError> {
         Box::pin(self.load_policy()).await?;
         let incarnation = Box::pin(self.find_incarnation()).await?;
-        self.health.succeed(Task::Life);
+        self.health.succeed(Task::Incarnation);
         let writing = async {
             Box::pin(self.stand_by()).await?;
             // Another node may have changed the record while this one waited.
@@ -253,7 +253,7 @@ impl Writer {
             sleep(PRESENCE).await;
             if !self.has_asked.replace(false) {
                 // The other loops report an unresponsive leader.
-                self.ask(NotesRequest::default()).await.ok();
+                self.ask(JournalRequest::default()).await.ok();
             }
         }
     }
@@ -282,13 +282,13 @@ impl Writer {
     }
 
     /// Queries the leader. A successful response always has its `end` set.
-    async fn ask(&self, request: NotesRequest) -> Result<NotesResponse, ArchiveError> {
+    async fn ask(&self, request: JournalRequest) -> Result<JournalResponse, ArchiveError> {
         let refused = |reason| ArchiveError::Refused(format!("the metadata journal is unavailable: {reason}"));
         let has_verdict = self.has_written_head() && (self.is_restorable() || self.is_lost.get());
         let head = has_verdict.then(|| self.head.borrow().message.clone());
         let report = head.map(|head| WriterReport { head: Some(head), is_restorable: self.is_restorable() });
         self.has_asked.set(true);
-        let answer = self.feed.notes(NotesRequest { report, ..request }).await.map_err(refused)?;
+        let answer = self.feed.journal(JournalRequest { report, ..request }).await.map_err(refused)?;
         if answer.end.is_none() {
             return Err(refused(answer.refusal));
         }

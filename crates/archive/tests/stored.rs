@@ -1,6 +1,7 @@
 //! Reads `format-1`, an encrypted archive that the first release with archives wrote. Never regenerate it.
 //!
-//! Life 1 has revisions 2 to 4, a gap, and revisions 7 and 8. Life 2 was restored from it, and has one more write.
+//! Incarnation 1 has revisions 2 to 4, a gap, and revisions 7 and 8. Incarnation 2 was restored from it, and has one
+//! more write.
 #![allow(clippy::unwrap_used)]
 
 #[path = "stored/accidents.rs"]
@@ -112,7 +113,7 @@ async fn a_cluster_is_restored_without_the_records_of_its_incarnations() {
     assert!(!archive.is_empty().await.unwrap());
     assert_all_restored(&archive).await;
     let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), false, || 0).await.unwrap();
-    assert_eq!((founded.life, founded.restored.revision), (3, Revision(1_000_000_009)));
+    assert_eq!((founded.incarnation, founded.restored.revision), (3, Revision(1_000_000_009)));
 }
 
 #[tokio::test]

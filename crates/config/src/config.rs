@@ -15,8 +15,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tailwater_api::cells;
+use tailwater_consensus::ConsensusConfig;
 use tailwater_consensus::first_start::{Founding, Identity};
-use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_data_dir::{DataDir, forced};
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
@@ -24,6 +24,7 @@ use tailwater_rpc::cors::AccessControl;
 use tailwater_service::auth::{AuthConfig, TokenConfig};
 use tailwater_service::config::{ApiServerConfig, AutoCompaction};
 use tailwater_service::server::tenants::AuditLevel;
+use tailwater_state::REQUEST_BYTES_MAX;
 use tailwater_text::{duration, list};
 use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
 

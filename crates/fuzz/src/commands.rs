@@ -3,7 +3,7 @@
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, Command as Sent, CommandBatch, command::Command};
-use tailwater_consensus::fuzzing;
+use tailwater_state::machine::fuzzing;
 
 /// The first input byte determines how many commands a member applies between restarts.
 pub(crate) fn check(data: &[u8]) -> bool {

@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use raft::eraftpb::{Entry, HardState};
-use tailwater_consensus::raft_log::{Disk, RaftLog, RaftLogConfig, SimDisk, SyncMode};
+use tailwater_raft_log::{Disk, RaftLog, RaftLogConfig, SimDisk, SyncMode};
 
 use crate::patches::{PATCH_BYTES, patched};
 

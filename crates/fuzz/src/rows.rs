@@ -105,7 +105,7 @@ pub(crate) fn state(data: &[u8]) -> bool {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         rest = behind;
     }
-    tailwater_consensus::fuzzing::stored_rows(&rows) && !rows.is_empty()
+    tailwater_state::machine::fuzzing::stored_rows(&rows) && !rows.is_empty()
 }
 
 fn next_row(data: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
@@ -117,7 +117,7 @@ fn next_row(data: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 }
 
 pub(crate) fn state_seeds() -> Vec<Vec<u8>> {
-    let rows = tailwater_consensus::fuzzing::written_rows(crate::commands::batch().commands);
+    let rows = tailwater_state::machine::fuzzing::written_rows(crate::commands::batch().commands);
     let encoded = |(key, value): &(Bytes, Bytes)| {
         let key_len = u8::try_from(key.len()).expect("keys are short");
         let value_len = u16::try_from(value.len()).expect("values are short");

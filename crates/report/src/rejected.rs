@@ -115,7 +115,7 @@ pub async fn watch(
             .rejected_members()
             .into_iter()
             .map(|rejection| {
-                let (kind, reason) = of_member(rejection.misfit);
+                let (kind, reason) = of_member(rejection.reason);
                 RejectedNode {
                     id: rejection.member,
                     name: name(rejection.member),
@@ -162,7 +162,7 @@ fn of_member(why: RejectReason) -> (&'static str, &'static str) {
         }
         RejectReason::Differs(Difference::LeftBehind | Difference::Forced) => (OTHER_DATA, LEFT_BEHIND),
         RejectReason::Ahead => (OTHER_DATA, "it has committed entries that its leader lacks"),
-        RejectReason::Doubtful => {
+        RejectReason::Recovering => {
             (LOST_ENTRIES, "its log may lack entries that it had acknowledged, so it doesn't vote yet")
         }
     }

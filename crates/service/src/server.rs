@@ -308,7 +308,7 @@ impl ApiServer {
 
     /// The highest position that any response from this node has reflected.
     pub(crate) fn answered(&self) -> Position {
-        self.shared.answered.position(self.fanout().peek().past)
+        self.shared.answered.position(self.fanout().peek().history_number)
     }
 
     /// Records that a response may reflect anything up to the currently visible state.
@@ -421,7 +421,7 @@ impl ApiServer {
     pub fn remember_place(&self, place: Place) {
         let snapshot = self.fanout().peek();
         if snapshot.cursor.history == place.history {
-            self.shared.answered.shown(snapshot.past, place.position);
+            self.shared.answered.shown(snapshot.history_number, place.position);
         }
     }
 
@@ -429,7 +429,7 @@ impl ApiServer {
     pub fn place(&self) -> Place {
         let snapshot = self.fanout().peek();
         let Cursor { history, term, .. } = snapshot.cursor;
-        Place { history, position: self.shared.answered.position(snapshot.past), term }
+        Place { history, position: self.shared.answered.position(snapshot.history_number), term }
     }
 
     /// Waits until `position` is visible on this node.

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_api::leasepb::Lease;
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
 use tailwater_model::{Background, CellTable, EventKind};
 use tailwater_rpc::status::{Code, Fault};
-use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
+use tailwater_snapshot::{Facts, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
 use tailwater_text::progress::Progress;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -57,7 +58,7 @@ const ATTEMPTS_MAX: usize = 3;
 const STORAGE_VERSION: &str = "3.6.0";
 
 /// The stream of messages that make up a snapshot.
-pub type SnapshotPieces = mpsc::Receiver<Result<pb::SnapshotResponse, Fault>>;
+pub type SnapshotChunks = mpsc::Receiver<Result<pb::SnapshotResponse, Fault>>;
 
 /// Takes snapshots of a store. Clones share the concurrency limit.
 #[derive(Clone)]
@@ -89,7 +90,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// Fails if too many snapshots are in progress.
-    pub fn open(&self, table: Option<Table>) -> Result<SnapshotPieces, Fault> {
+    pub fn open(&self, table: Option<Table>) -> Result<SnapshotChunks, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =
             slot.map_err(|_| Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()))?;
@@ -114,7 +115,7 @@ struct SnapshotThread {
 
 impl SnapshotThread {
     /// Runs `send` on a new thread. `send` returns the size of the snapshot.
-    fn start(send: impl FnOnce(&Self) -> Result<u64, Ended> + Send + 'static) -> Result<SnapshotPieces, Fault> {
+    fn start(send: impl FnOnce(&Self) -> Result<u64, Ended> + Send + 'static) -> Result<SnapshotChunks, Fault> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
         let thread = Self { pieces, runtime: Handle::current() };
         let spawned = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
@@ -344,12 +345,12 @@ fn unknown(error: impl std::fmt::Display) -> Fault {
 
 /// The response stream of a Snapshot RPC.
 pub(crate) struct SnapshotCall {
-    pieces: SnapshotPieces,
+    pieces: SnapshotChunks,
     fault: Option<Fault>,
 }
 
 impl SnapshotCall {
-    pub(crate) fn new(pieces: SnapshotPieces) -> Self {
+    pub(crate) fn new(pieces: SnapshotChunks) -> Self {
         Self { pieces, fault: None }
     }
 }

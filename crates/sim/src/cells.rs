@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_consensus::plane::settling::RequestIds;
+use tailwater_plane::settling::RequestIds;
 use tokio::time::{Instant, sleep};
 
 pub use self::bugs::CellsBug;

@@ -23,9 +23,11 @@ use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::settling::RequestIds;
-use tailwater_consensus::{Answer, Applied, Consensus, ProposeError};
+use tailwater_consensus::Consensus;
 use tailwater_model::{History as _, HistoryPoint, KeyRange, MemberId};
+use tailwater_plane::ProposeError;
+use tailwater_plane::settling::RequestIds;
+use tailwater_state::{Answer, Applied};
 use tokio::time::sleep;
 
 use crate::member::Running;

@@ -9,13 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tailwater_consensus::first_start::{Beginning, Founding, Identity, Own, Told};
-use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{
-    Chosen, Consensus, ConsensusConfig, InstallError, Parts, SourceReady, StartError, assemble_at,
-};
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, InstallError, Parts, SourceReady, StartError, assemble};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutParts};
 use tailwater_model::{Cursor, Member as Listed, MemberId, Revision, TailError};
+use tailwater_raft_log::{SimDisk, SyncMode};
 
 use crate::network::{Outbox, Wire};
 use crate::operation::Reply;
@@ -229,7 +227,7 @@ impl Member {
         let Beginning { founds, members, .. } = self.begun.clone().expect("a member starts once it has begun");
         let config = ConsensusConfig { founding: founds, initial_members: members, ..config(&self.dir, self.id, plan) };
         let (consensus, parts, waiting) =
-            assemble_at(config, Arc::new(self.disk.clone()), Arc::new(wire), chosen, now.saturating_mul(1000))?;
+            assemble(config, Arc::new(self.disk.clone()), Arc::new(wire), chosen, now.saturating_mul(1000))?;
         self.run += 1;
         self.running = Some(Running {
             served: Vec::new(),

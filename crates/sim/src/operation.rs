@@ -5,9 +5,11 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::quotas_request::Change;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::first_start::Standing;
-use tailwater_consensus::plane::route::{Outcome, Step};
-use tailwater_consensus::{Applied, Claim, ClaimError, ProposeError};
+use tailwater_consensus::{Claim, ClaimError};
 use tailwater_model::{KeyRange, LeaseId, MemberId, Position, Revision};
+use tailwater_plane::ProposeError;
+use tailwater_plane::route::{Outcome, Step};
+use tailwater_state::Applied;
 
 /// The type and arguments of a client request.
 #[derive(Clone, Debug)]

@@ -292,7 +292,7 @@ impl Plan {
             compactions: [0, 3, 15][random.index(3)],
             raft_log_bytes: [1 << 10, 4 << 10, 1 << 30][random.index(3)],
             quota_bytes: 0,
-            format_level: tailwater_consensus::FORMAT_LEVEL,
+            format_level: tailwater_state::machine::FORMAT_LEVEL,
             copy_bytes: [1 << 9, 4 << 10, 1 << 20][random.index(3)],
             admin_gap,
             nodes: usize::from(restarts_node) + if undone.is_some() { 1 + random.index(4) } else { random.index(5) },

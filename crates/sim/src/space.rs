@@ -16,8 +16,10 @@ use std::time::Duration;
 use futures_util::future::join4;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, Consensus};
+use tailwater_consensus::Consensus;
 use tailwater_model::{Fact, Position};
+use tailwater_plane::Proposal;
+use tailwater_state::{Answer, Applied};
 use tokio::time::{Instant, sleep};
 
 use crate::member::Running;
@@ -155,7 +157,9 @@ impl World {
     /// Proposes a command at the leader. A client's command includes the caller's identity.
     async fn propose(&self, is_clients: bool, command: Command) -> Option<Applied> {
         let caller = is_clients.then(Caller::default);
-        let propose = async move |leader: Consensus| leader.propose_as(caller, command).await.ok();
+        let propose = async move |leader: Consensus| {
+            leader.execute(Proposal { caller, ..Proposal::internal(command) }).await.ok()
+        };
         self.processes.ask_leader(&self.stage, propose).await.flatten()
     }
 
@@ -235,7 +239,7 @@ impl World {
         self.stage.trace(|| format!("compact at {revision}"));
         let compact = Command::Compact(pb::CompactionRequest { revision, physical: false });
         let is_compacted = async move |leader: Consensus| {
-            drop(leader.propose(compact).await);
+            drop(leader.execute(Proposal::internal(compact)).await);
             leader.event_log().state().compacted.0 >= revision
         };
         self.processes.ask_leader(&self.stage, is_compacted).await == Some(true)

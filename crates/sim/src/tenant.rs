@@ -12,8 +12,11 @@ use futures_util::future::join_all;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::{Amounts, Quota, quotas_request::Change};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{ApplyError, Consensus, FORMAT_LEVEL, ProposeError};
+use tailwater_consensus::Consensus;
 use tailwater_model::{KeyRange, Revision};
+use tailwater_plane::{Proposal, ProposeError};
+use tailwater_state::ApplyError;
+use tailwater_state::machine::FORMAT_LEVEL;
 use tokio::time::sleep;
 
 use crate::member::Running;
@@ -180,7 +183,10 @@ impl World {
         let kept = self.stage.index(3) as i64 * self.stage.index(300) as i64;
         let compact = async move |leader: Consensus| {
             let revision = (leader.event_log().state().revision.0 - kept).max(1);
-            leader.propose(Command::Compact(pb::CompactionRequest { revision, physical: false })).await.is_ok()
+            leader
+                .execute(Proposal::internal(Command::Compact(pb::CompactionRequest { revision, physical: false })))
+                .await
+                .is_ok()
         };
         let is_done = self.processes.ask_leader(&self.stage, compact).await;
         self.stage.trace(|| format!("compact all but {kept} revisions: {is_done:?}"));
@@ -188,7 +194,9 @@ impl World {
 
     /// Sends the commands all at once.
     async fn send(&self, commands: Vec<Command>, report: &mut TenantReport) {
-        let propose = async |leader: Consensus| join_all(commands.into_iter().map(|it| leader.propose(it))).await;
+        let propose = async |leader: Consensus| {
+            join_all(commands.into_iter().map(|it| leader.execute(Proposal::internal(it)))).await
+        };
         let answers = self.processes.ask_leader(&self.stage, propose).await.unwrap_or_default();
         let allowed = answers.iter().filter(|answer| answer.is_ok()).count();
         let refused = answers.iter().filter(|it| matches!(it, Err(ProposeError::Refused(ApplyError::NoSpace)))).count();

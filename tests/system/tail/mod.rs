@@ -7,12 +7,15 @@
 #[path = "../../../crates/fanout/tests/support/mod.rs"]
 mod support;
 
+#[path = "../../../crates/transport/src/tail/tests/plain_node.rs"]
+mod plain_node;
 mod relays;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use plain_node::PlainNode;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use support::worlds::{Reader, run_all};
@@ -21,8 +24,8 @@ use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery};
 use tailwater_model::{Fact, KeyRange, MemberId, Revision, Source};
 use tailwater_testkit::{free_port, number, wait_until};
 use tailwater_transport::{
-    CoreWord, CoreWordTeller, Description, RemoteSource, RemoteSourceConfig, SourceFactory, TailService,
-    TailServiceConfig,
+    Answering, ClusterReport, HashFailed, Neighbors, OwnNode, RemoteSource, RemoteSourceConfig, SnapshotMessages,
+    SourceView, TailService, TailServiceConfig,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -37,32 +40,22 @@ struct Node {
 }
 
 impl Node {
-    fn start(source: Arc<dyn Source>, word: CoreWord) -> Self {
-        Self::start_at(([127, 0, 0, 1], free_port()).into(), source, word)
+    fn start(source: Arc<dyn Source>, view: SourceView) -> Self {
+        Self::start_at(([127, 0, 0, 1], free_port()).into(), source, view)
     }
 
     /// Starts the node at `address`, once that port is free.
-    fn start_at(address: SocketAddr, source: Arc<dyn Source>, word: CoreWord) -> Self {
-        Self::serve(address, Box::new(move || source.clone()), Box::new(move || word.clone()), None)
+    fn start_at(address: SocketAddr, source: Arc<dyn Source>, view: SourceView) -> Self {
+        Self::serve(address, PlainNode::new(move || source.clone(), move || view.clone()))
     }
 
-    fn serve(
-        address: SocketAddr,
-        source: SourceFactory,
-        word: CoreWordTeller,
-        description: Option<Description>,
-    ) -> Self {
+    fn serve(address: SocketAddr, own: PlainNode) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let service = TailService::new(
             TailServiceConfig { heartbeat_interval: Duration::from_millis(20), ..TailServiceConfig::default() },
-            source,
+            Arc::new(own),
             None,
-            word,
         );
-        if let Some(description) = description {
-            #[expect(deprecated, reason = "the released setter must keep working")]
-            service.describe_with(Box::new(move || description.clone()));
-        }
         let mut listener = None;
         wait_until("the port is free", || {
             listener = runtime.block_on(tokio::net::TcpListener::bind(address)).ok();
@@ -91,8 +84,8 @@ impl Drop for Node {
     }
 }
 
-fn core_word() -> CoreWord {
-    CoreWord { path: vec![1], age: Duration::ZERO, ..Default::default() }
+fn source_view() -> SourceView {
+    SourceView { path: vec![1], age: Duration::ZERO, ..Default::default() }
 }
 
 fn remote(urls: Vec<String>) -> RemoteSource {
@@ -109,7 +102,7 @@ fn remote_config(urls: Vec<String>, reader: MemberId) -> RemoteSourceConfig {
 
 /// Serves the world from two nodes. Each disturbance restarts one of them.
 fn attach(world: &Arc<World>, config: FanoutConfig) -> Reader {
-    let nodes: Vec<Node> = (0..2).map(|_| Node::start(world.clone(), core_word())).collect();
+    let nodes: Vec<Node> = (0..2).map(|_| Node::start(world.clone(), source_view())).collect();
     let source = remote(nodes.iter().map(Node::url).collect());
     let fanout = Fanout::start(config, Arc::new(source));
     let world = world.clone();
@@ -120,7 +113,7 @@ fn attach(world: &Arc<World>, config: FanoutConfig) -> Reader {
         let node = nodes.swap_remove(at);
         let address = node.address;
         drop(node);
-        nodes.push(Node::start_at(address, world.clone(), core_word()));
+        nodes.push(Node::start_at(address, world.clone(), source_view()));
     };
     Reader { fanout, disturb: Box::new(disturb), scoped: false }
 }
@@ -141,7 +134,7 @@ fn watchers_behind_a_remote_source_get_what_etcd_guarantees() {
 #[test]
 fn a_fanout_resumes_after_its_only_source_restarts() {
     let world = World::new();
-    let node = Node::start(world.clone(), core_word());
+    let node = Node::start(world.clone(), source_view());
     let address = node.address;
     let fanout = Fanout::start(config(), Arc::new(remote(vec![node.url()])));
     world.put("a", b"1");
@@ -155,7 +148,7 @@ fn a_fanout_resumes_after_its_only_source_restarts() {
     }
     std::thread::sleep(Duration::from_millis(700));
     assert!(fanout.snapshot().cursor.revision.0 < world.revision(), "nothing came meanwhile, and nothing ended");
-    let _node = Node::start_at(address, world.clone(), core_word());
+    let _node = Node::start_at(address, world.clone(), source_view());
     client.poll_until("everything came", |client| client.is_complete());
     assert_eq!(client.watchers[&0].received, 50);
     fanout.stop();
@@ -171,16 +164,16 @@ fn a_fanout_leaves_a_source_that_is_cut_off_or_downstream() {
     // Both worlds share their early history, so a reader can continue on `fresh`, which is ahead.
     fresh.tell(vec![]);
     fresh.put("c", b"1");
-    let old = CoreWord { path: vec![1], age: Duration::from_secs(9), ..Default::default() };
-    let circle = CoreWord { path: vec![1, READER.0, 3], age: Duration::ZERO, ..Default::default() };
-    for word in [old, circle] {
-        let (behind, good) = (Node::start(stale.clone(), word), Node::start(fresh.clone(), core_word()));
+    let old = SourceView { path: vec![1], age: Duration::from_secs(9), ..Default::default() };
+    let circle = SourceView { path: vec![1, READER.0, 3], age: Duration::ZERO, ..Default::default() };
+    for view in [old, circle] {
+        let (behind, good) = (Node::start(stale.clone(), view), Node::start(fresh.clone(), source_view()));
         let fanout = Fanout::start(config(), Arc::new(remote(vec![behind.url(), good.url()])));
         fresh.settle(&fanout);
         fanout.stop();
     }
     // A source that stays without a leader is also abandoned.
-    let (behind, good) = (Node::start(stale.clone(), core_word()), Node::start(fresh.clone(), core_word()));
+    let (behind, good) = (Node::start(stale.clone(), source_view()), Node::start(fresh.clone(), source_view()));
     let fanout = Fanout::start(config(), Arc::new(remote(vec![behind.url(), good.url()])));
     stale.settle(&fanout);
     assert_eq!(fanout.snapshot().cursor.revision.0, stale.revision(), "so far it is good enough");
@@ -201,7 +194,7 @@ fn remote_and_local_fanouts_agree_at_every_revision() {
         };
     }
     world.compact(60);
-    let node = Node::start(world.clone(), core_word());
+    let node = Node::start(world.clone(), source_view());
     // Use a small window, so that most reads need the source's history.
     let small = FanoutConfig { window_bytes_max: 2000, ..config() };
     let near = Fanout::start(small.clone(), world.clone());

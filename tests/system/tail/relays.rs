@@ -9,12 +9,12 @@ use rand::rngs::StdRng;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_model::{KeyRange, MemberId, Position};
 use tailwater_testkit::wait_until;
-use tailwater_transport::{CoreWord, Description, NodeDescription, RemoteSource};
+use tailwater_transport::{ClusterReport, NodeReport, RemoteSource, SourceView};
 use tokio::runtime::Builder;
 
 use super::support::worlds::{Reader, part, run_all};
 use super::support::{World, config};
-use super::{Node, READER, core_word, remote, remote_config};
+use super::{Node, PlainNode, READER, remote, remote_config, source_view};
 
 /// A fanout, and the server through which others follow it.
 struct Relay {
@@ -41,10 +41,10 @@ impl Relay {
         let source = Arc::new(RemoteSource::new(remote).unwrap());
         let memory = FanoutConfig { relay_bytes_max: 4000, window_bytes_max: 8000, ranges, ..config() };
         let fanout = Fanout::start(memory, source.clone());
-        let (served, words) = (fanout.clone(), source.clone());
-        let unheard = move || CoreWord { path: vec![id], age: Duration::from_secs(1 << 30), ..Default::default() };
-        let word = move || words.core_word().unwrap_or_else(unheard);
-        let node = Node::serve(address, Box::new(move || served.source()), Box::new(word), None);
+        let (served, views) = (fanout.clone(), source.clone());
+        let unheard = move || SourceView { path: vec![id], age: Duration::from_secs(1 << 30), ..Default::default() };
+        let view = move || views.source_view().unwrap_or_else(unheard);
+        let node = Node::serve(address, PlainNode::new(move || served.source(), view));
         Self { address, source, fanout, node: Some(node) }
     }
 
@@ -58,7 +58,7 @@ impl Relay {
 }
 
 fn path(source: &RemoteSource) -> Vec<u64> {
-    source.core_word().map(|word| word.path).unwrap_or_default()
+    source.source_view().map(|view| view.path).unwrap_or_default()
 }
 
 impl Drop for Relay {
@@ -73,7 +73,7 @@ fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
     let ranges = if scoped { vec![part()] } else { Vec::new() };
     let addresses = [port(), port(), port()];
     let urls = addresses.map(url);
-    let core = Node::start_at(addresses[0], world.clone(), core_word());
+    let core = Node::start_at(addresses[0], world.clone(), source_view());
     let first = Relay::start(11, addresses[1], vec![urls[0].clone()], Vec::new());
     let second = Relay::start(12, addresses[2], vec![urls[1].clone(), urls[0].clone()], ranges.clone());
     let mut remote = remote_config(vec![urls[2].clone(), urls[1].clone()], READER);
@@ -88,7 +88,7 @@ fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
         match rng.random_range(0..4) {
             0 => {
                 nodes.0 = None;
-                nodes.0 = Some(Node::start_at(addresses[0], world.clone(), core_word()));
+                nodes.0 = Some(Node::start_at(addresses[0], world.clone(), source_view()));
             }
             1 => {
                 nodes.1 = None;
@@ -114,7 +114,7 @@ fn a_cycle_of_relays_never_feeds_itself() {
     let world = World::new();
     world.put("a", b"1");
     let (address, ports) = (port(), [port(), port(), port()]);
-    let mut core = Some(Node::start_at(address, world.clone(), core_word()));
+    let mut core = Some(Node::start_at(address, world.clone(), source_view()));
     let first = Relay::start(11, ports[0], vec![url(address), url(ports[2])], Vec::new());
     let second = Relay::start(12, ports[1], vec![url(ports[0])], Vec::new());
     let third = Relay::start(13, ports[2], vec![url(ports[1])], Vec::new());
@@ -129,9 +129,9 @@ fn a_cycle_of_relays_never_feeds_itself() {
         std::thread::sleep(Duration::from_millis(5));
     }
     // Each relay adds the time since its last message from upstream.
-    let age = |relay: &Relay| relay.source.core_word().unwrap().age;
+    let age = |relay: &Relay| relay.source.source_view().unwrap().age;
     assert!(age(&first) > Duration::from_millis(1300) && age(&third) > Duration::from_millis(1200));
-    core = Some(Node::start_at(address, world.clone(), core_word()));
+    core = Some(Node::start_at(address, world.clone(), source_view()));
     world.put("a", b"2");
     for relay in [&first, &second, &third] {
         world.settle(&relay.fanout);
@@ -146,7 +146,7 @@ fn a_reader_skips_a_relay_that_lacks_its_range() {
     for key in ["a", "b1", "b2", "c"] {
         world.put(key, b"v");
     }
-    let core = Node::start(world.clone(), core_word());
+    let core = Node::start(world.clone(), source_view());
     let ranges = vec![KeyRange::Span("c".into(), "d".into()), part()];
     let relay = Relay::start(11, port(), vec![core.url()], ranges);
     world.settle(&relay.fanout);
@@ -173,7 +173,7 @@ fn a_fanout_leaves_a_lagging_source_when_reads_are_waiting() {
     for world in [&stale, &fresh] {
         world.put("a", b"1");
     }
-    let nodes = [Node::start(stale.clone(), core_word()), Node::start(fresh.clone(), core_word())];
+    let nodes = [Node::start(stale.clone(), source_view()), Node::start(fresh.clone(), source_view())];
     let fanout = Fanout::start(config(), Arc::new(remote(nodes.iter().map(Node::url).collect())));
     stale.settle(&fanout);
     fresh.put("b", b"2");
@@ -192,10 +192,12 @@ fn a_follower_is_read_rather_than_the_leader() {
     let world = World::new();
     world.put("a", b"1");
     let node = |id: u64| {
-        let node = NodeDescription { id: MemberId(id), path: vec![id], ready: true, ..Default::default() };
-        let description = Description { node, leader: Some(MemberId(1)), ..Default::default() };
-        let (source, word) = (world.clone(), CoreWord { path: vec![id], age: Duration::ZERO, ..Default::default() });
-        Node::serve(port(), Box::new(move || source.clone()), Box::new(move || word.clone()), Some(description))
+        let node = NodeReport { id: MemberId(id), path: vec![id], ready: true, ..Default::default() };
+        let description = ClusterReport { node, leader: Some(MemberId(1)), ..Default::default() };
+        let (source, view) = (world.clone(), SourceView { path: vec![id], age: Duration::ZERO, ..Default::default() });
+        let own = PlainNode::new(move || source.clone(), move || view.clone());
+        own.describe_with(move || description.clone());
+        Node::serve(port(), own)
     };
     let (leader, follower) = (node(1), node(2));
     let source = Arc::new(remote(vec![leader.url(), follower.url()]));

@@ -95,7 +95,7 @@ impl CellArchives<'_> {
         let mut unchecked = (target == Target::Latest).then_some(table);
         while let Some(table) = unchecked {
             let revision = self.shared_end(&table, &mut all, range).await?;
-            if revision.0 < all.mark.revision {
+            if revision.0 < all.point.revision {
                 let Replayed { sink, warnings, is_incomplete, .. } = all;
                 drop(sink);
                 all = self.home.replay((incarnation, Target::Revision(revision)), range, &mut new_sink).await?;
@@ -105,7 +105,7 @@ impl CellArchives<'_> {
             // Before a move, the keys were in a cell whose archive may end even earlier.
             unchecked = table_of_home(&all)?.filter(|earlier| earlier.last_moved_at() < table.last_moved_at());
         }
-        let point = (Some(all.life), Target::Revision(Revision(all.mark.revision)));
+        let point = (Some(all.incarnation), Target::Revision(Revision(all.point.revision)));
         if let Some(all) = self.add_others(all, target, range).await? {
             return Ok(all);
         }
@@ -125,9 +125,9 @@ impl CellArchives<'_> {
         let Some(table) = table_of_home(&all)? else { return Ok(Some(all)) };
         let (target, wanted_ms) = match target {
             Target::Time(time) => (target, time),
-            _ => (Target::Revision(Revision(all.mark.revision)), all.mark.clock_ms),
+            _ => (Target::Revision(Revision(all.point.revision)), all.point.clock_ms),
         };
-        let last_cells = self.home.head(all.life).await?.and_then(|head| head.table).unwrap_or_default().cells;
+        let last_cells = self.home.head(all.incarnation).await?.and_then(|head| head.table).unwrap_or_default().cells;
         let sink = RefCell::new(&mut all.sink);
         let mut merged = Merged { slots: 1, ..Merged::default() };
         for slot in self.others(&table, range) {
@@ -155,8 +155,8 @@ impl CellArchives<'_> {
             if matches!(target, Target::Time(_)) && its[slot].spans != table[slot].spans {
                 return Ok(None);
             }
-            all.mark.revision = all.mark.revision.max(part.mark.revision);
-            all.mark.clock_ms = all.mark.clock_ms.max(part.mark.clock_ms);
+            all.point.revision = all.point.revision.max(part.point.revision);
+            all.point.clock_ms = all.point.clock_ms.max(part.point.clock_ms);
             merged.slots |= 1 << slot.0;
             merged.leases.extend(part.state()?.leases);
             merged.quotas.extend(part.quotas()?.into_iter().filter(|quota| !quota.prefix.is_empty()));
@@ -170,7 +170,7 @@ impl CellArchives<'_> {
     /// # Errors
     /// See [`CellArchives::replay`].
     pub async fn latest(&self) -> Result<Point, ArchiveError> {
-        Ok(self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await?.mark.into())
+        Ok(self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await?.point.into())
     }
 
     /// Reads the `end` of a removed cell's archive, if that is close to the requested time. The archive stops growing
@@ -184,7 +184,7 @@ impl CellArchives<'_> {
         new_sink: impl FnMut() -> Result<S, StorageError>,
     ) -> Result<Replayed<S>, ArchiveError> {
         let mut part = archive.replay_stored((None, Target::Revision(end.revision)), range, new_sink).await?;
-        let written_ms = archive.written_ms(part.life).await?;
+        let written_ms = archive.written_ms(part.incarnation).await?;
         if Duration::from_millis(wanted_ms.saturating_sub(written_ms)) > self.silence_max() {
             return Err(ArchiveError::TooNew(end));
         }
@@ -200,14 +200,15 @@ impl CellArchives<'_> {
         home: &mut Replayed<S>,
         range: &KeyRange,
     ) -> Result<Revision, ArchiveError> {
-        let mut ends = vec![(home.mark.revision, self.home.written_ms(home.life).await?, &table[Slot::HOME].name)];
+        let mut ends =
+            vec![(home.point.revision, self.home.written_ms(home.incarnation).await?, &table[Slot::HOME].name)];
         let no_keys = KeyRange::Key(bytes::Bytes::new());
         for slot in self.others(table, range) {
             let name = &table[slot].name;
             let archive = (self.open)(name).map_err(|error| of_cell(name, &error))?;
             let end = archive.replay_stored((None, Target::Latest), &no_keys, || Ok(Discard)).await;
             let end = end.map_err(|error| of_cell(name, &error))?;
-            ends.push((end.mark.revision, archive.written_ms(end.life).await?, name));
+            ends.push((end.point.revision, archive.written_ms(end.incarnation).await?, name));
             home.warnings.extend(end.warnings.iter().map(|warning| format!("cell {name}: {warning}")));
             home.is_incomplete |= end.is_incomplete;
         }

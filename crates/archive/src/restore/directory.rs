@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use prost::Message as _;
-use tailwater_api::archive::Mark;
+use tailwater_api::archive::ArchivePoint;
 use tailwater_eventlog::Founder;
 use tailwater_model::{Event, Revision, StorageError};
 use tailwater_state::machine::{part_rows, quota_rows, raise_row};
@@ -49,10 +49,17 @@ impl Replayed<Directory> {
     /// # Errors
     /// Fails if the store can't be written, or the revision can't be raised that far.
     pub fn finish(self, bump: u64, pending: Option<PendingRaise>) -> Result<Revision, StorageError> {
-        let revision = raised(self.mark.revision, bump)?;
-        let Mark { history_id, notes, .. } = self.mark;
+        let revision = raised(self.point.revision, bump)?;
+        let ArchivePoint { history_id, entries, .. } = self.point;
         let term = self.merged.as_ref().map_or(0, |merged| merged.slots);
-        let point = Mark { history_id, notes, term, revision: self.mark.revision, position: bump, ..Mark::default() };
+        let point = ArchivePoint {
+            history_id,
+            entries,
+            term,
+            revision: self.point.revision,
+            position: bump,
+            ..ArchivePoint::default()
+        };
         let raise = pending.as_ref().map(raise_row);
         let mut identity = point.encode_to_vec();
         identity.extend(raise.iter().flat_map(|(key, _)| key));
@@ -72,7 +79,7 @@ impl Replayed<Directory> {
         rows.extend(raise);
         rows.extend(quota_rows(&self.quotas()?));
         rows.extend(
-            self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),
+            self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.point.revision))),
         );
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }

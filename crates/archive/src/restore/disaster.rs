@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
-use tailwater_api::archive::{Life, Origin};
+use tailwater_api::archive::{Incarnation, Origin};
 use tailwater_model::{KeyRange, Revision};
 use tailwater_state::revision_clock::Backup;
 
@@ -26,7 +26,7 @@ const ALIVE: &str = "the archive still grows, so its cluster is alive: stop that
 #[derive(Clone, Debug)]
 pub struct Founded {
     /// The number of the new incarnation.
-    pub life: u64,
+    pub incarnation: u64,
     /// The last point of the old incarnation that the store holds.
     pub restored: Point,
     /// The revision at which the store begins.
@@ -36,7 +36,7 @@ pub struct Founded {
 }
 
 /// Returns the digest stored in a cell that was restored for this incarnation.
-pub(crate) fn digest_of(incarnation: &Life) -> Bytes {
+pub(crate) fn digest_of(incarnation: &Incarnation) -> Bytes {
     sha256(&incarnation.encode_to_vec())
 }
 
@@ -102,16 +102,20 @@ impl Archive {
             let number = end.0 + 1;
             // Add one bump for each incarnation since the restored one, because an incarnation that has archived
             // nothing may still have served clients.
-            let bump = bump_above(Revision(replayed.mark.revision), highest, BUMP * (number - replayed.life));
+            let bump = bump_above(Revision(replayed.point.revision), highest, BUMP * (number - replayed.incarnation));
             // The clock also passes the revisions of a restored cluster that never used this archive. A cell is raised
             // when it gets its place.
-            let backup = Backup { revision: Revision(replayed.mark.revision), archived: highest, ..Backup::default() };
+            let backup = Backup { revision: Revision(replayed.point.revision), archived: highest, ..Backup::default() };
             let is_cell = replayed.part()?.is_some();
             let by_clock = backup.raise_at(now_ms()).ok().filter(|raise| raise.is_from_clock && !is_cell);
-            let revision = raised(replayed.mark.revision, by_clock.map_or(bump, |raise| raise.amount.max(bump)))?.0;
-            let origin =
-                Origin { life: replayed.life, mark: Some(replayed.mark), revision, founders: founders.clone() };
-            self.begin_incarnation(&Life {
+            let revision = raised(replayed.point.revision, by_clock.map_or(bump, |raise| raise.amount.max(bump)))?.0;
+            let origin = Origin {
+                incarnation: replayed.incarnation,
+                point: Some(replayed.point),
+                revision,
+                founders: founders.clone(),
+            };
+            self.begin_incarnation(&Incarnation {
                 number,
                 cluster_id,
                 history_id: 0,
@@ -124,21 +128,22 @@ impl Archive {
         let overtaken = || ArchiveError::Refused("other members have just restored this archive".into());
         let incarnation = self.incarnation_of(&founders).await?.ok_or_else(overtaken)?;
         let origin = incarnation.origin.clone().unwrap_or_default();
-        let mark = origin.mark.unwrap_or_default();
-        let is_same =
-            |it: &Replayed<_>| (it.life, it.mark.revision, it.mark.notes) == (origin.life, mark.revision, mark.notes);
+        let point = origin.point.unwrap_or_default();
+        let is_same = |it: &Replayed<_>| {
+            (it.incarnation, it.point.revision, it.point.entries) == (origin.incarnation, point.revision, point.entries)
+        };
         let mut replayed = match early.filter(is_same) {
             Some(replayed) => replayed,
-            None => replay((Some(origin.life), Target::Mark(mark))).await?,
+            None => replay((Some(origin.incarnation), Target::ArchivePoint(point))).await?,
         };
         let revision = Revision(origin.revision);
         let warnings = std::mem::take(&mut replayed.warnings);
         replayed.finish_at(revision, &digest_of(&incarnation), None)?;
-        Ok(Founded { life: incarnation.number, restored: mark.into(), revision, warnings })
+        Ok(Founded { incarnation: incarnation.number, restored: point.into(), revision, warnings })
     }
 
     /// Returns the last incarnation if it belongs to these founders.
-    async fn incarnation_of(&self, founders: &Bytes) -> Result<Option<Life>, ArchiveError> {
+    async fn incarnation_of(&self, founders: &Bytes) -> Result<Option<Incarnation>, ArchiveError> {
         let incarnation = unless_lost(self.incarnation(self.last_incarnation().await?).await)?;
         Ok(incarnation
             .filter(|incarnation| incarnation.origin.as_ref().is_some_and(|origin| origin.founders == *founders)))

@@ -35,11 +35,11 @@ impl Archive {
         let (key, range_end) = range.to_etcd();
         let copied = table.open_move().filter(|open| table[open.other()].name == table.message().part);
         let Some(copied) = copied.filter(|open| open.overlaps(&key, &range_end)) else { return Ok(replayed) };
-        let Replayed { sink, life, mark, warnings, is_incomplete, rows, merged } = replayed;
+        let Replayed { sink, incarnation, point, warnings, is_incomplete, rows, merged } = replayed;
         drop(sink);
         let new_sink = || Ok(Except(new_sink()?, &copied.range));
-        let sink = self.replay_stored((Some(life), Target::Mark(mark)), range, new_sink).await?.sink.0;
-        Ok(Replayed { sink, life, mark, warnings, is_incomplete, rows, merged })
+        let sink = self.replay_stored((Some(incarnation), Target::ArchivePoint(point)), range, new_sink).await?.sink.0;
+        Ok(Replayed { sink, incarnation, point, warnings, is_incomplete, rows, merged })
     }
 
     /// Returns the tables of cells that this archive's cell had between two revisions, roughly in order, and then its
@@ -55,14 +55,14 @@ impl Archive {
         if !self.has_moves().await? {
             return Ok(Vec::new());
         }
-        let incarnation = self.base_before(incarnation, to).await?.life;
+        let incarnation = self.base_before(incarnation, to).await?.incarnation;
         let base = self.base_before(Some(incarnation), from).await?;
         let mut tables = Vec::from_iter(self.load(&base, &KeyRange::Key(Bytes::new()), Discard).await?.table()?);
         let mut chain = Chain::after(self, &base).await?;
-        while chain.mark.revision < to.0 {
+        while chain.point.revision < to.0 {
             match chain.next().await? {
                 Link::Changes(_, journal) => {
-                    for row in journal.into_iter().filter_map(|note| note.row) {
+                    for row in journal.into_iter().filter_map(|entry| entry.row) {
                         tables.extend(table_of(&BTreeMap::from([(row.key, row.value)]))?);
                     }
                 }

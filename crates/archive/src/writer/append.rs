@@ -62,7 +62,7 @@ impl Writer {
         let number = head.number + 1;
         let has_changes = !batch.is_gap && !batch.is_empty();
         let mut segment = Segment {
-            life: head.life,
+            incarnation: head.incarnation,
             number,
             previous: digest,
             from: if batch.is_gap { Some(batch.to) } else { head.to },
@@ -73,17 +73,17 @@ impl Writer {
             writer_id: self.config.id,
             by_member: self.config.is_member,
             events: batch.events,
-            notes: batch.journal,
+            entries: batch.journal,
             uptime_ms: self.uptime_ms(),
             peers: if batch.peers.is_empty() { head.peers.clone() } else { batch.peers },
             clock_jumps: Vec::new(),
             table: self.table.borrow().clone(),
         };
         segment.clock_jumps = clock::jumps(&head, &segment);
-        let name = segment_name(head.life, number);
+        let name = segment_name(head.incarnation, number);
         let object = self.archive.keys.seal(&name, &segment.encode_to_vec());
         segment.events = Vec::new();
-        segment.notes = Vec::new();
+        segment.entries = Vec::new();
         let begun = Instant::now();
         loop {
             let created = self.create_segment(&segment, &object, seen).await;
@@ -132,10 +132,10 @@ impl Writer {
         self.check_store().await?;
         // After a long pause, retention may already have deleted another writer's segment with this number.
         let is_stale = seen.elapsed() >= self.archive.intervals.quiet;
-        if is_stale && self.archive.last_segment(segment.life).await? > segment.number {
+        if is_stale && self.archive.last_segment(segment.incarnation).await? > segment.number {
             return Ok(false);
         }
-        Ok(self.archive.create(&segment_name(segment.life, segment.number), object).await?)
+        Ok(self.archive.create(&segment_name(segment.incarnation, segment.number), object).await?)
     }
 
     /// Rejects an object store that lets two writers create the same object.
@@ -158,7 +158,7 @@ impl Writer {
     /// this node's segment has reused the name of a deleted one, in which case the other writer can't tell that
     /// anything is missing.
     pub(super) async fn check_successor(&self) -> Result<(), ArchiveError> {
-        let Stored { message: Segment { life: incarnation, number, .. }, digest, .. } = self.head.borrow().clone();
+        let Stored { message: Segment { incarnation, number, .. }, digest, .. } = self.head.borrow().clone();
         if self.has_written_head()
             && if_whole(self.archive.segment(incarnation, number + 1).await)?
                 .is_some_and(|next| next.message.previous != digest)

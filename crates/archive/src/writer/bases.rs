@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use tailwater_api::archive::{Base, NotesRequest, Part, PartSummary};
+use tailwater_api::archive::{Base, JournalRequest, Part, PartSummary};
 use tailwater_model::KeyRange;
 use tokio::time::sleep;
 
@@ -59,13 +59,13 @@ impl Writer {
     }
 
     async fn write_base(&self) -> Result<(), ArchiveError> {
-        let incarnation = self.head.borrow().message.life;
+        let incarnation = self.head.borrow().message.incarnation;
         let number = self.archive.next_base(incarnation).await?;
         let (newest, _) = self.archive.newest_base(incarnation).await?;
         let base_bytes_before = newest.map_or(0, |base| base.base_bytes_before + base.bytes);
         let Stored { message: head, bytes, .. } = self.head.borrow().clone();
         let mut base = Base {
-            life: incarnation,
+            incarnation,
             number,
             segment: head.number + 1,
             from: head.to,
@@ -106,7 +106,7 @@ impl Writer {
         let mut bytes = 0;
         let mut rows_from = Some(Bytes::new());
         while rows_from.is_some() {
-            let answer = self.ask(NotesRequest { rows_from, ..NotesRequest::default() }).await?;
+            let answer = self.ask(JournalRequest { rows_from, ..JournalRequest::default() }).await?;
             bytes += answer.encoded_len();
             part.rows.extend(answer.rows);
             rows_from = answer.rows_next;

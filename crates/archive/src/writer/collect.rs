@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, notes_response::Sequel};
+use tailwater_api::archive::{ArchivePoint, JournalEntry, JournalRequest, JournalResponse, journal_response::Sequel};
 use tailwater_model::{Cursor, Fact, HistoryId, Position, Revision, TailError, Term};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -25,9 +25,9 @@ const OVERHEAD_BYTES: usize = 64;
 /// The changes between two marks.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    pub(super) to: Mark,
+    pub(super) to: ArchivePoint,
     pub(super) events: Vec<Bytes>,
-    pub(super) journal: Vec<Note>,
+    pub(super) journal: Vec<JournalEntry>,
     /// Approximate memory use.
     pub(super) bytes: usize,
     /// Whether the changes before `to` are lost. Such a batch is empty.
@@ -63,8 +63,8 @@ pub(super) fn diverged_error() -> ArchiveError {
     ArchiveError::Refused("the cluster's history has diverged from the archive".into())
 }
 
-pub(super) fn cursor(mark: Mark) -> Cursor {
-    let Mark { history_id, revision, position, term, .. } = mark;
+pub(super) fn cursor(point: ArchivePoint) -> Cursor {
+    let ArchivePoint { history_id, revision, position, term, .. } = point;
     Cursor {
         history: HistoryId(history_id),
         revision: Revision(revision),
@@ -87,8 +87,8 @@ impl Writer {
             }
             self.rounds.set(self.rounds.get() + 1);
             let round = Round { number: self.rounds.get(), asked: Instant::now(), asked_ms: self.feed.now_ms() };
-            let batch = match self.ask(NotesRequest { after, ..NotesRequest::default() }).await {
-                Ok(answer) if answer.sequel() == Sequel::OtherPast => return diverged_error(),
+            let batch = match self.ask(JournalRequest { after, ..JournalRequest::default() }).await {
+                Ok(answer) if answer.sequel() == Sequel::OtherHistory => return diverged_error(),
                 Ok(answer) => self.batch(after, answer, round).await,
                 Err(error) => Err(error),
             };
@@ -112,27 +112,32 @@ impl Writer {
     }
 
     /// Returns the changes after a mark, up to the end of the leader's response or the size limit.
-    async fn batch(&self, after: Option<Mark>, answer: NotesResponse, round: Round) -> Result<Batch, ArchiveError> {
+    async fn batch(
+        &self,
+        after: Option<ArchivePoint>,
+        answer: JournalResponse,
+        round: Round,
+    ) -> Result<Batch, ArchiveError> {
         let end = answer.end.unwrap_or_default();
         let gap = Batch { to: end, bytes: OVERHEAD_BYTES, is_gap: true, round: Some(round), ..Batch::default() };
         let Some(after) = after.filter(|_| answer.sequel() == Sequel::Follows) else { return Ok(gap) };
-        let mut journal = answer.notes;
+        let mut journal = answer.entries;
         // If more journal entries remain for the next response, the events must stop where this response's entries do.
         let last_noted =
-            journal.last().map(|note| note.revision).filter(|_| after.notes + (journal.len() as u64) < end.notes);
+            journal.last().map(|entry| entry.revision).filter(|_| after.entries + (journal.len() as u64) < end.entries);
         let wanted = last_noted.unwrap_or(end.revision);
         let Some(mut batch) = self.events(cursor(after), cursor(end), Revision(wanted)).await? else { return Ok(gap) };
         let revision = batch.to.revision;
-        journal.truncate(journal.partition_point(|note| note.revision <= revision));
+        journal.truncate(journal.partition_point(|entry| entry.revision <= revision));
         if last_noted.is_none() && revision == end.revision {
             batch.to = end;
             batch.round = Some(round);
         } else {
             // As in the tail, a mark that falls short of the leader's end keeps the previous mark's position.
-            let clock_ms = journal.last().map_or(after.clock_ms, |note| note.clock_ms);
-            batch.to = Mark { revision, notes: after.notes + journal.len() as u64, clock_ms, ..after };
+            let clock_ms = journal.last().map_or(after.clock_ms, |entry| entry.clock_ms);
+            batch.to = ArchivePoint { revision, entries: after.entries + journal.len() as u64, clock_ms, ..after };
         }
-        batch.bytes += journal.iter().map(|note| note.encoded_len() + OVERHEAD_BYTES).sum::<usize>();
+        batch.bytes += journal.iter().map(|entry| entry.encoded_len() + OVERHEAD_BYTES).sum::<usize>();
         Ok(Batch { journal, ..batch })
     }
 

@@ -20,7 +20,7 @@ const FAILING_MIN: Duration = Duration::from_secs(3);
 /// The parts of a writer that can fail, most important first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
-    Life,
+    Incarnation,
     Append,
     Collect,
     Base,
@@ -99,7 +99,7 @@ impl Health {
     pub(super) fn end_writing(&self) {
         self.is_writing.set(false);
         metrics::gauge!(crate::metrics::IS_WRITING).set(0.0);
-        self.failures.borrow_mut().retain(|task, _| *task == Task::Life);
+        self.failures.borrow_mut().retain(|task, _| *task == Task::Incarnation);
     }
 
     /// Raises the lag of a newly started node to the age of the last archived point.

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tailwater_api::archive::{Base, Life, NotesRequest, NotesResponse, Segment, notes_response::Sequel};
+use tailwater_api::archive::{Base, Incarnation, JournalRequest, JournalResponse, Segment, journal_response::Sequel};
 use tokio::time::{Instant, sleep};
 
 use super::Writer;
@@ -18,7 +18,7 @@ impl Writer {
     pub(super) async fn find_incarnation(&self) -> Result<u64, ArchiveError> {
         self.base.take();
         self.reported.set(None);
-        let cell = self.ask(NotesRequest::default()).await?;
+        let cell = self.ask(JournalRequest::default()).await?;
         let last = self.archive.last_incarnation().await?;
         let mut is_restored_since = false;
         for number in (1..=last).rev() {
@@ -32,7 +32,8 @@ impl Writer {
                 let after = self.head.borrow().message.to;
                 // A different log history means that the members' disks were rolled back.
                 if has_expired
-                    || self.ask(NotesRequest { after, ..NotesRequest::default() }).await?.sequel() == Sequel::OtherPast
+                    || self.ask(JournalRequest { after, ..JournalRequest::default() }).await?.sequel()
+                        == Sequel::OtherHistory
                 {
                     break;
                 }
@@ -44,8 +45,8 @@ impl Writer {
         self.ask_for_incarnation(last, &cell).await
     }
 
-    pub(super) fn new_incarnation(&self, number: u64, cell: &NotesResponse) -> Life {
-        Life {
+    pub(super) fn new_incarnation(&self, number: u64, cell: &JournalResponse) -> Incarnation {
+        Incarnation {
             number,
             cluster_id: cell.cluster_id,
             history_id: history_of(cell),
@@ -59,8 +60,8 @@ impl Writer {
     async fn is_own(
         &self,
         number: u64,
-        incarnation: Option<&Life>,
-        cell: &NotesResponse,
+        incarnation: Option<&Incarnation>,
+        cell: &JournalResponse,
     ) -> Result<bool, ArchiveError> {
         if incarnation.is_some_and(|incarnation| {
             incarnation.history_id != history_of(cell) && incarnation_digest(incarnation) != cell.restored
@@ -76,8 +77,7 @@ impl Writer {
     /// the newest base.
     pub(super) async fn load_end(&self, incarnation: u64) -> Result<(u64, Option<Base>), ArchiveError> {
         let (newest, _) = self.archive.newest_base(incarnation).await?;
-        let earlier =
-            newest.as_ref().map_or_else(|| Segment { life: incarnation, ..Segment::default() }, segment_before);
+        let earlier = newest.as_ref().map_or_else(|| Segment { incarnation, ..Segment::default() }, segment_before);
         let number = self.archive.last(&folder(incarnation, "segments"), earlier.number).await?;
         self.load_head(number, &earlier).await.map(|()| (number, newest))
     }
@@ -85,9 +85,9 @@ impl Writer {
     /// Makes a segment the head. If it is lost, a gap will follow it, and the counters continue from an `earlier`
     /// segment.
     pub(super) async fn load_head(&self, number: u64, earlier: &Segment) -> Result<(), ArchiveError> {
-        let Segment { life: incarnation, bytes_before, uptime_ms, .. } = *earlier;
+        let Segment { incarnation, bytes_before, uptime_ms, .. } = *earlier;
         let lost = Stored {
-            message: Segment { life: incarnation, number, bytes_before, ..Segment::default() },
+            message: Segment { incarnation, number, bytes_before, ..Segment::default() },
             ..Stored::default()
         };
         let head = if_whole(self.archive.segment(incarnation, number).await)?.map_or(lost, Stored::without_changes);
@@ -145,6 +145,6 @@ impl Writer {
     }
 }
 
-pub(super) fn history_of(cell: &NotesResponse) -> u64 {
+pub(super) fn history_of(cell: &JournalResponse) -> u64 {
     cell.end.unwrap_or_default().history_id
 }

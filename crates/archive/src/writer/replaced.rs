@@ -5,7 +5,7 @@
 //! cluster counts as replaced only if the operator has handed over its archive, or if it was down when the other
 //! cluster started.
 
-use tailwater_api::archive::{Mark, NotesRequest, NotesResponse, notes_response::Sequel};
+use tailwater_api::archive::{ArchivePoint, JournalRequest, JournalResponse, journal_response::Sequel};
 
 use super::Writer;
 use super::incarnation::history_of;
@@ -15,7 +15,7 @@ use crate::requests::successor_name;
 
 impl Writer {
     /// Whether any incarnation after the cell's `own` has replaced the cell. The head of `own` must be loaded.
-    pub(super) async fn is_replaced(&self, own: u64, last: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+    pub(super) async fn is_replaced(&self, own: u64, last: u64, cell: &JournalResponse) -> Result<bool, ArchiveError> {
         let mut taken_ms = None;
         let mut is_cold = false;
         for number in own + 1..=last {
@@ -45,7 +45,7 @@ impl Writer {
     }
 
     /// Whether the cell has held an election since its last segment and had no writes just before `taken_ms`.
-    async fn was_down(&self, taken_ms: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+    async fn was_down(&self, taken_ms: u64, cell: &JournalResponse) -> Result<bool, ArchiveError> {
         let archived = self.head.borrow().message.to;
         let Some(mut after) = archived.filter(|end| end.term != cell.end.unwrap_or_default().term) else {
             return Ok(false);
@@ -53,18 +53,18 @@ impl Writer {
         // Another cluster takes over only after a quiet interval. Using half of it allows for clock skew.
         let before_ms = u64::try_from(self.archive.intervals.quiet.as_millis() / 2).unwrap_or(u64::MAX);
         loop {
-            let answer = self.ask(NotesRequest { after: Some(after), ..NotesRequest::default() }).await?;
+            let answer = self.ask(JournalRequest { after: Some(after), ..JournalRequest::default() }).await?;
             match answer.sequel() {
                 Sequel::Follows => {}
                 // Journal entries were dropped, so the cluster was running. A cluster that was down wouldn't have
                 // written enough to cause that.
                 Sequel::Lost => return Ok(false),
-                Sequel::OtherPast => return Ok(true),
+                Sequel::OtherHistory => return Ok(true),
             }
-            match answer.notes.iter().find(|note| note.clock_ms >= taken_ms.saturating_sub(before_ms)) {
-                Some(note) => return Ok(note.clock_ms > taken_ms),
-                None if answer.notes.is_empty() => return Ok(true),
-                None => after = Mark { notes: after.notes + answer.notes.len() as u64, ..after },
+            match answer.entries.iter().find(|entry| entry.clock_ms >= taken_ms.saturating_sub(before_ms)) {
+                Some(entry) => return Ok(entry.clock_ms > taken_ms),
+                None if answer.entries.is_empty() => return Ok(true),
+                None => after = ArchivePoint { entries: after.entries + answer.entries.len() as u64, ..after },
             }
         }
     }

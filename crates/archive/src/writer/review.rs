@@ -36,17 +36,17 @@ impl Writer {
     /// Checks the newest base's record, and whether a new base has been requested.
     async fn has_base_changed(&self) -> Result<bool, ArchiveError> {
         let Some(base) = self.base.borrow().clone() else { return Ok(false) };
-        if self.archive.exists(&wanted_name(base.life, base.number + 1)).await? {
+        if self.archive.exists(&wanted_name(base.incarnation, base.number + 1)).await? {
             self.wanted.set(base.number + 1);
         }
-        Ok(if_whole(self.archive.base(base.life, base.number).await)? != Some(base))
+        Ok(if_whole(self.archive.base(base.incarnation, base.number).await)? != Some(base))
     }
 
     /// Compares the object store with this writer's view of it. Returns `false` if another writer has written beyond
     /// the head.
     pub(super) async fn review(&self) -> Result<bool, ArchiveError> {
         let _alone = self.reviewing.lock().await;
-        let Segment { life: incarnation, number, .. } = self.head.borrow().message;
+        let Segment { incarnation, number, .. } = self.head.borrow().message;
         let (newest, last) = self.archive.newest_base(incarnation).await?;
         // Allow one segment beyond the head: a base begins at a segment that may not exist yet, and the segment after
         // the head may be this node's own.
@@ -66,7 +66,7 @@ impl Writer {
     /// Adopts the newest base if the store has everything needed to restore the head. `last` is the highest base
     /// number. If an object is lost, returns a description of it, unless the loss has already been reported.
     pub(super) async fn adopt_base(&self, newest: Option<Base>, last: u64) -> Result<Option<String>, ArchiveError> {
-        let incarnation = self.head.borrow().message.life;
+        let incarnation = self.head.borrow().message.incarnation;
         let first_kept = self.archive.first_kept(incarnation).await?;
         let known = self.base.borrow().clone();
         let found = match (newest.filter(|base| base.number == last && last >= first_kept), &known) {
@@ -86,7 +86,7 @@ impl Writer {
     }
 
     async fn find_objects(&self, base: &Base, is_new: bool) -> Result<(), ArchiveError> {
-        let Segment { life: incarnation, number, since, .. } = self.head.borrow().message;
+        let Segment { incarnation, number, since, .. } = self.head.borrow().message;
         self.archive.find_parts(base).await?;
         if let Some(missing) = self.archive.first_missing(incarnation, base.segment..=number).await? {
             return Err(damaged(&segment_name(incarnation, missing), Damage::Missing));
@@ -147,7 +147,7 @@ impl Writer {
 
     /// Keeps the records out of cold storage. A failure is harmless, because the archive also works without them.
     async fn renew_records(&self) {
-        let (incarnation, Retention { age, bytes }) = (self.head.borrow().message.life, self.retention());
+        let (incarnation, Retention { age, bytes }) = (self.head.borrow().message.incarnation, self.retention());
         if let Err(reason) = self.archive.renew_records(incarnation, age.is_some() || bytes.is_some()).await {
             tracing::info!(%reason, "can't rewrite the archive's records to keep them out of cold storage");
         }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tailwater_api::archive::{Mark, NotesRequest, Segment, WriterReport, notes_response::Sequel};
+use tailwater_api::archive::{ArchivePoint, JournalRequest, Segment, WriterReport, journal_response::Sequel};
 use tokio::time::{Instant, sleep};
 
 use super::Writer;
@@ -32,10 +32,10 @@ impl Writer {
         let mut reviewed = None::<Instant>;
         let mut pending = VecDeque::new();
         while !self.comes_first() {
-            let Segment { life: incarnation, number, to: after, .. } = self.head.borrow().message;
+            let Segment { incarnation, number, to: after, .. } = self.head.borrow().message;
             let asked = Instant::now();
-            let answer = self.ask(NotesRequest { after, ..NotesRequest::default() }).await?;
-            if answer.sequel() == Sequel::OtherPast {
+            let answer = self.ask(JournalRequest { after, ..JournalRequest::default() }).await?;
+            if answer.sequel() == Sequel::OtherHistory {
                 return Err(diverged_error());
             }
             let is_late = |by: Duration| {
@@ -80,9 +80,10 @@ impl Writer {
     /// Applies the report from the node that wrote the head segment. Returns whether the report names a new head. A
     /// head taken from a report has no digest.
     async fn follow_report(&self, reports: Vec<WriterReport>) -> Result<bool, ArchiveError> {
-        let Segment { life: incarnation, number, writer_id, since, .. } = self.head.borrow().message;
+        let Segment { incarnation, number, writer_id, since, .. } = self.head.borrow().message;
         let mut reports = reports.into_iter().filter_map(|report| Some((report.head?, report.is_restorable)));
-        let fits = |head: &Segment| (head.life, head.writer_id) == (incarnation, writer_id) && head.since >= since;
+        let fits =
+            |head: &Segment| (head.incarnation, head.writer_id) == (incarnation, writer_id) && head.since >= since;
         let Some((head, is_restorable)) = reports.find(|(head, _)| fits(head)) else {
             self.reported.set(None);
             return Ok(false);
@@ -104,18 +105,18 @@ impl Writer {
 
     async fn follow_store(&self) -> Result<(), ArchiveError> {
         let head = self.head.borrow().message.clone();
-        match self.archive.probe(&folder(head.life, "segments"), head.number).await? {
+        match self.archive.probe(&folder(head.incarnation, "segments"), head.number).await? {
             number if number > head.number => self.load_head(number, &head).await,
             _ => Ok(()),
         }
     }
 
     /// Adds a leader response to `pending`, and removes those that the archive has caught up with.
-    fn measure_lag(&self, pending: &mut VecDeque<(Instant, Mark)>, answer: (Instant, Mark)) {
+    fn measure_lag(&self, pending: &mut VecDeque<(Instant, ArchivePoint)>, answer: (Instant, ArchivePoint)) {
         pending.truncate(PENDING_MAX - 1);
         pending.push_back(answer);
         let end = self.head.borrow().message.to.unwrap_or_default();
-        let reached = pending.partition_point(|(_, mark)| has_reached(end, *mark));
+        let reached = pending.partition_point(|(_, point)| has_reached(end, *point));
         self.cover(pending.drain(..reached).next_back().map(|(asked, _)| asked));
     }
 }

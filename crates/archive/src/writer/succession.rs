@@ -1,6 +1,8 @@
 //! Decides whether a cell may begin the next incarnation when the last one isn't its own.
 
-use tailwater_api::archive::{Life, Mark, NotesRequest, NotesResponse, Origin, Segment, notes_response::Sequel};
+use tailwater_api::archive::{
+    ArchivePoint, Incarnation, JournalRequest, JournalResponse, Origin, Segment, journal_response::Sequel,
+};
 use tailwater_model::{AlarmKind, Fact, Revision};
 use tokio::time::{sleep, timeout};
 
@@ -27,13 +29,13 @@ impl Archive {
     /// # Errors
     /// Fails if the object store or the leader is not responding.
     pub async fn revision_above(&self, feed: &dyn Feed) -> Result<Option<(Revision, Revision)>, ArchiveError> {
-        let ask = async |request: NotesRequest| match feed.notes(request).await {
+        let ask = async |request: JournalRequest| match feed.journal(request).await {
             Ok(answer) if answer.end.is_some() => Ok(answer),
-            Ok(NotesResponse { refusal, .. }) | Err(refusal) => Err(ArchiveError::Refused(refusal)),
+            Ok(JournalResponse { refusal, .. }) | Err(refusal) => Err(ArchiveError::Refused(refusal)),
         };
         // The archive is read first, because the cell may be writing to it.
         let highest = self.highest_revision().await?;
-        let cell = ask(NotesRequest::default()).await?;
+        let cell = ask(JournalRequest::default()).await?;
         let own = Revision(cell.end.unwrap_or_default().revision);
         if own >= highest || cell.restored.is_empty() || cell.table.is_some() {
             return Ok(None);
@@ -55,14 +57,15 @@ impl Archive {
     async fn shares_log_history(
         &self,
         last: u64,
-        cell: &NotesResponse,
-        ask: impl AsyncFn(NotesRequest) -> Result<NotesResponse, ArchiveError>,
+        cell: &JournalResponse,
+        ask: impl AsyncFn(JournalRequest) -> Result<JournalResponse, ArchiveError>,
     ) -> Result<bool, ArchiveError> {
         let history_id = history_of(cell);
         for incarnation in (1..=last).rev() {
-            if let Some(mark) = self.newest_base(incarnation).await?.0.and_then(|base| base.from) {
-                let request = NotesRequest { after: Some(Mark { history_id, ..mark }), ..NotesRequest::default() };
-                return Ok(mark.history_id == history_id || ask(request).await?.sequel() != Sequel::OtherPast);
+            if let Some(point) = self.newest_base(incarnation).await?.0.and_then(|base| base.from) {
+                let request =
+                    JournalRequest { after: Some(ArchivePoint { history_id, ..point }), ..JournalRequest::default() };
+                return Ok(point.history_id == history_id || ask(request).await?.sequel() != Sequel::OtherHistory);
             }
         }
         // An archive without a base has nothing to lose.
@@ -72,7 +75,7 @@ impl Archive {
 
 impl Writer {
     /// Handles a cell that has no incarnation in the archive.
-    pub(super) async fn ask_for_incarnation(&self, last: u64, cell: &NotesResponse) -> Result<u64, ArchiveError> {
+    pub(super) async fn ask_for_incarnation(&self, last: u64, cell: &JournalResponse) -> Result<u64, ArchiveError> {
         self.health.uncover();
         if last == 0 {
             if let Some(reason) = self.feed.refusal_to_begin() {
@@ -149,7 +152,7 @@ impl Writer {
         &self,
         incarnation: u64,
         has_other_id: bool,
-        cell: &NotesResponse,
+        cell: &JournalResponse,
     ) -> Result<bool, ArchiveError> {
         if has_other_id && cell.restored.is_empty() {
             return Ok(false);
@@ -166,13 +169,13 @@ impl Writer {
         &self,
         last: u64,
         is_replaced: bool,
-        cell: &NotesResponse,
+        cell: &JournalResponse,
     ) -> Result<u64, ArchiveError> {
         self.health.uncover();
         // Recording the origin makes the other cluster raise CORRUPT if it comes back.
-        let (incarnation, revision) = (self.head.borrow().message.life, cell.end.unwrap_or_default().revision);
-        let next = Life {
-            origin: Some(Origin { life: incarnation, revision, ..Origin::default() }),
+        let (incarnation, revision) = (self.head.borrow().message.incarnation, cell.end.unwrap_or_default().revision);
+        let next = Incarnation {
+            origin: Some(Origin { incarnation, revision, ..Origin::default() }),
             ..self.new_incarnation(last + 1, cell)
         };
         if !is_replaced {
@@ -193,19 +196,19 @@ impl Writer {
 
     /// Raises CORRUPT, once for each incarnation that replaces the cell's own. Returns `false` once the alarm is
     /// disarmed.
-    async fn fence(&self, incarnation: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+    async fn fence(&self, incarnation: u64, cell: &JournalResponse) -> Result<bool, ArchiveError> {
         let name = format!("{}/{:x}", folder(incarnation, "fenced"), history_of(cell));
-        let stored = if_whole(self.archive.read::<Mark>(&name).await)?.map(|mark| mark.message);
-        let after = self.fenced.get().filter(|(because, _)| *because == incarnation).map(|(_, mark)| mark).or(stored);
-        let answer = self.ask(NotesRequest { after, ..NotesRequest::default() }).await?;
+        let stored = if_whole(self.archive.read::<ArchivePoint>(&name).await)?.map(|point| point.message);
+        let after = self.fenced.get().filter(|(because, _)| *because == incarnation).map(|(_, point)| point).or(stored);
+        let answer = self.ask(JournalRequest { after, ..JournalRequest::default() }).await?;
         // If the disks were rolled back to before the alarm, it is missing even though nobody disarmed it.
-        let Some(raised) = after.filter(|_| answer.sequel() != Sequel::OtherPast) else {
+        let Some(raised) = after.filter(|_| answer.sequel() != Sequel::OtherHistory) else {
             self.feed.stop_writes().await.map_err(ArchiveError::Refused)?;
             tracing::error!(
                 incarnation,
                 "a different cluster has taken over this cluster's archive; raising the CORRUPT alarm to stop writes"
             );
-            let raised = self.ask(NotesRequest::default()).await?.end.unwrap_or_default();
+            let raised = self.ask(JournalRequest::default()).await?.end.unwrap_or_default();
             self.fenced.set(Some((incarnation, raised)));
             return Ok(self.archive.put(&name, &raised).await.map(|()| true)?);
         };
@@ -219,7 +222,7 @@ impl Writer {
     }
 
     /// Begins `next` only if the operator has requested it.
-    async fn await_hand_over(&self, next: Life, reason: String) -> Result<u64, ArchiveError> {
+    async fn await_hand_over(&self, next: Incarnation, reason: String) -> Result<u64, ArchiveError> {
         if self.archive.exists(&successor_name(next.number - 1, next.history_id)).await? {
             return self.take_over(next).await;
         }
@@ -232,7 +235,7 @@ impl Writer {
     }
 
     /// Begins `next` if the incarnation before it has stopped growing.
-    async fn take_over(&self, next: Life) -> Result<u64, ArchiveError> {
+    async fn take_over(&self, next: Incarnation) -> Result<u64, ArchiveError> {
         let last = next.number - 1;
         let quiet = self.archive.intervals.quiet;
         let reason = format!(
@@ -245,7 +248,7 @@ impl Writer {
             "the archive's latest history differs from this cluster's; waiting to see if another cluster is still \
              writing to it"
         );
-        self.health.fail(Task::Life, reason.clone());
+        self.health.fail(Task::Incarnation, reason.clone());
         let end = (last, self.archive.last_segment(last).await?);
         // Another node of this cell may begin the incarnation first.
         if timeout(quiet, self.await_next_incarnation(last)).await.is_ok() || self.archive.end().await? != end {
@@ -254,19 +257,19 @@ impl Writer {
         self.begin_incarnation(next).await
     }
 
-    async fn begin_incarnation(&self, incarnation: Life) -> Result<u64, ArchiveError> {
+    async fn begin_incarnation(&self, incarnation: Incarnation) -> Result<u64, ArchiveError> {
         self.check_store().await?;
         if !self.archive.begin_incarnation(&incarnation).await? {
             return Err(ArchiveError::Refused("another archive writer has just started a new incarnation".into()));
         }
         let number = incarnation.number;
         self.incarnation.replace(incarnation);
-        self.load_head(0, &Segment { life: number, ..Segment::default() }).await.map(|()| number)
+        self.load_head(0, &Segment { incarnation: number, ..Segment::default() }).await.map(|()| number)
     }
 
     /// Waits before failing, because retrying is pointless until an operator fixes the cause.
     async fn refuse(&self, reason: String) -> Result<u64, ArchiveError> {
-        self.health.fail(Task::Life, reason.clone());
+        self.health.fail(Task::Incarnation, reason.clone());
         sleep(self.archive.intervals.incarnation_check).await;
         Err(ArchiveError::Refused(reason))
     }

@@ -78,7 +78,7 @@ async fn cold_records_and_a_cold_earlier_incarnation_stop_nothing() {
     assert!(archive.check().await.unwrap().is_empty());
     assert!(archive.check_founders(1, &[]).await.unwrap());
     let founded = archive.found_again(&folder.path().join("state"), (1, b"founders"), false, || 0).await.unwrap();
-    assert_eq!((founded.life, founded.restored.revision), (3, Revision(1_000_000_009)));
+    assert_eq!((founded.incarnation, founded.restored.revision), (3, Revision(1_000_000_009)));
 }
 
 #[tokio::test(start_paused = true)]

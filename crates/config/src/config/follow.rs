@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use tailwater_consensus::ROOT;
 use tailwater_mirror::{Login, Password};
+use tailwater_state::ROOT;
 use tailwater_tls::{ClientTls, Target, TlsConfig};
 
 use crate::flags::FollowFlags;

@@ -12,7 +12,7 @@ const KEY_BYTES_MAX: usize = 256;
 
 /// Returns the load of this process, including its fanout if it has one.
 pub(crate) fn node_load(fanout: Option<&Fanout>) -> NodeLoad {
-    let mut load = fanout.map(|fanout| fanout.node_load(SLOWEST_MAX)).unwrap_or_default();
+    let mut load = fanout.map(|fanout| fanout.load(SLOWEST_MAX)).unwrap_or_default();
     load.resident_bytes = process::resident_bytes();
     cut_keys(&mut load);
     load

@@ -10,8 +10,8 @@ use futures_util::future::{join, join_all, join3};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tailwater_api::cells::Cell;
+use tailwater_cells::Coordinator;
 use tailwater_config::Config;
-use tailwater_consensus::Consensus;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_transport::{DescribeClient, Directory, Greeter, Router, RouterConfig};
@@ -59,13 +59,13 @@ pub(crate) async fn keep(cells: &Cells, config: &Config, clients: &Handle) {
 }
 
 /// Keeps a member in contact with the other cells' leaders. Runs until dropped.
-pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peer: &PeerSide) {
+pub(crate) async fn contact_leaders(coordinator: &Coordinator, config: &Config, peer: &PeerSide) {
     let links = Arc::new(Mutex::new(BTreeMap::<_, Link>::new()));
     let known = links.clone();
     let config = config.clone();
     let peers = peer.handle().clone();
     let guard = peer.guard();
-    consensus.connect_cells_with(Some(config.cell_settings()), move |cell| {
+    coordinator.connect(Some(config.cell_settings()), move |cell| {
         // Only the table or root can name a cell. One that is about to be added calls back.
         if let Some(guard) = &guard {
             guard.expect_cell(cell.cluster_id, &cell.peer_urls);
@@ -82,7 +82,7 @@ pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peer
             links.lock().retain(|_, link| std::mem::take(&mut link.is_used));
         }
     };
-    join3(consensus.listen_to_home(), consensus.contact_cells(), close_unused).await;
+    join3(coordinator.listen_to_home(), coordinator.contact_cells(), close_unused).await;
 }
 
 /// The connection to one cell's leader.
@@ -97,8 +97,7 @@ impl Link {
         let directory = Arc::new(Directory::new(cell.cluster_id));
         let router_config = RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) };
         // ID 0 identifies this node as a non-member, which may connect from any address.
-        let router =
-            Router::with_plane(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
+        let router = Router::new(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
         let finding =
             find_members(cell.clone(), directory, router.clone(), DescribeClient::new(&config.link()).for_outlines());
         Self { router: Arc::new(router), is_used: true, _finding: AbortOnDropHandle::new(peers.spawn(finding)) }

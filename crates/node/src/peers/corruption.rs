@@ -11,9 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::Consensus;
-use tailwater_consensus::plane::{Plane, Proposal};
 use tailwater_eventlog::{HashError, StoreHash};
 use tailwater_model::{Member, MemberId, Revision};
+use tailwater_plane::{Plane, Proposal};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash};
 
 /// How long another member may take to read its whole store.

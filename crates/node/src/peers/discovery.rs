@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tailwater_consensus::plane::settling::KnownLog;
 use tailwater_gateway::{ExpectedCell, Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
+use tailwater_plane::settling::KnownLog;
 use tailwater_report::rejected::is_quarantined;
 use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
 use tokio::runtime::Handle;

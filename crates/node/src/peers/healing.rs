@@ -7,10 +7,12 @@ use futures_util::future::select_ok;
 use tailwater_api::peer::{ClaimRequest, ClaimResponse, claim_response::Next};
 use tailwater_api::write::{MemberRemove, command::Command};
 use tailwater_config::Healing;
+use tailwater_consensus::first_start::Standing;
 use tailwater_consensus::{Claim, ClaimError, Consensus};
 use tailwater_model::{Member, MemberId};
+use tailwater_plane::Proposal;
 use tailwater_report::health::{Condition, Health};
-use tailwater_transport::{Directory, HealingService, LinkConfig, Standing, ask_standing};
+use tailwater_transport::{Asker, Directory, HealingService, LinkConfig, ask_standing};
 
 /// Timeout for contacting the requesting member at its address.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +60,7 @@ async fn answer(consensus: &Consensus, healing: &Healing, link: &LinkConfig, req
 
 async fn standing_at(urls: Vec<String>, link: &LinkConfig) -> Result<Standing, String> {
     let ask = async |url: String| {
-        let standing = ask_standing(&url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+        let standing = ask_standing(&Asker::default(), &url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
         standing.ok_or_else(|| format!("{url} runs an older release"))
     };
     if urls.is_empty() {
@@ -96,7 +98,7 @@ pub(crate) async fn retire(
         let Some(Member { id, name, .. }) = retired(&members, &wanted, consensus.member_id(), &silent) else {
             continue;
         };
-        match consensus.propose(Command::MemberRemove(MemberRemove { id: id.0 })).await {
+        match consensus.execute(Proposal::internal(Command::MemberRemove(MemberRemove { id: id.0 }))).await {
             Ok(_) => tracing::warn!(name, "removed an unresponsive member that is no longer listed in --members-file"),
             Err(error) => {
                 tracing::warn!(name, %error, "failed to remove a member that is no longer listed in --members-file")

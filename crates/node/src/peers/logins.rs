@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
-use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, ReadSnapshot};
 use tailwater_model::{Fact, Member, Position, Source as _};
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_service::auth::{AuthDelegate, AuthTeller, LoginForwarder};
+use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, LoginChecker, LoginLink};
 use tokio::sync::{OnceCell, Semaphore};
 

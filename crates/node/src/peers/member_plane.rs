@@ -1,15 +1,19 @@
-//! A member's own write plane. Requests pass through the mirroring layer only if the cell is a mirror.
+//! A member's own write plane. The steps and requests of cells go to the coordinator. Others pass through the mirroring
+//! layer only if the cell is a mirror.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::settling::Settler;
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
-use tailwater_consensus::{Applied, Consensus, ConsensusStatus, Reply};
+use tailwater_cells::Coordinator;
+use tailwater_consensus::Consensus;
 use tailwater_mirror::Mirror;
+use tailwater_plane::settling::Settler;
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response};
+use tailwater_state::Applied;
 
 pub(crate) struct MemberPlane {
     consensus: Consensus,
+    pub(crate) coordinator: Coordinator,
     pub(super) mirror: Mirror,
     /// Whether the cell is known not to be a mirror. A joining member serves its peer port before it can know this.
     is_ordinary: AtomicBool,
@@ -17,7 +21,12 @@ pub(crate) struct MemberPlane {
 
 impl MemberPlane {
     pub(crate) fn new(consensus: Consensus, mirror: Mirror) -> Self {
-        Self { consensus, mirror, is_ordinary: AtomicBool::new(false) }
+        Self {
+            coordinator: Coordinator::new(consensus.clone()),
+            consensus,
+            mirror,
+            is_ordinary: AtomicBool::new(false),
+        }
     }
 
     /// Records that the cell has never mirrored an etcd. It can't become a mirror later.
@@ -32,13 +41,17 @@ impl MemberPlane {
 
 impl Plane for MemberPlane {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        self.next().propose(proposal)
+        match *proposal.command {
+            Command::Cells(_) => self.coordinator.propose(proposal),
+            _ => self.next().propose(proposal),
+        }
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
         match request {
             // Always ask the mirror, because it still reports on the move after the move has finished.
             Request::Move(_) => self.mirror.ask_leader(request),
+            Request::Cells(_) => self.coordinator.ask_leader(request),
             _ => self.next().ask_leader(request),
         }
     }

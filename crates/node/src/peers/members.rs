@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tailwater_api::tail::MaintainResponse;
 use tailwater_api::tail::maintain_request::Task;
-use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{MemberId, Revision};
 use tailwater_service::auth::LoginForwarder;
 use tailwater_service::server::{Asking, ListedUrls, Members};
-use tailwater_service::snapshot::SnapshotPieces;
+use tailwater_service::snapshot::SnapshotChunks;
+use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{Maintainer, RemoteSource};
 
 use crate::peers::{hashes, maintenance, snapshots};
@@ -40,7 +40,7 @@ impl Members for FromFanout {
         Some(Box::pin(async { asked.await.map_err(hashes::fault) }))
     }
 
-    fn snapshot(&self, may_be_stale: bool) -> Option<Asking<SnapshotPieces>> {
+    fn snapshot(&self, may_be_stale: bool) -> Option<Asking<SnapshotChunks>> {
         let elsewhere = self.snapshots.clone();
         Some(if may_be_stale { Box::pin(elsewhere.stale()) } else { Box::pin(elsewhere.current()) })
     }

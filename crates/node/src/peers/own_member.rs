@@ -6,18 +6,21 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::{CellSettings, MaintainRequest, MaintainResponse, StoreLoad};
-use tailwater_consensus::plane::route_health::RouteVerdict;
-use tailwater_consensus::{Authenticated, Consensus, ConsensusStatus, Shown};
+use tailwater_cells::Coordinator;
+use tailwater_consensus::Consensus;
 use tailwater_eventlog::{LocalSource, StoreHash};
 use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_mirror::Mirror;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
+use tailwater_plane::ConsensusStatus;
+use tailwater_plane::route_health::RouteVerdict;
 use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
 use tailwater_service::snapshot::Snapshots;
+use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{
-    Answering, ClusterReport, CoreWord, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OwnNode, Peers,
-    SnapshotMessages,
+    Answering, ClusterReport, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OwnNode, Peers,
+    SnapshotMessages, SourceView,
 };
 
 use crate::host::describe::node_load;
@@ -33,6 +36,7 @@ pub(crate) struct OwnMember {
     pub(super) first_peer_urls: Vec<String>,
     pub(super) quota_bytes: u64,
     pub(super) consensus: Consensus,
+    pub(super) coordinator: Coordinator,
     pub(super) mirror: Mirror,
     pub(super) peers: Peers,
     pub(super) snapshots: Snapshots,
@@ -102,18 +106,18 @@ impl OwnNode for OwnMember {
     }
 
     /// The age is zero while this member knows of a leader. Otherwise it is the time since it noticed that it had none.
-    fn core_word(&self) -> CoreWord {
+    fn source_view(&self) -> SourceView {
         let own = self.consensus.member_id();
         let ConsensusStatus { leader, disk_bytes, disk_bytes_in_use, .. } = self.consensus.status();
         let store_bytes = (disk_bytes, disk_bytes_in_use);
         let mut since = self.leaderless_since.lock();
         if leader == MemberId(0) {
             let age = since.get_or_insert_with(Instant::now).elapsed();
-            return CoreWord { path: vec![own.0], age, store_bytes };
+            return SourceView { path: vec![own.0], age, store_bytes };
         }
         *since = None;
         let path = if leader == own { vec![own.0] } else { vec![leader.0, own.0] };
-        CoreWord { path, age: Duration::ZERO, store_bytes }
+        SourceView { path, age: Duration::ZERO, store_bytes }
     }
 
     fn freshness(&self) -> Option<FreshnessReport> {
@@ -151,7 +155,7 @@ impl OwnNode for OwnMember {
     }
 
     fn note_older_node(&self, address: IpAddr) {
-        self.consensus.note_older_node(address);
+        self.coordinator.note_older_node(address);
     }
 
     fn hash(&self, _: Revision) -> Answering<StoreHash, HashFailed> {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_consensus::plane::{Plane, Request};
+use tailwater_plane::{Plane, Request};
 use tailwater_transport::{TailService, TailServiceConfig};
 use tokio::time::{Instant, sleep_until};
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tailwater_config::{Config, Healing};
+use tailwater_consensus::first_start::{Standing, State};
 use tailwater_consensus::{CatchUp, Consensus, PeerTransport};
 use tailwater_data_dir::DataDir;
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
-use tailwater_mirror::Mirror;
 use tailwater_model::{Member, MemberId};
 use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_report::rejected::askers::Askers;
@@ -17,7 +17,7 @@ use tailwater_report::rejected::{self, Known};
 use tailwater_service::snapshot::Snapshots;
 use tailwater_transport::{
     CopyConfig, Directory, Guard, LinkConfig, LinkWorkers, NodeReport, PeerPort, Peers, PeersConfig, PortInfo, Router,
-    RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
+    RouterConfig, StandingService, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -151,12 +151,11 @@ impl PeerSide {
     ) -> anyhow::Result<(Arc<OwnMember>, TailService)> {
         self.peers.attach(Arc::new(consensus.clone()));
         // Writes arrive as soon as the port is served, and until the drain has ended.
-        self.runtime.spawn(consensus.keep_order());
-        let write =
-            WriteService::with_plane(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
-        let own = Arc::new(self.own_member(consensus, &plane.mirror));
+        self.runtime.spawn(plane.coordinator.keep_order());
+        let write = WriteService::new(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
+        let own = Arc::new(self.own_member(consensus, plane));
         let tail_config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
-        let tail = TailService::of_node(tail_config, own.clone(), Some(consensus.event_log()));
+        let tail = TailService::new(tail_config, own.clone(), Some(consensus.event_log()));
         let version = tailwater_service::http::version_without_store(&self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
@@ -231,13 +230,14 @@ impl PeerSide {
         self.served.lock().as_ref()?.guard.clone()
     }
 
-    fn own_member(&self, consensus: &Consensus, mirror: &Mirror) -> OwnMember {
+    fn own_member(&self, consensus: &Consensus, plane: &MemberPlane) -> OwnMember {
         OwnMember {
             announced: self.announced.clone(),
             first_peer_urls: self.first_members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             quota_bytes: self.quota_bytes,
             consensus: consensus.clone(),
-            mirror: mirror.clone(),
+            coordinator: plane.coordinator.clone(),
+            mirror: plane.mirror.clone(),
             peers: self.peers.clone(),
             snapshots: Snapshots::new(consensus.event_log()),
             rejected: self.rejected.clone(),
@@ -260,7 +260,7 @@ impl PeerSide {
 
     /// Creates a router that sends this process's proposals and barriers to the leader, over a stream on `runtime`.
     pub(crate) fn router(&self, plane: &Arc<MemberPlane>, config: &Config, runtime: &Handle) -> Router {
-        Router::with_plane(
+        Router::new(
             Some(plane.clone()),
             self.peers.greeter().clone(),
             RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tailwater_api::tail::{CellSettings, MaintainRequest, MaintainResponse, StoreLoad};
-use tailwater_consensus::plane::route_health::RouteVerdict;
-use tailwater_consensus::{Authenticated, Shown};
 use tailwater_eventlog::StoreHash;
 use tailwater_fanout::Fanout;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
+use tailwater_plane::route_health::RouteVerdict;
 use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
+use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{
-    Answering, ClusterReport, CoreWord, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport,
-    OwnNode, PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, TailService, TailServiceConfig, WriteService,
-    WriteServiceConfig,
+    Answering, ClusterReport, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport, OwnNode,
+    PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, SourceView, TailService, TailServiceConfig,
+    WriteService, WriteServiceConfig,
 };
 use tokio::runtime::Handle;
 
@@ -55,7 +55,7 @@ impl OwnRelay {
         let snapshot = self.fanout.snapshot();
         let node = NodeReport {
             reached: snapshot.cursor,
-            path: self.core_word().path,
+            path: self.source_view().path,
             core_age: self.remote.freshness().report(Instant::now()).age.unwrap_or(NodeReport::UNKNOWN_AGE),
             ready: self.is_ready.load(Ordering::Relaxed),
             load: node_load(Some(&self.fanout)),
@@ -82,10 +82,10 @@ impl OwnNode for OwnRelay {
     }
 
     /// Before the first contact with the cell, the age is the largest possible value.
-    fn core_word(&self) -> CoreWord {
+    fn source_view(&self) -> SourceView {
         let age = NodeReport::UNKNOWN_AGE;
-        let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
-        self.remote.core_word().unwrap_or_else(unheard)
+        let unheard = || SourceView { path: vec![self.announced.id.0], age, ..Default::default() };
+        self.remote.source_view().unwrap_or_else(unheard)
     }
 
     fn freshness(&self) -> Option<FreshnessReport> {
@@ -161,7 +161,7 @@ pub(crate) fn serve(
     let (id, directory) = (own.announced.id, own.tasks.directory.clone());
     let config =
         TailServiceConfig { cluster_id: own.announced.cluster_id, transfers_max: TRANSFERS_MAX, ..Default::default() };
-    let tail = TailService::of_node(config, own, None);
+    let tail = TailService::new(config, own, None);
     // Send this node's ID in the handshake, so that a caller can detect that it has reached the wrong node.
     let greeter = Greeter::new(MemberId(id.0), directory.clone());
     let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tailwater_consensus::plane::route_health::{RouteHealth, TailView};
 use tailwater_model::MemberId;
+use tailwater_plane::route_health::{RouteHealth, TailView};
 use tailwater_report::health::{Condition, Health, Specifics};
 use tailwater_report::rounds::next_round;
 use tailwater_service::server::ApiServer;

@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb::SnapshotResponse;
 use tailwater_api::origin::is_unanswered;
-use tailwater_consensus::plane::{Plane, Request};
 use tailwater_eventlog::EventLog;
 use tailwater_model::Position;
+use tailwater_plane::{Plane, Request};
 use tailwater_rpc::status::{Code, Fault};
-use tailwater_service::snapshot::{SnapshotPieces, Snapshots, unconfirmed};
+use tailwater_service::snapshot::{SnapshotChunks, Snapshots, unconfirmed};
 use tailwater_transport::{
     ClusterReport, Directory, HashFailed, LinkConfig, SnapshotMessages, fetch_report, fetch_snapshot,
 };
@@ -31,7 +31,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const PIECES_MAX: usize = 4;
 
 /// Converts a snapshot, or the reason that there is none, for another node.
-pub(crate) fn for_node(opened: Result<SnapshotPieces, Fault>) -> Result<SnapshotMessages, Status> {
+pub(crate) fn for_node(opened: Result<SnapshotChunks, Fault>) -> Result<SnapshotMessages, Status> {
     opened.map(messages).map_err(|fault| status(&fault))
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Elsewhere {
 
 impl Elsewhere {
     /// Returns a snapshot that includes every write acknowledged before this call.
-    pub(crate) async fn current(self) -> Result<SnapshotPieces, Fault> {
+    pub(crate) async fn current(self) -> Result<SnapshotChunks, Fault> {
         let confirmed = self.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);
         let confirmed = confirmed.map_err(|error| unconfirmed(Fault::from(error).status().1))?;
         let this = &self;
@@ -81,7 +81,7 @@ impl Elsewhere {
     }
 
     /// Returns a snapshot from the most up-to-date member. Works without a leader.
-    pub(crate) async fn stale(self) -> Result<SnapshotPieces, Fault> {
+    pub(crate) async fn stale(self) -> Result<SnapshotChunks, Fault> {
         let urls: Vec<_> = self.directory.members().into_iter().flat_map(|node| node.peer_urls).collect();
         let reports = join_all(urls.iter().map(|url| self.report(url))).await;
         let is_member = |report: &ClusterReport| report.members.iter().any(|member| member.id == report.node.id);
@@ -109,7 +109,7 @@ fn no_snapshot(failed: HashFailed) -> Fault {
 }
 
 /// Spawns a task that forwards the messages until either side closes.
-fn pieces(mut messages: tonic::Streaming<SnapshotResponse>) -> SnapshotPieces {
+fn pieces(mut messages: tonic::Streaming<SnapshotResponse>) -> SnapshotChunks {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
     tokio::spawn(async move {
         while let Some(message) = messages.next().await {
@@ -121,7 +121,7 @@ fn pieces(mut messages: tonic::Streaming<SnapshotResponse>) -> SnapshotPieces {
     receiver
 }
 
-fn messages(pieces: SnapshotPieces) -> SnapshotMessages {
+fn messages(pieces: SnapshotChunks) -> SnapshotMessages {
     Box::pin(ReceiverStream::new(pieces).map(|piece| piece.map_err(|fault| status(&fault))))
 }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::settling::{KnownLog, Settler};
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
-use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
+use tailwater_plane::settling::{KnownLog, Settler};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response};
 use tailwater_report::rounds::next_round;
+use tailwater_state::Applied;
 use tailwater_transport::{Directory, Followed, RemoteSource, Router};
 
 use crate::upstream::LocalUrls;
@@ -48,7 +48,7 @@ impl Plane for TierPlane {
     /// rely on it.
     fn status(&self) -> ConsensusStatus {
         let snapshot = self.fanout.snapshot();
-        let (disk_bytes, disk_bytes_in_use) = self.remote.core_word().unwrap_or_default().store_bytes;
+        let (disk_bytes, disk_bytes_in_use) = self.remote.source_view().unwrap_or_default().store_bytes;
         ConsensusStatus {
             leader: snapshot.leader.unwrap_or(MemberId(0)),
             term: snapshot.term,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tailwater_consensus::plane::{Plane, Proposal, Request};
-use tailwater_consensus::{Consensus, ProposeError};
+use tailwater_consensus::Consensus;
+use tailwater_plane::{Plane, Proposal, ProposeError, Request};
 use tailwater_report::rounds::next_round;
 
 const PERIOD: Duration = Duration::from_secs(1);

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use async_trait::async_trait;
-use tailwater_api::archive::{NotesRequest, NotesResponse};
+use tailwater_api::archive::{JournalRequest, JournalResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
 use tailwater_archive::{Feed, MemberPolicies, Writer, record_mount};
 use tailwater_config::{Archiving, Config};
-use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
+use tailwater_plane::{Plane, Proposal, Request};
 use tailwater_report::health::{Condition, Health, Specifics};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -130,10 +130,10 @@ struct Node {
 
 #[async_trait(?Send)]
 impl Feed for Node {
-    async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
-        let request = NotesRequest { url: self.archiving.url.clone(), ..request };
+    async fn journal(&self, request: JournalRequest) -> Result<JournalResponse, String> {
+        let request = JournalRequest { url: self.archiving.url.clone(), ..request };
         let response = self.write_plane.ask_leader(Request::Journal(request.into())).await;
-        response.and_then(Box::<NotesResponse>::try_from).map(|journal| *journal).map_err(|error| error.to_string())
+        response.and_then(Box::<JournalResponse>::try_from).map(|journal| *journal).map_err(|error| error.to_string())
     }
 
     fn source(&self) -> Option<Arc<dyn Source>> {

@@ -9,10 +9,10 @@ use anyhow::bail;
 use tailwater_config::Config;
 use tailwater_config::allowed::Unsafe;
 use tailwater_consensus::first_start::Identity;
-use tailwater_consensus::plane::route_health::RouteHealth;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Entry, Forwarder};
 use tailwater_model::MemberId;
+use tailwater_plane::route_health::RouteHealth;
 use tailwater_report::health::Condition;
 use tailwater_report::rejected::Known;
 use tailwater_report::rejected::given_up::GivenUp;
@@ -233,7 +233,7 @@ impl FanoutNode {
                 .with_neighbors(self.shared.inheritance.neighbors.clone())
                 .in_any_order()
                 .keeping_copy(!self.config.allowed.contains(&Unsafe::EmptyCluster))
-                .copying_from_best(donors),
+                .copying_from(donors),
         );
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
@@ -241,9 +241,9 @@ impl FanoutNode {
         let greeter = Greeter::new(MemberId(0), directory.clone());
         let router_config =
             RouterConfig { link: self.config.link(), ..RouterConfig::new(self.config.request_timeout()) };
-        let router = Router::with_plane(None, greeter.clone(), router_config.clone(), self.peers.handle().clone());
+        let router = Router::new(None, greeter.clone(), router_config.clone(), self.peers.handle().clone());
         // A separate stream on the client runtime avoids thread switches for writes from this node's clients.
-        let clients_router = Router::with_plane(None, greeter, router_config, self.host.clients.handle().clone());
+        let clients_router = Router::new(None, greeter, router_config, self.host.clients.handle().clone());
         let inside = self.host.clients.enter();
         let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
         self.config.set_up(&fanout);
@@ -360,7 +360,7 @@ impl FanoutNode {
         RemoteSourceConfig {
             cluster_id: found.cluster_id,
             ranges: self.config.ranges.clone(),
-            announced: self.config.announced(self.id, found.cluster_id).into(),
+            announced: self.config.announced(self.id, found.cluster_id),
             without_secrets: !self.config.needs_secrets(),
             // These timeouts expire before this node counts as disconnected, which leaves time to switch to another
             // source.

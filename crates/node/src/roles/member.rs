@@ -10,16 +10,17 @@ use anyhow::{Context as _, bail};
 use tailwater_api::tail;
 use tailwater_api::write::SetClusterVersion;
 use tailwater_api::write::command::Command;
+use tailwater_cells::Coordinator;
 use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
-use tailwater_consensus::plane::{Plane, Proposal};
-use tailwater_consensus::{Consensus, Difference, ProposeError};
+use tailwater_consensus::{Consensus, Difference};
 use tailwater_data_dir::{DataDir, old_data};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::Entry;
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
+use tailwater_plane::{Plane, Proposal, ProposeError};
 use tailwater_report::health::{Condition, Health};
 use tailwater_service::compactor::auto_compact;
 use tokio::runtime::Runtime;
@@ -101,6 +102,7 @@ pub(crate) struct MemberNode {
     /// Names and peer URLs of the other initial members.
     others: String,
     consensus: Consensus,
+    coordinator: Coordinator,
     source: LocalSource,
     mirror: Mirror,
     /// Runs the leader's mirroring tasks if the cell mirrors an etcd cluster or has taken over from one.
@@ -237,7 +239,7 @@ impl MemberNode {
                 cells::keep(entry.cells(), &self.config, self.host.clients.handle()).await;
             }
         };
-        tokio::join!(routing, cells::contact_leaders(&self.consensus, &self.config, &self.peer));
+        tokio::join!(routing, cells::contact_leaders(&self.coordinator, &self.config, &self.peer));
     }
 
     /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the

@@ -14,15 +14,15 @@ use tailwater_api::peer::{ClaimRequest, claim_response::Next};
 use tailwater_config::Config;
 use tailwater_config::unit::served;
 use tailwater_config::urls::lead_to_same;
-use tailwater_consensus::FORMAT_LEVEL;
-use tailwater_consensus::first_start::Beginning;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
+use tailwater_consensus::first_start::{Beginning, Standing, State};
 use tailwater_data_dir::{DataDir, EmptyDir, Locked};
 use tailwater_model::Member;
 use tailwater_report::health::{Condition, Health, Specifics};
+use tailwater_state::machine::FORMAT_LEVEL;
 use tailwater_transport::{
-    Asker, Backoff, Directory, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State,
-    ask_standing_as, fetch_outline, send_claim,
+    Asker, Backoff, Directory, LinkConfig, PeerPort, PortServer, StandingService, Start, ask_standing, fetch_outline,
+    send_claim,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -300,7 +300,7 @@ impl Starting<'_> {
     async fn refuse(&self, reason: String) -> anyhow::Error {
         let asker = Asker { start: Start::Refused, ..self.asker.lock().clone() };
         let urls = self.core.nodes().flatten();
-        let told = urls.map(|url| ask_standing_as(&asker, url, REFUSED_TIMEOUT, &self.link));
+        let told = urls.map(|url| ask_standing(&asker, url, REFUSED_TIMEOUT, &self.link));
         // Ignore failures: the peers are notified again on the next start.
         join_all(told).await;
         anyhow::Error::msg(reason)
@@ -351,7 +351,7 @@ async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, word
 }
 
 async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, String> {
-    let standing = ask_standing_as(asker, url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+    let standing = ask_standing(asker, url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
     let (founders, is_caught_up) = match standing {
         Some(standing) => match standing.state {
             State::Member { is_caught_up } => (standing.founders, Some(is_caught_up)),

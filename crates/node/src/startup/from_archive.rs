@@ -101,7 +101,7 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
         last_revision = founded.restored.revision.0,
         last_write = Some(founded.restored.clock_ms).filter(|clock_ms| *clock_ms > 0).map(format_time),
         new_revision = founded.revision.0,
-        incarnation = founded.life,
+        incarnation = founded.incarnation,
         "restored the cluster from its archive; writes that were not archived are lost"
     );
     Ok(())

@@ -34,7 +34,7 @@ impl GivenUp {
     }
 
     fn look_at(&mut self, snapshot: &ReadSnapshot, source: MemberId, seconds: u64) {
-        let log_history = snapshot.past;
+        let log_history = snapshot.history_number;
         let position = snapshot.cursor.position;
         let (seen, before) = std::mem::replace(&mut self.seen, (log_history, position));
         if log_history > seen {
@@ -73,7 +73,7 @@ mod tests {
         let mut given_up = GivenUp::new(Known::default(), MemberId(5), "f1".into());
         let mut look = |log_history, position, seconds| {
             let cursor = Cursor { position: Position(position), ..Default::default() };
-            let snapshot = ReadSnapshot { past: log_history, cursor, ..Default::default() };
+            let snapshot = ReadSnapshot { history_number: log_history, cursor, ..Default::default() };
             given_up.look_at(&snapshot, MemberId(7), seconds);
             let rejection = given_up.last.as_ref()?;
             Some((rejection.position.0, rejection.other_position.0, rejection.other_id.0))

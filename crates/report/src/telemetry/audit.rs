@@ -14,9 +14,10 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use serde_json::Value;
 use tailwater_api::tail::AuditPolicy;
 use tailwater_config::audit::{AuditConfig, Scope};
-use tailwater_consensus::{EndedLease, LeaseEnd};
+use tailwater_consensus::LeaseEnd;
 use tailwater_model::KeyRange;
 use tailwater_service::server::tenants::{AuditLevel, Auditor, CallRecord, Effect};
+use tailwater_state::machine::EndedLease;
 
 use self::share::Share;
 use self::writer::Thread;

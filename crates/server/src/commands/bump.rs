@@ -1,4 +1,5 @@
-//! `--bump-revision` without a fixed amount, when the new revision comes from [a clock](tailwater_consensus::revision_clock).
+//! `--bump-revision` without a fixed amount, when the new revision comes from [a
+//! clock](tailwater_state::revision_clock).
 //!
 //! That revision differs from run to run. By default, each member is restored, and the first leader chooses it. With
 //! `auto`, the command chooses it, so only one member is restored, and the others copy its state.
@@ -8,9 +9,9 @@ use std::path::Path;
 use anyhow::ensure;
 use tailwater_consensus::bootstrap_restored;
 use tailwater_consensus::first_start::Founding;
-use tailwater_consensus::revision_clock::{Backup, LONG_REVISION_MIN, PendingRaise, Raise};
 use tailwater_model::Revision;
 use tailwater_node::host::now_ms;
+use tailwater_state::revision_clock::{Backup, LONG_REVISION_MIN, PendingRaise, Raise};
 
 use super::print::remark;
 use crate::commands::snapshot::flags::Bump;

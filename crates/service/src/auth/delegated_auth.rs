@@ -77,8 +77,8 @@ impl AuthDelegate {
                 }
             };
             return Ok(found.and_then(|(user, token)| {
-                let mark = rules.login_mark(&user)?;
-                Some(Authenticated { user, token, mark })
+                let redacted_secret = rules.redacted_secret(&user)?;
+                Some(Authenticated { user, token, redacted_secret })
             }));
         }
         Err(Fault::AuthOldRevision)
@@ -110,8 +110,8 @@ impl AuthDelegate {
                     (name, token)
                 }
             };
-            let mark = Validity::of(&token, &jwts, now_ms).to_mark();
-            Ok(Some(Authenticated { user, token, mark }))
+            let redacted_secret = Validity::of(&token, &jwts, now_ms).to_redacted_secret();
+            Ok(Some(Authenticated { user, token, redacted_secret }))
         });
         signing.await.map_err(|_| Fault::Stopped)?
     }
@@ -125,7 +125,7 @@ impl AuthDelegate {
         let until = Instant::now() + self.patience;
         loop {
             match (self.state)() {
-                Some((position, facts)) if position >= at && !facts.has_marks => return Ok(self.decoded(facts)),
+                Some((position, facts)) if position >= at && !facts.is_redacted => return Ok(self.decoded(facts)),
                 Some((position, _)) if position >= at => {
                     return Err(Fault::Other(
                         Code::Unavailable,

@@ -9,7 +9,7 @@ use bytes::{Buf as _, BufMut as _};
 use parking_lot::Mutex;
 use tailwater_api::write::Caller;
 use tailwater_rpc::status::Fault;
-use tailwater_state::{Authenticated, LoginMark, Shown};
+use tailwater_state::{Authenticated, RedactedSecret, Shown};
 use tokio::time::{Instant, timeout};
 
 use super::LoginForwarder;
@@ -46,7 +46,8 @@ struct Verified {
     validity: Option<Validity>,
 }
 
-/// What a member says about a valid JWT. It travels as the `mark` of `VouchResponse`, which has the format.
+/// What a member says about a valid JWT. It travels as the `redacted_secret` of `DelegatedAuthResponse`, which has the
+/// format.
 #[derive(Clone, Copy)]
 pub(super) struct Validity {
     key_id: u64,
@@ -102,7 +103,7 @@ impl DelegatedJwts {
     }
 
     /// Caches a token that a member has just issued or verified.
-    pub(super) fn learn(&self, Authenticated { token, mark, .. }: &Authenticated, now_seconds: u64) {
+    pub(super) fn learn(&self, Authenticated { token, redacted_secret, .. }: &Authenticated, now_seconds: u64) {
         let Some(claimed) = Claimed::read(token) else { return };
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
@@ -112,7 +113,10 @@ impl DelegatedJwts {
                 verified.clear();
             }
         }
-        verified.insert(digest(token), Verified { claimed, at: Instant::now(), validity: Validity::from_mark(mark) });
+        verified.insert(
+            digest(token),
+            Verified { claimed, at: Instant::now(), validity: Validity::from_redacted_secret(redacted_secret) },
+        );
     }
 }
 
@@ -137,17 +141,17 @@ impl Validity {
         Self { key_id: jwts.key_id(), lasts_ms: Claimed::read(token).map_or(0, |claimed| claimed.lasts_ms(now_ms)) }
     }
 
-    pub(super) fn to_mark(self) -> LoginMark {
-        let mut mark = LoginMark::default();
-        let mut rest = &mut mark[..];
+    pub(super) fn to_redacted_secret(self) -> RedactedSecret {
+        let mut redacted_secret = RedactedSecret::default();
+        let mut rest = &mut redacted_secret[..];
         rest.put_u8(Self::VERSION);
         rest.put_u64(self.key_id);
         rest.put_u64(self.lasts_ms);
-        mark
+        redacted_secret
     }
 
-    fn from_mark(mark: &LoginMark) -> Option<Self> {
-        let mut rest = &mark[..];
+    fn from_redacted_secret(redacted_secret: &RedactedSecret) -> Option<Self> {
+        let mut rest = &redacted_secret[..];
         (rest.get_u8() == Self::VERSION).then(|| Self { key_id: rest.get_u64(), lasts_ms: rest.get_u64() })
     }
 }

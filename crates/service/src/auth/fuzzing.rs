@@ -27,7 +27,7 @@ fn rules() -> Auth {
         users,
         roles: Vec::new(),
         token_secret,
-        has_marks: false,
+        is_redacted: false,
     })
 }
 

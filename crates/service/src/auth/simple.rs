@@ -27,7 +27,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use parking_lot::Mutex;
 use tailwater_rpc::token_use::{SIMPLE_PREFIX as PREFIX, TokenUse};
-use tailwater_state::{Auth, Authenticated, LoginMark};
+use tailwater_state::{Auth, Authenticated, RedactedSecret};
 use tokio::time::Instant;
 
 use super::TokenClock;
@@ -61,8 +61,8 @@ pub(crate) struct SimpleTokens {
 struct Known {
     /// SHA-256 of the whole token. Needed because this node can't verify the signature.
     digest: [u8; 32],
-    /// The user's `LoginMark` when the token was verified. It changes with the password or the token secret.
-    mark: LoginMark,
+    /// The user's `RedactedSecret` when the token was verified. It changes with the password or the token secret.
+    redacted_secret: RedactedSecret,
 }
 
 /// A token's unverified contents.
@@ -165,7 +165,7 @@ impl SimpleTokens {
     }
 
     fn is_true(&self, rules: &Auth, said: &Said<'_>, token: &str) -> bool {
-        if rules.has_marks() { self.is_authenticated(rules, said, token) } else { said.is_true(rules) }
+        if rules.is_redacted() { self.is_authenticated(rules, said, token) } else { said.is_true(rules) }
     }
 
     /// The age from which a token that this process hasn't seen is refused.
@@ -176,7 +176,7 @@ impl SimpleTokens {
     /// Whether another node must be asked to verify this token.
     pub(super) fn is_unknown(&self, rules: &Auth, token: &str) -> bool {
         rules.is_enabled()
-            && rules.has_marks()
+            && rules.is_redacted()
             && Said::read(token)
                 .is_some_and(|said| rules.user(&said.user).is_some() && !self.is_authenticated(rules, &said, token))
     }
@@ -184,11 +184,11 @@ impl SimpleTokens {
     fn is_authenticated(&self, rules: &Auth, said: &Said<'_>, token: &str) -> bool {
         let authenticated = self.authenticated.lock();
         let known = authenticated.get(&said.signature).filter(|known| known.digest == digest(token));
-        known.is_some_and(|known| rules.login_mark(&said.user) == Some(known.mark))
+        known.is_some_and(|known| rules.redacted_secret(&said.user) == Some(known.redacted_secret))
     }
 
-    /// Caches a token that another node has verified. The entry is valid until the user's `LoginMark` changes, as it
-    /// does with a new password or token secret.
+    /// Caches a token that another node has verified. The entry is valid until the user's `RedactedSecret` changes, as
+    /// it does with a new password or token secret.
     pub(super) fn learn(&self, client: &Authenticated, now: Moment) {
         let Some(said) = Said::read(&client.token) else { return };
         // After a login, the TTL starts now and not with the token's first use.
@@ -203,7 +203,8 @@ impl SimpleTokens {
             // Evicted tokens are verified again on their next use.
             authenticated.clear();
         }
-        authenticated.insert(said.signature, Known { digest: digest(&client.token), mark: client.mark });
+        authenticated
+            .insert(said.signature, Known { digest: digest(&client.token), redacted_secret: client.redacted_secret });
     }
 
     fn is_alive(&self, signature: [u8; 32], made_ms: u64, now: Moment) -> bool {
@@ -238,7 +239,7 @@ fn key(rules: &Auth, user: &str) -> Option<hmac::Key> {
     let secret = rules.token_secret();
     let stored = rules.user(user)?;
     // Redacted secrets are public, so they must not be used as keys.
-    if secret.is_empty() || rules.has_marks() {
+    if secret.is_empty() || rules.is_redacted() {
         return None;
     }
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
@@ -281,7 +282,7 @@ mod tests {
             users,
             roles: vec![],
             token_secret: secret.into(),
-            has_marks: false,
+            is_redacted: false,
         })
     }
 
@@ -311,7 +312,7 @@ mod tests {
                 users,
                 roles: vec![],
                 token_secret: "s".into(),
-                has_marks: false,
+                is_redacted: false,
             })
         };
         let tokens = process();

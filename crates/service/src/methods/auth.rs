@@ -40,7 +40,7 @@ impl ApiServer {
             if user.options.as_ref().is_some_and(|options| options.no_password) {
                 return Err(Fault::NoPasswordUser);
             }
-            if view.rules.has_marks() || tokens.is_delegated() {
+            if view.rules.is_redacted() || tokens.is_delegated() {
                 return self.authenticate_elsewhere(&tokens, request).await;
             }
             let fits = self

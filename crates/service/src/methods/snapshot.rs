@@ -5,11 +5,11 @@ use tailwater_rpc::status::Fault;
 
 use crate::server::ApiServer;
 use crate::server::cell::detached;
-use crate::snapshot::{Asked, SnapshotPieces, memory, refused, unconfirmed};
+use crate::snapshot::{Asked, SnapshotChunks, memory, refused, unconfirmed};
 
 impl ApiServer {
     /// `Maintenance.Snapshot`. Uses the local store if there is one, and a member's store otherwise.
-    pub(crate) async fn snapshot(&self, asked: Asked, via: Via) -> Result<SnapshotPieces, Fault> {
+    pub(crate) async fn snapshot(&self, asked: Asked, via: Via) -> Result<SnapshotChunks, Fault> {
         if asked != Asked::Detached && detached(&self.fanout().peek()).is_some() {
             return Err(refused(
                 "this cell is detached, so it doesn't have the cluster's keys; to save the cell's own data, run \

@@ -111,7 +111,7 @@ impl WatchCall {
         requires_leader: bool,
         peer: Option<SocketAddr>,
     ) -> Self {
-        let (control, stream) = server.fanout().open_stream_for(peer);
+        let (control, stream) = server.fanout().open_stream(peer);
         // The only watches that a node opens on its own behalf are shared watches. If one breaks, its watchers resume
         // from the revision that it had reached, so send it progress after each compaction.
         if credentials.origin.via == Via::Node {

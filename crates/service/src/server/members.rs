@@ -10,7 +10,7 @@ use tailwater_model::{MemberId, Revision};
 use tailwater_rpc::status::Fault;
 use tailwater_state::{Authenticated, Shown};
 
-use crate::snapshot::SnapshotPieces;
+use crate::snapshot::SnapshotChunks;
 
 /// A member's future answer.
 pub type Asking<T> = BoxFuture<'static, Result<T, Fault>>;
@@ -28,7 +28,7 @@ pub trait Members: Send + Sync {
     }
 
     /// Asks for a snapshot. Unless it `may_be_stale`, it has every write that was acknowledged before this call.
-    fn snapshot(&self, _may_be_stale: bool) -> Option<Asking<SnapshotPieces>> {
+    fn snapshot(&self, _may_be_stale: bool) -> Option<Asking<SnapshotChunks>> {
         None
     }
 

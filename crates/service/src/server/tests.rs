@@ -218,7 +218,7 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_log_history() {
     members.refuses_transfers.store(true, Ordering::SeqCst);
     members.put_back.store(true, Ordering::SeqCst);
     confirmed.store(60, Ordering::SeqCst);
-    while fanout.snapshot().past == 0 {
+    while fanout.snapshot().history_number == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // Calls go on between the two states.

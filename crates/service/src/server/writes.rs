@@ -29,7 +29,7 @@ impl ApiServer {
         let (history_number, leases, was_alone) = {
             // The resulting position belongs to the log history in which the command was proposed.
             let snapshot = self.fanout().peek();
-            (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
+            (snapshot.history_number, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
         };
         let answer = if !view.rules.is_enabled() && leases.is_empty() {
             self.settle_proposal(
@@ -91,7 +91,7 @@ impl ApiServer {
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
     /// the client's permissions.
     pub(crate) async fn run_system_command(&self, command: Command) -> Result<Answer, Fault> {
-        let history_number = self.fanout().peek().past;
+        let history_number = self.fanout().peek().history_number;
         self.settle_proposal(
             &Stages::default(),
             history_number,

@@ -1,11 +1,12 @@
 //! The contents of a snapshot other than keys and history.
 
 use prost::Message as _;
+use tailwater_api::leasepb::Lease;
 use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_eventlog::LogState;
 use tailwater_model::{AlarmKind, AuthFacts, Revision};
 use tailwater_rpc::status::{Code, Fault};
-use tailwater_snapshot::{Auth, ConfState, Facts, Lease, Member};
+use tailwater_snapshot::{Auth, ConfState, Facts, Member};
 use tailwater_state::{NAME_BYTES_MAX, StoredState};
 
 use super::STORAGE_VERSION;

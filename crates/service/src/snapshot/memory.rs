@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tailwater_api::cells::Table;
+use tailwater_api::leasepb::Lease;
 use tailwater_fanout::Fanout;
 use tailwater_model::{Event, KeyRange, Revision, Source, SourceError};
 use tailwater_rpc::status::Fault;
-use tailwater_snapshot::{Facts, Lease, RowRevision, UNKNOWN_TTL, WriteError};
+use tailwater_snapshot::{Facts, RowRevision, UNKNOWN_TTL, WriteError};
 
 use super::asked::refused;
-use super::{Ended, Planned, Row, Rows, STORAGE_VERSION, SnapshotPieces, SnapshotThread, facts, unknown};
+use super::{Ended, Planned, Row, Rows, STORAGE_VERSION, SnapshotChunks, SnapshotThread, facts, unknown};
 
 /// Number of bytes of key data to read at a time. The values are shared, not copied.
 const CHUNK_BYTES: usize = 64 << 20;
@@ -26,7 +27,7 @@ struct Memory {
 }
 
 /// Starts a snapshot of `fanout`, whose cell has the ID `cluster_id`.
-pub(crate) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotPieces, Fault> {
+pub(crate) fn open(fanout: &Fanout, cluster_id: u64) -> Result<SnapshotChunks, Fault> {
     let scope = fanout.scope().clone();
     let source = fanout.source();
     let state = fanout.snapshot();

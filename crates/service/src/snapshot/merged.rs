@@ -13,14 +13,13 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_api::leasepb::Lease;
 use tailwater_model::{CellTable, OpenMove, Slot, Slots};
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::status::{Code, Fault};
-use tailwater_snapshot::{
-    Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError,
-};
+use tailwater_snapshot::{Change, History, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError};
 
-use super::{Ended, Planned, Row, Rows, SnapshotPieces, SnapshotThread, unknown};
+use super::{Ended, Planned, Row, Rows, SnapshotChunks, SnapshotThread, unknown};
 
 /// Maximum number of attempts. The cells' snapshots don't fit together if a compaction or a move happens between them.
 const ATTEMPTS_MAX: usize = 5;
@@ -55,7 +54,7 @@ pub fn merge<F: Future<Output = Result<Vec<Answers>, Fault>>>(
     slots: Slots,
     mut parts: Vec<Answers>,
     open_again: impl Fn() -> F + Send + 'static,
-) -> Result<SnapshotPieces, Fault> {
+) -> Result<SnapshotChunks, Fault> {
     SnapshotThread::start(move |thread| {
         for attempt in 1..=ATTEMPTS_MAX {
             if attempt > 1 {

@@ -123,9 +123,9 @@ impl Restoration {
         };
         let raise = restoring.pending_raise.as_ref().map(raise_row);
         let is_raised = restoring.bump_revision > 0 || raise.is_some() || part.is_some();
-        let (compacted, fold_point) =
-            if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
-        let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
+        let (compacted, merge_point) =
+            if is_raised { (revision, revision) } else { (shape.compacted, shape.merge_point) };
+        let mut founder = Founder::new(restoring.state_dir, Revision(merge_point))?;
         let mut digest = Sha256::default();
         digest.update(restoring.bump_revision.to_be_bytes());
         if let Some((key, _)) = &raise {

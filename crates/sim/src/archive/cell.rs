@@ -4,11 +4,11 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tailwater_api::archive::{NotesRequest, NotesResponse};
+use tailwater_api::archive::{JournalRequest, JournalResponse};
 use tailwater_archive::{Feed, Writer, WriterConfig};
 use tailwater_consensus::Consensus;
-use tailwater_consensus::plane::{Plane as _, Request};
 use tailwater_model::Source;
+use tailwater_plane::{Plane as _, Request};
 use tokio::time::sleep;
 
 use super::World;
@@ -85,12 +85,12 @@ impl Node {
 
 #[async_trait(?Send)]
 impl Feed for Node {
-    async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
+    async fn journal(&self, request: JournalRequest) -> Result<JournalResponse, String> {
         let answer =
             self.world().ask_leader(async |leader| leader.ask_leader(Request::Journal(request.into())).await).await;
         answer
             .ok_or("no leader answers")?
-            .and_then(Box::<NotesResponse>::try_from)
+            .and_then(Box::<JournalResponse>::try_from)
             .map(|it| *it)
             .map_err(|error| error.to_string())
     }

@@ -12,9 +12,11 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tailwater_api::write::{AuthEnable, LeaseExpire, command::Command};
 use tailwater_api::{authpb, etcdserverpb as pb};
-use tailwater_consensus::{Consensus, StoredState};
+use tailwater_consensus::Consensus;
 use tailwater_eventlog::EventLog;
 use tailwater_model::{Event, KeyRange, StorageError};
+use tailwater_plane::Proposal;
+use tailwater_state::StoredState;
 use tokio::time::sleep;
 
 use super::World;
@@ -61,7 +63,9 @@ pub(super) async fn run_client(world: &World) -> Checked {
             states.push(state);
         }
         world.trace(|| format!("{commands:?}"));
-        let propose = async |leader: Consensus| join_all(commands.into_iter().map(|it| leader.propose(it))).await;
+        let propose = async |leader: Consensus| {
+            join_all(commands.into_iter().map(|it| leader.execute(Proposal::internal(it)))).await
+        };
         let answers = world.ask_leader(propose).await;
         if !answers.is_some_and(|answers| answers.iter().all(Result::is_ok)) {
             let found = read_cell(world).await?;
@@ -74,7 +78,7 @@ pub(super) async fn run_client(world: &World) -> Checked {
         world.history.borrow_mut().extend(states.into_iter().skip(1));
         if world.compacts && world.chance(15) {
             let compact = Command::Compact(pb::CompactionRequest { revision, physical: false });
-            world.ask_leader(async move |leader| leader.propose(compact).await.is_ok()).await;
+            world.ask_leader(async move |leader| leader.execute(Proposal::internal(compact)).await.is_ok()).await;
         }
     }
     Ok(())
@@ -85,7 +89,11 @@ async fn read_cell(world: &World) -> Checked<State> {
     loop {
         let read = async |leader: Consensus| {
             let nothing = pb::DeleteRangeRequest { key: "none".into(), ..Default::default() };
-            leader.propose(Command::DeleteRange(nothing)).await.ok().map(|_| State::read(&leader.event_log()))
+            leader
+                .execute(Proposal::internal(Command::DeleteRange(nothing)))
+                .await
+                .ok()
+                .map(|_| State::read(&leader.event_log()))
         };
         match world.ask_leader(read).await.flatten() {
             Some(read) => return read.map_err(unreadable),

@@ -9,12 +9,12 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use prost::Message;
 use tailwater_api::cells::leader_request::Request;
-use tailwater_api::cells::{ConsultResponse, Contact, LeaderRequest, LeaderResponse, Word};
+use tailwater_api::cells::{ConsultResponse, Contact, HomeState, LeaderRequest, LeaderResponse};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc;
-use tailwater_consensus::plane::route::Step;
 use tailwater_model::{CELLS_MAX, Revision};
+use tailwater_plane::route::Step;
 use tailwater_rpc::status::Code;
 use tokio::time::sleep;
 
@@ -54,7 +54,7 @@ pub enum CellsBug {
     /// A progress request doesn't close the revision in an idle cell.
     Idle,
     /// A cell trusts any home state that shows a lease as alive, no matter how old that state is.
-    Word,
+    HomeState,
     /// A lease is identified by its ID alone, so a late report that it has ended also revokes a new lease with the same
     /// ID.
     Grant,
@@ -66,7 +66,7 @@ pub enum CellsBug {
     /// Messages between cells omit the last known point in the other cell's history.
     NoPoint,
     /// Requests for the home state omit the last known point in the home cell's history.
-    WordAfterRollback,
+    HomeStateAfterRollback,
     /// Messages between cells omit the table of cells.
     NoClaim,
     /// A new home cell doesn't recover the leases from the other cells.
@@ -90,7 +90,7 @@ pub enum CellsBug {
 impl CellsBug {
     /// The bugs that only show up in worlds with accidents.
     pub const OF_ACCIDENTS: [Self; 5] =
-        [Self::NoPoint, Self::WordAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
+        [Self::NoPoint, Self::HomeStateAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
 
     /// The bugs in batches, shared watches, follow-ups, retries and probes.
     pub const OF_GATEWAYS: [Self; 6] = [
@@ -116,7 +116,7 @@ impl CellsBug {
         Self::Create,
         Self::All,
         Self::Idle,
-        Self::Word,
+        Self::HomeState,
         Self::Grant,
         Self::Gateways,
     ];
@@ -129,7 +129,9 @@ impl World {
     pub(super) fn spoil_question(&self, request: &mut LeaderRequest) {
         match &mut request.request {
             Some(Request::Contact(contact)) => self.spoil_contact(contact),
-            Some(Request::Word(word)) if self.has(CellsBug::WordAfterRollback) => word.remembered = None,
+            Some(Request::HomeState(home_state)) if self.has(CellsBug::HomeStateAfterRollback) => {
+                home_state.remembered = None
+            }
             Some(Request::Bound(told)) if self.has(CellsBug::NoBound) => told.bound = 0,
             _ => {}
         }
@@ -237,17 +239,17 @@ impl World {
         self.has(CellsBug::QuietForgotten) && !self.is_stormy() && response.watch_id == -1 && !response.created
     }
 
-    pub(super) fn spoil_word(&self, request: &LeaderRequest, word: &mut Word) {
-        let Some(Request::Word(request)) = &request.request else { return };
-        match (self.bug, &mut word.table) {
+    pub(super) fn spoil_home_state(&self, request: &LeaderRequest, home_state: &mut HomeState) {
+        let Some(Request::HomeState(request)) = &request.request else { return };
+        match (self.bug, &mut home_state.table) {
             (Some(CellsBug::Slots), Some(table)) if request.cluster_id == 3 && table.cells.len() > 2 => {
                 table.cells.swap(1, 2)
             }
-            (Some(CellsBug::Word), _) => word.opened.clone_from(&request.leases),
+            (Some(CellsBug::HomeState), _) => home_state.opened.clone_from(&request.leases),
             (Some(CellsBug::Grant), _) => {
                 let mut ended = self.memory.lock();
-                ended.extend(&word.ended);
-                word.ended = ended.iter().copied().collect();
+                ended.extend(&home_state.ended);
+                home_state.ended = ended.iter().copied().collect();
             }
             _ => {}
         }

@@ -8,13 +8,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_consensus::plane::settling::Settler as _;
-use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
+use tailwater_cells::Coordinator;
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_gateway::{Cells, Entry, Forwarder};
 use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
+use tailwater_plane::settling::Settler as _;
+use tailwater_raft_log::{SimDisk, SyncMode};
 use tailwater_rpc::cors::AccessControl;
 use tailwater_service::config::{ApiServerConfig, AutoCompaction};
 use tailwater_service::server::{NoMembers, ServerParts};
@@ -45,6 +46,8 @@ pub(super) struct Node {
     pub(super) run: u64,
     pub(super) is_up: bool,
     pub(super) consensus: Option<Consensus>,
+    /// Set whenever `consensus` is.
+    pub(super) coordinator: Option<Coordinator>,
     pub(super) door: Option<(Door, Cells)>,
     bell: Arc<Notify>,
     /// Whether the member is cut off from the other members. Its clients and the routing nodes can still reach it.
@@ -69,6 +72,7 @@ pub(super) fn node(cell: usize, disk: Option<SimDisk>) -> Node {
         run: 0,
         is_up: false,
         consensus: None,
+        coordinator: None,
         door: None,
         bell: Arc::default(),
         is_cut: false,
@@ -189,18 +193,20 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
     let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
     let wire = Wire { world: Arc::downgrade(world), from: node };
     let (consensus, parts, waiting) =
-        match assemble_at(config, Arc::new(disk), Arc::new(wire), chosen, world.unix_seconds() * 1000) {
+        match assemble(config, Arc::new(disk), Arc::new(wire), chosen, world.unix_seconds() * 1000) {
             Ok(assembled) => assembled,
             Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
         };
     let known = Arc::downgrade(world);
-    consensus.connect_cells(move |cell| Arc::new(SimPlane::to(known.clone(), node, cell)));
-    world.nodes.lock()[node].consensus = Some(consensus.clone());
+    let coordinator = Coordinator::new(consensus.clone());
+    coordinator.connect(None, move |cell| Arc::new(SimPlane::to(known.clone(), node, cell)));
+    world.nodes.lock()[node].consensus = Some(consensus);
+    world.nodes.lock()[node].coordinator = Some(coordinator.clone());
     if world.keeps_order(node) {
-        world.spawn_in(node, consensus.keep_order());
+        world.spawn_in(node, coordinator.keep_order());
     }
     world.spawn_in(node, async move {
-        futures_util::future::join(consensus.listen_to_home(), consensus.contact_cells()).await;
+        futures_util::future::join(coordinator.listen_to_home(), coordinator.contact_cells()).await;
     });
     world.executor.spawn(Some(node), Threads { world: world.clone(), node, cell, parts, waiting, read: None }.run());
 }
@@ -215,6 +221,7 @@ pub(super) fn crash(world: &World, node: usize) {
     }
     it.disk = it.disk.as_ref().map(SimDisk::kill);
     it.consensus = None;
+    it.coordinator = None;
     it.is_up = false;
 }
 

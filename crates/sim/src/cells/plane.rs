@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use tailwater_api::cells::{Cell, leader_request};
 use tailwater_api::write::{RequestId, command::Command};
-use tailwater_consensus::plane::route::{Next, Outcome, Repeat, Route, Step};
-use tailwater_consensus::plane::settling::{KnownLog, Settled, Settler};
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
-use tailwater_consensus::{Applied, Consensus, ConsensusStatus, ProposeError, Reply};
+use tailwater_cells::Coordinator;
+use tailwater_consensus::Consensus;
 use tailwater_model::Term;
+use tailwater_plane::route::{Next, Outcome, Repeat, Route, Step};
+use tailwater_plane::settling::{KnownLog, Settled, Settler};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response};
+use tailwater_state::Applied;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -43,7 +45,7 @@ impl SimPlane {
     }
 
     /// Returns a reachable member that considers itself the leader. It may be a deposed leader.
-    fn any_leader(&self) -> Option<(usize, Consensus)> {
+    fn any_leader(&self) -> Option<(usize, Consensus, Coordinator)> {
         let world = self.world();
         let is_found =
             |urls: &Vec<String>| world.members(self.cell).iter().any(|it| urls.contains(&world.peer_url(*it)));
@@ -54,8 +56,9 @@ impl SimPlane {
         let nodes = world.nodes.lock();
         let in_reach =
             members.into_iter().filter(|to| *to == self.from || !nodes[*to].is_cut && !nodes[self.from].is_cut);
-        let running = in_reach.filter_map(|to| Some((to, nodes[to].consensus.clone()?)));
-        let mut leaders: Vec<_> = running.filter(|(_, it)| it.status().leader == it.member_id()).collect();
+        let running =
+            in_reach.filter_map(|to| Some((to, nodes[to].consensus.clone()?, nodes[to].coordinator.clone()?)));
+        let mut leaders: Vec<_> = running.filter(|(_, it, _)| it.status().leader == it.member_id()).collect();
         (!leaders.is_empty()).then(|| leaders.swap_remove(world.index(leaders.len())))
     }
 
@@ -63,21 +66,21 @@ impl SimPlane {
     fn ask<T: Send + 'static>(
         &self,
         repeat: Repeat,
-        take: impl for<'a> Fn(&'a Consensus, Step) -> BoxFuture<'a, Outcome<T>> + Clone + Send + Sync + 'static,
+        take: impl for<'a> Fn(&'a Coordinator, Step) -> BoxFuture<'a, Outcome<T>> + Clone + Send + Sync + 'static,
     ) -> Reply<'_, T> {
         let asking = async move {
             let mut route = Route::new(repeat);
             loop {
                 let world = self.world();
                 world.delay().await;
-                if let Some((leader, consensus)) = self.any_leader() {
+                if let Some((leader, consensus, coordinator)) = self.any_leader() {
                     let step = route.step(|| Some(world.request_ids.next(consensus.member_id(), self.known_log()?)));
                     let term = consensus.status().term;
                     let (reply, outcome) = oneshot::channel();
                     let take = take.clone();
                     let known = world.clone();
                     world.spawn_in(leader, async move {
-                        drop(reply.send(known.noting_given_up(leader, take(&consensus, step)).await));
+                        drop(reply.send(known.noting_given_up(leader, take(&coordinator, step)).await));
                     });
                     let outcome = tokio::select! {
                         biased;
@@ -123,7 +126,9 @@ impl Settler for SimPlane {
     }
 
     fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
-        self.ask(Repeat::Harmless, move |leader, _| leader.settle(id).map(Outcome::from).boxed())
+        self.ask(Repeat::Harmless, move |leader, _| {
+            leader.settler().expect("a replica settles writes").settle(id).map(Outcome::from).boxed()
+        })
     }
 }
 
@@ -134,7 +139,7 @@ impl Plane for SimPlane {
         self.world().spoil_repair(&mut command);
         if let Some(alarm) = self.alarm_instead_of(&command) {
             let raising = self.propose(Proposal::internal(alarm));
-            return Box::pin(async { raising.await.and(Err(tailwater_consensus::ApplyError::NoSpace.into())) });
+            return Box::pin(async { raising.await.and(Err(tailwater_state::ApplyError::NoSpace.into())) });
         }
         let repeat = Repeat::of(&command);
         let proposal = Proposal { command: Cow::Owned(command), caller, floor, flow, stages: None };
@@ -167,9 +172,9 @@ impl Plane for SimPlane {
                 self.ask(Repeat::Never, move |leader, _| leader.ask_leader(asked.clone()).map(Outcome::from).boxed());
             let mut response = asking.await?;
             if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
-                if let Some(word) = &mut answer.word {
-                    self.world().spoil_word(request, word);
-                    self.world().check_home_state(self.from, word);
+                if let Some(home_state) = &mut answer.home_state {
+                    self.world().spoil_home_state(request, home_state);
+                    self.world().check_home_state(self.from, home_state);
                 }
                 self.world().spoil_answer(answer);
                 self.world().spoil_move_answer(self.cell, answer);

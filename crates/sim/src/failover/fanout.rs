@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_consensus::plane::route_health::{RouteHealth, TailView};
 use tailwater_model::{Freshness, FreshnessReport, MemberId, Term};
+use tailwater_plane::route_health::{RouteHealth, TailView};
 
 use super::FailoverBug;
 use super::links::Links;

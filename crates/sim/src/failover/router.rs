@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_api::write::{RequestId, command::Command};
-use tailwater_consensus::plane::Proposal;
-use tailwater_consensus::plane::route::{Next, Outcome, Repeat, Route, Step};
-use tailwater_consensus::plane::settling::{KnownLog, Settler as _};
-use tailwater_consensus::{Applied, Consensus, ProposeError};
+use tailwater_consensus::Consensus;
 use tailwater_model::MemberId;
+use tailwater_plane::route::{Next, Outcome, Repeat, Route, Step};
+use tailwater_plane::settling::{KnownLog, Settler as _};
+use tailwater_plane::{Proposal, ProposeError};
+use tailwater_state::Applied;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 use tailwater_api::tenants::Quota;
-use tailwater_consensus::RestoredState;
 use tailwater_consensus::first_start::{Beginning, Told};
-use tailwater_consensus::raft_log::{
-    Disk as _, FoundLog, LogPoint, RaftLog, RaftLogConfig, RaftLogError, SimDisk, SyncMode,
-};
 use tailwater_eventlog::{EventLog, EventLogConfig, Founder, RestoredPut};
 use tailwater_model::{EventKind, KeyRange, Member as Listed, Revision, StorageError};
+use tailwater_raft_log::{Disk as _, FoundLog, LogPoint, RaftLog, RaftLogConfig, RaftLogError, SimDisk, SyncMode};
+use tailwater_state::RestoredState;
 
 use super::Member;
 use crate::oracle::truth::Truth;
@@ -67,7 +65,7 @@ impl Member {
         let Ok((_, recovered)) = RaftLog::open(Arc::new(scratch), RaftLogConfig::default()) else { return false };
         // The partial record must be more than a torn sync mark (the record of how much of the log is synced), because
         // that alone would not make the member suspect data loss.
-        let Some(cut) = recovered.cut.filter(|_| recovered.doubtful) else { return false };
+        let Some(cut) = recovered.cut.filter(|_| recovered.is_recovering) else { return false };
         let state =
             EventLogConfig { path: self.dir.join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
         let Ok((state, _)) = EventLog::open(&state) else { return false };
@@ -154,7 +152,7 @@ impl Member {
         }
         let state = RestoredState { digest: b"backup".to_vec(), ..RestoredState::default() };
         let rows = state.to_rows().map_err(|error| StorageError::Engine(error.to_string()))?;
-        founder.finish(revision, Revision(0), &[rows, tailwater_consensus::quota_rows(quotas)].concat()).map(drop)
+        founder.finish(revision, Revision(0), &[rows, tailwater_state::machine::quota_rows(quotas)].concat()).map(drop)
     }
 
     /// Planted bug: erases the commit index from a stopped member's log.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tailwater_api::mirror::{Action, MoveRequest, Phase};
 use tailwater_api::mvccpb::event::EventType;
-use tailwater_consensus::plane::{self, Plane as _};
 use tailwater_mirror::Mirror;
+use tailwater_plane::Plane as _;
 use tokio::time::{Instant, sleep};
 
 use super::etcd::up_to;
@@ -31,7 +31,7 @@ pub(super) async fn move_rival(world: Arc<World>) {
         return;
     };
     let request = MoveRequest { action: Action::Move as i32, job_id: world.random.lock().any(), standby_urls: vec![] };
-    world.executor.ask(RIVAL, async move { mirror.ask_leader(plane::Request::Move(request)).await }).await;
+    world.executor.ask(RIVAL, async move { mirror.ask_leader(tailwater_plane::Request::Move(request)).await }).await;
 }
 
 /// At most one mirror may take over. The other must then reject linearizable reads, and report the reason.
@@ -46,7 +46,8 @@ pub(super) async fn check_rival(world: &World) -> Checked {
     };
     let Some((index, mirror)) = other else { return Ok(()) };
     let text = mirror.describe();
-    let read = world.executor.ask(index, async move { mirror.ask_leader(plane::Request::Barrier).await }).await;
+    let read =
+        world.executor.ask(index, async move { mirror.ask_leader(tailwater_plane::Request::Barrier).await }).await;
     check(matches!(read, Some(Err(_))) && text.contains("another move has fenced"), Guarantee::Fresh, || {
         format!("after the other mirror's move, member {index} read {read:?} and reported {text:?}")
     })
@@ -60,7 +61,7 @@ pub(super) fn check_stranger(world: &World) -> Checked {
     check(is_untouched && state.source_cluster_id != stranger.cluster_id, Guarantee::Durable, || {
         "the mirror used the unrelated etcd".into()
     })?;
-    let is_reported = state.has_returned || text.as_ref().is_some_and(|text| text.contains("Another etcd answers"));
+    let is_reported = state.is_undone || text.as_ref().is_some_and(|text| text.contains("Another etcd answers"));
     check(is_reported, Guarantee::Live, || format!("{text:?} doesn't mention the unrelated etcd"))
 }
 

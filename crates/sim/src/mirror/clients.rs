@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::plane::{self, Plane as _};
-use tailwater_consensus::{Answer, ProposeError};
 use tailwater_mirror::{CallError, Connection as _, Mirror};
 use tailwater_model::LeaseId;
+use tailwater_plane::{Plane as _, ProposeError};
+use tailwater_state::Answer;
 use tokio::time::{Instant, sleep};
 
 use super::World;
@@ -47,7 +47,10 @@ impl World {
     }
 
     async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
-        let proposal = plane::Proposal { caller: Some(Caller::default()), ..plane::Proposal::internal(command) };
+        let proposal = tailwater_plane::Proposal {
+            caller: Some(Caller::default()),
+            ..tailwater_plane::Proposal::internal(command)
+        };
         let propose = |mirror: Mirror| async move { mirror.propose(proposal).await };
         Ok(self.at_leader(propose).await?.1.answer)
     }
@@ -144,8 +147,8 @@ async fn reader(world: Arc<World>) {
     while world.is_busy() {
         sleep(world.millis(20, 300)).await;
         let (must, restores) = world.oracle.lock().acknowledged();
-        let Ok((index, plane::Response::Barrier(position))) =
-            world.at_leader(|mirror| async move { mirror.ask_leader(plane::Request::Barrier).await }).await
+        let Ok((index, tailwater_plane::Response::Barrier(position))) =
+            world.at_leader(|mirror| async move { mirror.ask_leader(tailwater_plane::Request::Barrier).await }).await
         else {
             continue;
         };
@@ -179,7 +182,7 @@ async fn lessee(world: Arc<World>) {
             sleep(world.millis(500, 3800)).await;
             let asked = Instant::now();
             let renew = |mirror: Mirror| async move {
-                let response = mirror.ask_leader(plane::Request::KeepAlive(vec![LeaseId(id)])).await?;
+                let response = mirror.ask_leader(tailwater_plane::Request::KeepAlive(vec![LeaseId(id)])).await?;
                 Ok(Vec::<Option<i64>>::try_from(response)?[0])
             };
             match world.at_leader(renew).await {

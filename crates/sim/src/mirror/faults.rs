@@ -15,7 +15,7 @@ pub(super) async fn run(world: &Arc<World>, loses_history: bool) {
     while world.is_stormy() {
         let deadline = Instant::now() + world.millis(300, 4000);
         let is_aimed = world.chance(500);
-        let is_holding = || matches!(world.oracle.lock().newest.state.phase(), Phase::Closing | Phase::Returning);
+        let is_holding = || matches!(world.oracle.lock().newest.state.phase(), Phase::Closing | Phase::Undoing);
         while Instant::now() < deadline && !(is_aimed && is_holding()) {
             sleep(Duration::from_millis(3)).await;
         }

@@ -5,11 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble};
 use tailwater_eventlog::LocalSource;
 use tailwater_mirror::{Mirror, MirrorConfig};
 use tailwater_model::{Cursor, HistoryId, Member as Listed, MemberId, Position, Revision, Source as _};
+use tailwater_raft_log::{SimDisk, SyncMode};
 use tokio::time::{Instant, sleep};
 
 use super::network::{Network, url};
@@ -83,7 +83,7 @@ pub(super) fn start(world: &Arc<World>, index: usize) {
     let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
     let disk = world.members.lock()[index].disk.clone();
     let wire = Wire { world: Arc::downgrade(world), from: index };
-    let (consensus, parts, waiting) = match assemble(config, Arc::new(disk), Arc::new(wire), chosen) {
+    let (consensus, parts, waiting) = match assemble(config, Arc::new(disk), Arc::new(wire), chosen, 0) {
         Ok(assembled) => assembled,
         Err(error) => return world.judge(broken(Guarantee::Sound, format!("member {index} can't start: {error}"))),
     };

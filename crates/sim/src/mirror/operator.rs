@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::mirror::{Action, MoveRequest, Outcome, Phase};
-use tailwater_consensus::plane::{self, Plane as _};
+use tailwater_plane::Plane as _;
 use tokio::time::sleep;
 
 use super::etcd::{Store, up_to};
@@ -40,9 +40,11 @@ async fn steer(world: &World, request: MoveRequest) {
         sleep(Duration::from_millis(100)).await;
         let Some((index, mirror)) = world.any_leader() else { continue };
         let asked = request.clone();
-        let report =
-            world.executor.ask(index, async move { mirror.ask_leader(plane::Request::Move(asked)).await }).await;
-        let job = if let Some(Ok(plane::Response::Move(report))) = report { report.job } else { None };
+        let report = world
+            .executor
+            .ask(index, async move { mirror.ask_leader(tailwater_plane::Request::Move(asked)).await })
+            .await;
+        let job = if let Some(Ok(tailwater_plane::Response::Move(report))) = report { report.job } else { None };
         if let Some(job) = job.filter(|job| job.id == request.job_id && job.outcome() != Outcome::Running) {
             return world.trace(|| {
                 format!("{:?} is {:?}: {:?} {:?}", job.action(), job.outcome(), job.lines.last(), job.reasons)

@@ -112,9 +112,9 @@ impl World {
         if view.log.applied > oracle.newest.log.applied {
             let before = std::mem::replace(&mut oracle.newest, view.clone());
             let now = &view.state;
-            let has_returned = now.has_returned && now.source_urls != before.state.source_urls;
-            oracle.returned_to.extend(has_returned.then(|| etcd_at(&now.source_urls[0])));
-            oracle.report.returns += u64::from(has_returned);
+            let is_undone = now.is_undone && now.source_urls != before.state.source_urls;
+            oracle.returned_to.extend(is_undone.then(|| etcd_at(&now.source_urls[0])));
+            oracle.report.returns += u64::from(is_undone);
             oracle.report.moves += u64::from(now.moved_at > 0 && before.state.moved_at == 0);
             oracle.report.copies += u64::from(view.log.history != before.log.history && now.source_cluster_id != 0);
             oracle.report.attempts = now.attempt;

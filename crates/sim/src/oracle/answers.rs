@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
-use tailwater_consensus::Answer;
 use tailwater_fanout::RangeAnswer;
 use tailwater_model::{Event, EventKind, KeyRange, Revision};
+use tailwater_state::Answer;
 
 use super::Oracle;
 use super::truth::{Truth, show};

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, Waker};
 
 use protobuf::Message as _;
 use tailwater_consensus::Consensus;
-use tailwater_consensus::plane::Plane;
 use tailwater_model::MemberId;
+use tailwater_plane::Plane;
 
 use super::{Event, World, quotas};
 use crate::member::{At, Served, Thread};

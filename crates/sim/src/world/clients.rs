@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tailwater_consensus::{ApplyError, ProposeError};
 use tailwater_model::{KeyRange, LeaseId, Position, Revision};
+use tailwater_plane::ProposeError;
+use tailwater_state::ApplyError;
 
 use super::admin::ADMIN;
 use super::nodes::NODE_READS;

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use tailwater_consensus::{ConsensusStatus, MemberFreshness};
+use tailwater_consensus::MemberFreshness;
 use tailwater_model::{Freshness, FreshnessReport, MemberId, Position};
+use tailwater_plane::ConsensusStatus;
 
 use super::World;
 use super::bad_links::Flaw;

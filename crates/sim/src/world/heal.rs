@@ -11,8 +11,9 @@ use raft::eraftpb::{Message, MessageType};
 use tailwater_api::write::command::Command;
 use tailwater_api::{tail, write};
 use tailwater_consensus::first_start::{Standing, State, Word};
-use tailwater_consensus::{Claim, ClaimError, FORMAT_LEVEL};
+use tailwater_consensus::{Claim, ClaimError};
 use tailwater_model::{Member as Listed, MemberId, Position, Term};
+use tailwater_state::machine::FORMAT_LEVEL;
 
 use super::{Event, World};
 use crate::member::{At, SavedDisk};

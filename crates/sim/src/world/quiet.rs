@@ -58,7 +58,7 @@ fn skips(fanout: &Fanout, range: &KeyRange, start: Revision) -> Checked<bool> {
 
 /// Creates a watch and asks for progress. Returns the responses that need no read from the source.
 fn answers_from_memory(fanout: &Fanout, range: &KeyRange, start: Revision) -> Checked<Vec<WatchResponse>> {
-    let (control, mut stream) = fanout.open_stream();
+    let (control, mut stream) = fanout.open_stream(None);
     let range = range.clone();
     let filter = WatchFilter::default();
     let create =

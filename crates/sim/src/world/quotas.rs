@@ -8,11 +8,13 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::quotas_request::Change;
 use tailwater_api::tenants::{Amounts, Counting, LeaderRequest, Quota, QuotasRequest, leader_request};
 use tailwater_api::write::{AuthEnable, Caller, command::Command};
-use tailwater_consensus::plane::{Plane, Proposal, Request, flow_of};
-use tailwater_consensus::{ANY_USER, Consensus, ProposeError, ROOT};
+use tailwater_consensus::Consensus;
 use tailwater_eventlog::LocalSource;
 use tailwater_model::fair::Flow;
 use tailwater_model::{Event, EventKind, History as _, HistoryError, HistoryPoint, KeyRange, Revision};
+use tailwater_plane::{Plane, Proposal, ProposeError, Request, flow_of};
+use tailwater_state::ROOT;
+use tailwater_state::machine::ANY_USER;
 
 use super::World;
 use super::admin::ADMIN;
@@ -45,7 +47,7 @@ pub(crate) async fn change(leader: &Consensus, change: Change) -> Result<(), Pro
             Command::AuthEnable(AuthEnable { token_secret: "secret".into() }),
         ] {
             // Ignore errors, because an earlier change may already have done this.
-            leader.propose(command).await.ok();
+            leader.execute(Proposal::internal(command)).await.ok();
         }
     }
     let request = Some(leader_request::Request::Quotas(QuotasRequest { change: Some(change) }));

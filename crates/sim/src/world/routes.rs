@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::route::{Next, Outcome, Repeat, Route};
-use tailwater_consensus::plane::settling::{RequestIds, Settler as _};
-use tailwater_consensus::{Applied, Consensus, ProposeError};
+use tailwater_consensus::Consensus;
 use tailwater_model::MemberId;
+use tailwater_plane::ProposeError;
+use tailwater_plane::route::{Next, Outcome, Repeat, Route};
+use tailwater_plane::settling::{RequestIds, Settler as _};
+use tailwater_state::Applied;
 
 use super::{Event, World};
 use crate::member::At;

@@ -344,7 +344,7 @@ impl World {
 
     fn open_stream_at(&mut self, index: usize, place: Place) {
         let Some((at, fanout)) = self.fanout_at(place) else { return };
-        let (control, stream) = fanout.open_stream();
+        let (control, stream) = fanout.open_stream(None);
         let compacted = fanout.snapshot().compacted;
         let skip = i64::from(self.config.bug == Some(Bug::ResumesBehind));
         let watcher = &mut self.watchers[index];

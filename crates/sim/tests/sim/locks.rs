@@ -11,17 +11,18 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::v3electionpb::{CampaignRequest, CampaignResponse};
 use tailwater_api::v3lockpb::{LockRequest, LockResponse};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::{self as plane, ConsensusStatus, Plane, Proposal, Reply};
-use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{Applied, Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, NoPeers, Parts};
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_gateway::Entry;
 use tailwater_model::{ForwardingSecret, Member, MemberId};
+use tailwater_plane::{self as plane, ConsensusStatus, Plane, Proposal, Reply};
+use tailwater_raft_log::{SimDisk, SyncMode};
 use tailwater_rpc::cors::AccessControl;
 use tailwater_rpc::origin::Origin;
 use tailwater_service::auth::AuthConfig;
 use tailwater_service::config::{ApiServerConfig, AutoCompaction};
 use tailwater_service::server::{NoMembers, ServerParts};
+use tailwater_state::Applied;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -160,6 +161,7 @@ impl World {
             Arc::new(SimDisk::new(SyncMode::Honest)),
             Arc::new(NoPeers),
             chosen,
+            0,
         )
         .unwrap();
         step(&mut replica);

@@ -5,7 +5,7 @@
 //! ```text
 //! COPYING ⇄ FOLLOWING ⇄ CLOSING → MOVED → FINISHED
 //!               ↑                   ⇅
-//!               └────────────── RETURNING
+//!               └────────────── UNDOING
 //! ```
 //!
 //! Invariant: client commands change data only in the phases NONE, MOVED and FINISHED.

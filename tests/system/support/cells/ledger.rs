@@ -12,7 +12,7 @@ use prost::Message as _;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_model::{Frame, KeyRange, MemberId, Source as _};
 use tailwater_tls::ClientTls;
-use tailwater_transport::{LinkConfig, RemoteSource, RemoteSourceConfig, describe};
+use tailwater_transport::{LinkConfig, RemoteSource, RemoteSourceConfig, fetch_report};
 use tokio::sync::watch;
 
 use super::renumber::channel;
@@ -43,13 +43,13 @@ impl Ledger {
     pub(super) async fn start(home: &str, home_peer: &str, tls: &ClientTls) -> anyhow::Result<Self> {
         let link = LinkConfig::for_client_urls(tls.clone());
         let table =
-            describe(home_peer, 0, PATIENCE, &link).await?.cells.context("the cluster has no table of cells")?;
+            fetch_report(home_peer, 0, PATIENCE, &link).await?.cells.context("the cluster has no table of cells")?;
         let routing_header = format!("{}/+0", URL_SAFE_NO_PAD.encode(&table.message().secret));
         let known = Arc::new(watch::Sender::new(Known { reached: vec![0; table.cells().len()], ..Known::default() }));
         let (mut cells, mut strangers) = (Vec::new(), Vec::new());
         for (slot, cell) in table.cells().iter().enumerate() {
             let peer = if slot == 0 { home_peer } else { &cell.peer_urls[0] };
-            let node = describe(peer, cell.cluster_id, PATIENCE, &link).await?.node;
+            let node = fetch_report(peer, cell.cluster_id, PATIENCE, &link).await?.node;
             // A gateway passes no routing header on.
             let is_known = slot == 0 && tailwater_testkit::number("GATEWAY") != Some(1);
             let channel = channel(if is_known { home } else { &node.client_urls[0] }, tls)?;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_api::archive::{NotesRequest, NotesResponse};
+use tailwater_api::archive::{JournalRequest, JournalResponse};
 use tailwater_model::Source;
 
 use super::*;
@@ -63,7 +63,7 @@ struct Node {
 
 #[async_trait(?Send)]
 impl Feed for Node {
-    async fn notes(&self, _: NotesRequest) -> Result<NotesResponse, String> {
+    async fn journal(&self, _: JournalRequest) -> Result<JournalResponse, String> {
         Err("no leader".into())
     }
 

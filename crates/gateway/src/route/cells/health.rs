@@ -53,7 +53,7 @@ fn trouble(
         Err(text) if text.starts_with(errors::DETACHED) => return found("detached", text),
         Err(WRONG_CELL) => return found("stranger", WRONG_CELL),
         Err(_) => {
-            let stranger = links.clone().find_map(|(_, links)| links.strangers.get(name))?;
+            let stranger = links.clone().find_map(|(_, links)| links.other_clusters.get(name))?;
             return match Detached::try_from(*stranger).ok().and_then(Detached::refusal) {
                 Some(reason) => found("detached", reason),
                 None => found(

@@ -116,7 +116,7 @@ fn quarantined(consensus: &Consensus, rival: &DivergedPeer) -> Specifics {
             format!("it was started with --force-new-cluster, but member {other:x} has kept going")
         }
         Difference::Backup | Difference::Entries => {
-            format!("it is at position {own}, and member {other:x} at {}", rival.past.committed.0)
+            format!("it is at position {own}, and member {other:x} at {}", rival.log_history.committed.0)
         }
     };
     Specifics::default().summary(format!("{}: {sides}", Condition::Quarantined.row().summary))

@@ -87,11 +87,11 @@ impl Tail {
     /// Updates the conditions of the tail, and returns how soon to look again.
     fn judge(&mut self, health: &Health, snapshot: &ReadSnapshot, seen: &mut Seen) -> Duration {
         let silence_max = self.election_timeout * SILENT_TIMEOUTS_MAX;
-        let word = self.remote.core_word();
+        let view = self.remote.source_view();
         let freshness = self.remote.freshness();
         let looked = Instant::now();
         let report = freshness.report(looked);
-        let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
+        let source = view.as_ref().and_then(|view| view.path.iter().nth_back(1).copied()).unwrap_or(0);
         self.given_up.look(snapshot, MemberId(source));
         let is_led = snapshot.leader.is_some() && !report.is_leaderless;
         if !is_led {
@@ -102,7 +102,7 @@ impl Tail {
         let silence = self.remote.silence().unwrap_or(silence_max);
         let is_quiet_after = |time: Duration| {
             let is_leaderless = looked + time < seen.leaderless_until;
-            word.as_ref().is_none_or(|word| is_cut_off(silence + time, word.age + time, is_leaderless, silence_max))
+            view.as_ref().is_none_or(|view| is_cut_off(silence + time, view.age + time, is_leaderless, silence_max))
         };
         let has_state = self.fanout.is_ready();
         let stays_live = !is_quiet_after(USUAL_PERIOD) && !freshness.is_stalled(looked + USUAL_PERIOD);

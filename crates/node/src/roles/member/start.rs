@@ -6,13 +6,13 @@ use std::time::Instant;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
-use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
 use tailwater_data_dir::{DataDir, Locked, etcd_folder, etcd_marker, forced, log_label};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::Entry;
 use tailwater_model::Position;
+use tailwater_plane::Plane;
 use tailwater_report::health::Condition;
 use tailwater_report::telemetry;
 use tailwater_service::auth::AuthDelegate;
@@ -180,6 +180,7 @@ impl MemberNode {
             data_dir,
             others,
             consensus,
+            coordinator: own_plane.coordinator.clone(),
             source,
             mirror,
             mirroring,

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use tailwater_consensus::Consensus;
-use tailwater_consensus::plane::{Plane, Request};
 use tailwater_mirror::Mirror;
+use tailwater_plane::{Plane, Request};
 use tailwater_report::rounds::next_round;
 use tokio::time::timeout;
 

@@ -145,7 +145,7 @@ pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
     for reason in &replayed.warnings {
         tracing::warn!(reason, "the restored point may not be the one that you asked for");
     }
-    format!("{} of incarnation {}", Point::from(replayed.mark), replayed.life)
+    format!("{} of incarnation {}", Point::from(replayed.point), replayed.incarnation)
 }
 
 #[cfg(test)]

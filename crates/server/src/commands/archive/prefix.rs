@@ -41,7 +41,7 @@ pub(super) async fn run(
     // Use a single replay, so that all keys are read at the same point.
     let replayed = archive.replay((point, &[]), &covering(scope), || Ok(Within(scope, BTreeMap::new()))).await?;
     ensure!(replayed.part()?.is_none(), FINDS_CELLS);
-    let archived_id = archive.first.cluster_id(replayed.life).await?;
+    let archived_id = archive.first.cluster_id(replayed.incarnation).await?;
     let version = |event: &Event| Version { value: event.bytes().slice_ref(event.value()), lease: event.lease().0 };
     let earlier = Earlier {
         name: describe(&replayed),

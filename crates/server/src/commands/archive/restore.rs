@@ -5,11 +5,11 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use tailwater_api::cells::Table;
 use tailwater_archive::{Directory, Target, bump_above};
-use tailwater_consensus::revision_clock::{Backup, Raise};
 use tailwater_data_dir::Restore;
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{CellTable, KeyRange, Revision};
 use tailwater_node::peers::snapshots;
+use tailwater_state::revision_clock::{Backup, Raise};
 
 use super::cells::describe;
 use super::{Chosen, escaped, prefix, remark, say};
@@ -38,12 +38,12 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
         if let Err(error) = replayed.check_complete() {
             bail!(
                 "{error}. To restore that point anyway, replace --latest by --incarnation={} --revision={}",
-                replayed.life,
-                replayed.mark.revision
+                replayed.incarnation,
+                replayed.point.revision
             );
         }
         let restored = describe(&replayed);
-        let (revision, highest) = (Revision(replayed.mark.revision), archive.highest_revision().await?);
+        let (revision, highest) = (Revision(replayed.point.revision), archive.highest_revision().await?);
         let cell = replayed.part()?.filter(|_| flags.snapshot.is_none());
         let has_leader = cell.is_none() && flags.snapshot.is_none();
         let chosen = if has_leader { flags.bump_revision } else { flags.bump_revision.without_leader() };

@@ -130,7 +130,7 @@ pub(super) async fn quotas_stay(home: &mut Endpoints, spans: &[Span]) -> anyhow:
     let Ok(Ok(QuotasResponse { quotas })) = asking.await else { return Ok(()) };
     for prefix in quotas.into_iter().filter_map(|it| it.quota).map(|it| it.prefix).filter(|it| !it.is_empty()) {
         let meets = |span: &Span| span.start.starts_with(&prefix) || KeyRange::from(span).contains(&prefix);
-        ensure!(!spans.iter().any(meets), tailwater_consensus::quota_in_the_way(&prefix));
+        ensure!(!spans.iter().any(meets), tailwater_state::machine::quota_in_the_way(&prefix));
     }
     Ok(())
 }

@@ -8,11 +8,11 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::first_start::Founding;
-use tailwater_consensus::revision_clock::Backup;
 use tailwater_data_dir::DataDir;
 use tailwater_model::{CellTable, KeyRange, Revision, Slot};
 use tailwater_service::snapshot::{Restoration, RestoreError, Restored, Restoring};
 use tailwater_snapshot::{Shape, SnapshotReader};
+use tailwater_state::revision_clock::Backup;
 
 use self::online::Download;
 use crate::commands::archive;

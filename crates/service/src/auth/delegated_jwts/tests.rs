@@ -17,7 +17,11 @@ fn member(secret: &str) -> JwtTokens {
 
 fn login(secret: &str, user: &str) -> Authenticated {
     let token = member(secret).assign(user, 7, NOW).expect("signed");
-    Authenticated { user: user.into(), mark: Validity::of(&token, &member(secret), NOW * 1000).to_mark(), token }
+    Authenticated {
+        user: user.into(),
+        redacted_secret: Validity::of(&token, &member(secret), NOW * 1000).to_redacted_secret(),
+        token,
+    }
 }
 
 /// Returns a fanout whose members have these secrets, and don't answer.
@@ -45,7 +49,7 @@ async fn a_token_lasts_as_long_as_the_member_says_whatever_the_clock() {
 #[test]
 fn a_token_from_a_member_of_0_5_0_ends_by_the_wall_clock_or_with_any_change_of_keys() {
     let (before, after) = (fanout(&["secret"]), fanout(&["secret", "new"]));
-    let login = Authenticated { mark: LoginMark::default(), ..login("secret", "u") };
+    let login = Authenticated { redacted_secret: RedactedSecret::default(), ..login("secret", "u") };
     before.learn(&login, NOW);
     for (now, is_valid) in [(NOW, true), (NOW + 59, true), (NOW + 60, false)] {
         assert!(!before.is_unknown(&login.token, now));

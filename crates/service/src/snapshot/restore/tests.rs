@@ -1,7 +1,8 @@
 use tailwater_api::etcdserverpb::AlarmMember;
+use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_eventlog::{BackupConfig, EventLog, EventLogConfig};
-use tailwater_snapshot::{Lease, Limits, RowRevision, SnapshotPlanner, SnapshotWriter};
+use tailwater_snapshot::{Limits, RowRevision, SnapshotPlanner, SnapshotWriter};
 use tailwater_state::StoredState;
 
 use super::*;
@@ -75,7 +76,7 @@ fn restored(file: &[u8], bump_revision: u64) -> Result<Found, RestoreError> {
 }
 
 fn numbers(restored: &Restored) -> (i64, i64, i64) {
-    (restored.numbers.revision.0, restored.numbers.compacted.0, restored.numbers.fold_point.0)
+    (restored.numbers.revision.0, restored.numbers.compacted.0, restored.numbers.merge_point.0)
 }
 
 fn compacted_at(revision: i64) -> Facts {
@@ -111,7 +112,7 @@ fn live_keys_and_the_record_at_the_compacted_revision_are_kept() {
 }
 
 #[test]
-fn a_compacted_revision_without_a_record_is_the_fold_point() {
+fn a_compacted_revision_without_a_record_is_the_merge_point() {
     let (above, found, _) =
         restored(&file(&[((5, 0), "a", true), ((10, 0), "b", true)], 10, &[], &compacted_at(9)), 0).expect("restored");
     assert_eq!((numbers(&above), keys(&found).len()), ((10, 9, 9), 2));

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use tailwater_api::cells::{SteerRequest, SteerResponse, Table};
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{RestoredState, StoredLease, part_rows};
 use tailwater_eventlog::Founder;
 use tailwater_model::{AuthFacts, CellTable, LeaseId, Revision, Slot};
+use tailwater_raft_log::{SimDisk, SyncMode};
+use tailwater_state::machine::part_rows;
+use tailwater_state::{RestoredState, StoredLease};
 
 use super::witness::{LEASE_TTL, list};
 use super::{Done, insist, name_of};

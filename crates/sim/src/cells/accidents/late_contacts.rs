@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::cells::{Contact, LeaderRequest, Point, Word, leader_request};
-use tailwater_consensus::plane::{Plane as _, Request};
-use tailwater_consensus::{Consensus, ProposeError};
+use tailwater_api::cells::{Contact, HomeState, LeaderRequest, Point, leader_request};
+use tailwater_consensus::Consensus;
 use tailwater_model::{CellTable, Revision, Slot};
+use tailwater_plane::{Plane as _, ProposeError, Request};
 use tokio::time::sleep;
 
 use super::{Accident, Operator};
@@ -68,10 +68,10 @@ impl World {
     }
 
     /// Checks that a home state doesn't raise the revision of a rolled-back cell before that cell has detached.
-    pub(in crate::cells) fn check_home_state(self: Arc<Self>, node: usize, word: &Word) {
-        let Some(before) = self.rolled_back_revision(node).filter(|own| own.0 < word.revision) else { return };
+    pub(in crate::cells) fn check_home_state(self: Arc<Self>, node: usize, home_state: &HomeState) {
+        let Some(before) = self.rolled_back_revision(node).filter(|own| own.0 < home_state.revision) else { return };
         let own = self.running(node).and_then(|member| member.table().borrow().clone());
-        let is_news = own.is_some_and(|own| word.table.as_ref() != Some(own.message()));
+        let is_news = own.is_some_and(|own| home_state.table.as_ref() != Some(own.message()));
         self.clone().executor.spawn(None, async move {
             sleep(APPLIED_WITHIN).await;
             let Some(after) = self.rolled_back_revision(node) else { return };

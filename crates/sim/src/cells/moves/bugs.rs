@@ -85,7 +85,7 @@ impl World {
 
     pub(in crate::cells) fn spoil_move_answer(&self, cell: usize, answer: &mut LeaderResponse) {
         let Some((moves, bug)) = self.moves.as_ref().zip(self.moves_bug()) else { return };
-        if let Some(table) = answer.word.as_mut().and_then(|word| word.table.as_mut()) {
+        if let Some(table) = answer.home_state.as_mut().and_then(|home_state| home_state.table.as_mut()) {
             table.moved.retain(|_| bug != MovesBug::NoSince);
         }
         let Some(report) = answer.moving.as_mut().and_then(|moving| moving.report.as_mut()) else { return };

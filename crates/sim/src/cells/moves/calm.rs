@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tailwater_api::cells::{Inspect, LeaderRequest, LeaderResponse, RepairResponse, leader_request};
 use tailwater_api::{errors, etcdserverpb as pb};
-use tailwater_consensus::plane::{Plane as _, Request};
+use tailwater_plane::{Plane as _, Request};
 use tokio::time::{sleep, timeout};
 
 use super::operator;

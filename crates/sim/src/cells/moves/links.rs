@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tailwater_api::cells::{MoveRequest, MoveStep, Step, move_request::Task, move_step::Change, step};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::plane::{Plane as _, Proposal};
+use tailwater_plane::{Plane as _, Proposal};
 use tokio::time::sleep;
 
 use crate::cells::World;

@@ -1,8 +1,9 @@
 //! The simulated etcd's snapshot, as a real bbolt file.
 
 use prost::Message as _;
+use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::event::EventType;
-use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlanner, SnapshotWriter, WriteError};
+use tailwater_snapshot::{Facts, RowRevision, SnapshotPlanner, SnapshotWriter, WriteError};
 
 use super::{Store, keys_after, up_to};
 
