@@ -24,15 +24,16 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("state", &["api", "model", "eventlog"]),
     ("raft-log", &["model"]),
     ("plane", &["api", "model", "state"]),
-    ("consensus", &["api", "text", "model", "eventlog", "state", "plane", "raft-log"]),
+    ("consensus", &["api", "model", "eventlog", "state", "plane", "raft-log"]),
+    ("cells", &["api", "model", "eventlog", "plane", "state", "consensus", "text"]),
     ("fanout", &["api", "model"]),
-    ("transport", &["api", "text", "tls", "model", "eventlog", "consensus"]),
+    ("transport", &["api", "text", "tls", "model", "eventlog", "consensus", "plane", "state"]),
     // These four know only the interface to the leader, so a change to raft doesn't compile them again.
     ("rpc", &["api", "model", "state", "plane", "fanout"]),
     ("service", &["api", "text", "tls", "snapshot", "model", "eventlog", "state", "plane", "fanout", "rpc"]),
     ("gateway", &["api", "tls", "model", "eventlog", "state", "plane", "fanout", "rpc", "service"]),
     ("archive", &["api", "text", "tls", "model", "eventlog", "state", "plane"]),
-    ("mirror", &["api", "text", "tls", "snapshot", "model", "eventlog", "consensus"]),
+    ("mirror", &["api", "text", "tls", "snapshot", "model", "eventlog", "consensus", "plane", "state"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),
@@ -55,9 +56,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mirror",
             "archive",
             "data-dir",
+            "state",
         ],
     ),
-    ("report", &["api", "text", "tls", "model", "consensus", "fanout", "transport", "service", "gateway", "config"]),
+    (
+        "report",
+        &["api", "text", "tls", "model", "consensus", "fanout", "transport", "service", "gateway", "config", "state"],
+    ),
     // The running server, and the program around it.
     (
         "node",
@@ -81,6 +86,9 @@ const LAYERS: &[(&str, &[&str])] = &[
             "data-dir",
             "config",
             "report",
+            "cells",
+            "plane",
+            "state",
         ],
     ),
     (
@@ -104,6 +112,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "client",
             "ctl",
             "snapshot",
+            "state",
         ],
     ),
     // Checks of what the others decode.
@@ -116,7 +125,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "snapshot",
             "model",
             "eventlog",
-            "consensus",
             "transport",
             "rpc",
             "service",
@@ -124,6 +132,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "archive",
             "server",
             "fuzz",
+            "raft-log",
+            "state",
         ],
     ),
     // The program beside the library is of the same name.
@@ -143,6 +153,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mirror",
             "archive",
             "sim",
+            "cells",
+            "plane",
+            "raft-log",
+            "state",
         ],
     ),
 ];

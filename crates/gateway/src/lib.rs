@@ -44,7 +44,7 @@
 //!
 //! | file | function | does | goes on with |
 //! |---|---|---|---|
-//! | `transport/src/write/router.rs` | `propose` | checks this member's quota | `self.ask(&proposal)` |
+//! | `transport/src/write/router.rs` | `route_command` | checks this member's quota | `self.ask(&proposal)` |
 //! | `transport/src/write/router/attempts.rs` | `ask` | finds the leader, and retries | `question.ask_here(` |
 //! | `transport/src/write/router/questions.rs` | `ask_here` | borrows the command | `step.take_at(` |
 //! | `plane/src/route.rs` | `take_at` | calls `Consensus`, as a `Settler` | `settler.propose_with_id(` |
@@ -55,8 +55,7 @@
 //! |---|---|---|---|
 //! | `consensus/src/handle/settling.rs` | `propose_with_id` | checks the request ID | `self.submit_confirmed(` |
 //! | `consensus/src/handle/propose.rs` | `submit_confirmed` | waits if the cell may be detached | `self.submit(` |
-//! | `consensus/src/handle/propose.rs` | `submit` | awaits the answer | `self.check_and_enqueue(` |
-//! | `consensus/src/handle/propose.rs` | `check_and_enqueue` | checks the quota | `enqueue(shared` |
+//! | `consensus/src/handle/propose.rs` | `submit` | checks the quota, and awaits the answer | `enqueue(&self.shared` |
 //! | `consensus/src/replica/enqueue.rs` | `enqueue` | encodes it, and starts the driver | `inbox.proposals.push(` |
 //!
 //! **The driver's** `step` calls `take_inputs` and then `perform`. Those make a raft entry for the log thread:
@@ -64,11 +63,11 @@
 //! | file | function | does | goes on with |
 //! |---|---|---|---|
 //! | `consensus/src/replica/driver.rs` | `take_inputs` | empties the inbox | `self.take_proposals(` |
-//! | `consensus/src/replica/driver.rs` | `take_proposals` | fills the core's queue | `self.core.propose_in(` |
+//! | `consensus/src/replica/driver.rs` | `take_proposals` | fills the core's queue | `self.core.queue_command(` |
 //! | `consensus/src/replica/driver.rs` | `perform` | passes the core's outputs to `carry_out` | `self.core.take_ready()` |
-//! | `consensus/src/replica/core.rs` | `take_ready` | proposes, then calls `add_rafts_ready` | `self.propose_queued()` |
-//! | `consensus/src/replica/core/proposals.rs` | `propose_queued` | waits for the previous sync | `self.propose_batch()` |
-//! | `consensus/src/replica/core/proposals.rs` | `propose_batch` | makes one entry of the queue | `self.node.propose(` |
+//! | `consensus/src/replica/core.rs` | `take_ready` | proposes, then calls `add_rafts_ready` | `self.release_queued()` |
+//! | `consensus/src/replica/core/proposals.rs` | `release_queued` | waits for the previous sync | `self.append_batch()` |
+//! | `consensus/src/replica/core/proposals.rs` | `append_batch` | makes one entry of the queue | `self.node.propose(` |
 //! | `consensus/src/replica/core.rs` | `add_rafts_ready` | takes the entry from raft | `Some(Append {` |
 //! | `consensus/src/replica/driver.rs` | `carry_out` | sends it to the log thread | `self.log.send(LogJob::Append` |
 //! | `consensus/src/replica/log.rs` | `round` | appends it to the raft log, and syncs | `self.log.append(` |
