@@ -2,8 +2,8 @@
 //! all others to the replica.
 
 use tailwater_api::cells::{LeaderRequest, LeaderResponse, Order, Step, leader_request::Request, step::Change};
-use tailwater_api::write::command::Command;
-use tailwater_plane::settling::Settler;
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_plane::settling::{KnownLog, Settled};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Response, reply};
 use tailwater_state::machine::{CELLS_LEVEL, MOVES_LEVEL, ORDER_LEVEL, REPAIRS_LEVEL};
 use tailwater_state::{Applied, ApplyError};
@@ -13,7 +13,8 @@ use crate::{Coordinator, ORDER_FEATURE};
 impl Plane for Coordinator {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         match *proposal.command {
-            Command::Cells(_) => Box::pin(self.once_confirmed(self.take_step(proposal))),
+            // The replica refuses a step that has an ID.
+            Command::Cells(_) if proposal.id.is_none() => Box::pin(self.once_confirmed(self.take_step(proposal))),
             _ => self.member.propose(proposal),
         }
     }
@@ -25,8 +26,16 @@ impl Plane for Coordinator {
         }
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        self.member.settler()
+    fn handles_ids(&self) -> bool {
+        self.member.handles_ids()
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.member.known_log()
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.member.settle(id)
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

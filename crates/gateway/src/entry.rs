@@ -172,7 +172,7 @@ impl Entry {
         let mut response = self.server().call_here(sender, Method::HealthCheck, head, Input::Unread(body)).await;
         node_header::tell(response.headers_mut(), self.server().config().member_id);
         response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
-        if self.server().write_plane().settler().is_some() {
+        if self.server().write_plane().handles_ids() {
             response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
         }
         response

@@ -47,15 +47,14 @@
 //! | `transport/src/write/router.rs` | `route_command` | checks this member's quota | `self.ask(&proposal)` |
 //! | `transport/src/write/router/attempts.rs` | `ask` | finds the leader, and retries | `question.ask_here(` |
 //! | `transport/src/write/router/questions.rs` | `ask_here` | borrows the command | `step.take_at(` |
-//! | `plane/src/route.rs` | `take_at` | calls `Consensus`, as a `Settler` | `settler.propose_with_id(` |
+//! | `plane/src/route.rs` | `take_at` | adds the ID, and calls `Consensus`, as a `Plane` | `member.propose(` |
 //!
 //! **The leader** puts the command into its driver's inbox:
 //!
 //! | file | function | does | goes on with |
 //! |---|---|---|---|
-//! | `consensus/src/handle/settling.rs` | `propose_with_id` | checks the request ID | `self.submit_confirmed(` |
-//! | `consensus/src/handle/propose.rs` | `submit_confirmed` | waits if the cell may be detached | `self.submit(` |
-//! | `consensus/src/handle/propose.rs` | `submit` | checks the quota, and awaits the answer | `enqueue(&self.shared` |
+//! | `consensus/src/handle/plane.rs` | `propose` | checks the ID, and waits if the cell may be detached | `self.execute(` |
+//! | `consensus/src/handle/propose.rs` | `execute` | checks the quota, and awaits the answer | `enqueue(&self.shared` |
 //! | `consensus/src/replica/enqueue.rs` | `enqueue` | encodes it, and starts the driver | `inbox.proposals.push(` |
 //!
 //! **The driver's** `step` calls `take_inputs` and then `perform`. Those make a raft entry for the log thread:

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tailwater_api::archive::JournalResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
+use tailwater_api::write::RequestId;
 use tailwater_api::write::command::Command;
 use tailwater_model::{LeaseId, Position};
-use tailwater_plane::settling::Settler;
+use tailwater_plane::settling::{KnownLog, Settled};
 use tailwater_plane::{ConsensusStatus, LeaseInfo, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
 use tailwater_state::{Applied, ApplyError};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -47,7 +48,9 @@ impl Mirror {
 
 impl Plane for Mirror {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        if follows_writes(&proposal.command, proposal.caller.is_some()) && !self.is_ordinary() {
+        // A write with an ID never goes to the source, which would drop the ID.
+        if proposal.id.is_none() && follows_writes(&proposal.command, proposal.caller.is_some()) && !self.is_ordinary()
+        {
             Box::pin(self.shared.write(proposal))
         } else {
             Plane::propose(&self.shared.consensus, proposal)
@@ -75,8 +78,16 @@ impl Plane for Mirror {
         }
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        self.shared.consensus.settler().filter(|_| self.is_ordinary())
+    fn handles_ids(&self) -> bool {
+        self.is_ordinary()
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.shared.consensus.known_log().filter(|_| self.is_ordinary())
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.shared.consensus.settle(id)
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

@@ -3,7 +3,8 @@
 //! This crate is part of Tailwater's server. Other programs should use `tailwater-client`.
 //!
 //! There are two operations. [`Plane::propose`] changes the state through the log, and [`Plane::ask_leader`] sends a
-//! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method.
+//! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method. If a
+//! command's answer is lost, [`Plane::settle`] finds out what became of it.
 //!
 //! This crate holds the interface, and in `route` the rules for retries. The consensus, transport and mirror crates
 //! implement the interface. The API server and the archive use it, so they don't depend on the raft replica.

@@ -1,19 +1,20 @@
 //! The [`Plane`] trait and its request and response types.
 
 use std::borrow::Cow;
+use std::future::ready;
 use std::pin::Pin;
 
 use tailwater_api::archive::{JournalRequest, JournalResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::tenants;
-use tailwater_api::write::{Caller, command::Command};
+use tailwater_api::write::{Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
 use tailwater_model::{LeaseId, MemberId, Position, Revision, Stages};
 use tailwater_state::{Applied, Right};
 
 use crate::error::ProposeError;
-use crate::settling::Settler;
+use crate::settling::{KnownLog, Settled};
 use crate::status::{ConsensusStatus, LeaseInfo};
 
 /// A pending response. Dropping it doesn't cancel the request.
@@ -25,6 +26,10 @@ pub trait Plane: Send + Sync {
     ///
     /// A command takes effect at most once. After `LeaderChanged`, `Timeout` or `Stopped`, its outcome is
     /// unknown. Any other error means that it had no effect.
+    ///
+    /// A proposal may have an [ID](Proposal::id) only if the plane [handles IDs](Plane::handles_ids). It is then never
+    /// passed on to another node. It fails with `NoLeader`, and without effect, unless this member leads and all that
+    /// the ID says of the log is true.
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied>;
 
     /// Sends a request to the leader. The response variant has the same name as the request variant; use `try_into` to
@@ -38,9 +43,20 @@ pub trait Plane: Send + Sync {
     /// have different quotas, so each member checks its own clients' commands, even if it isn't the leader.
     fn alarm_instead_of(&self, command: &Command) -> Option<Command>;
 
-    /// Returns `None` if this plane doesn't handle request IDs.
-    fn settler(&self) -> Option<&dyn Settler> {
+    /// Whether this plane may be given request IDs, to propose or to settle. A mirror's may not, because etcd would
+    /// drop the ID, and the write would then seem to have had no effect.
+    fn handles_ids(&self) -> bool {
+        false
+    }
+
+    /// Returns what this node knows of the log, or `None` if its own writes get no ID.
+    fn known_log(&self) -> Option<KnownLog> {
         None
+    }
+
+    /// Asks the leader what became of a command. This changes nothing, and an error says nothing about the command.
+    fn settle(&self, _id: RequestId) -> Reply<'_, Settled> {
+        Box::pin(ready(Ok(Settled::Unknown)))
     }
 }
 
@@ -57,13 +73,22 @@ pub struct Proposal<'a> {
     pub flow: Flow,
     /// Receives the times at which the command left the queue and was committed.
     pub stages: Option<&'a Stages>,
+    /// The request ID of this attempt. Only [`Step::take_at`](crate::route::Step::take_at) sets it.
+    pub id: Option<&'a RequestId>,
 }
 
 impl Proposal<'_> {
     /// Creates a proposal for an internal command, which skips permission checks.
     #[must_use]
     pub fn internal(command: Command) -> Self {
-        Self { command: Cow::Owned(command), caller: None, floor: Revision(0), flow: Flow::URGENT, stages: None }
+        Self {
+            command: Cow::Owned(command),
+            caller: None,
+            floor: Revision(0),
+            flow: Flow::URGENT,
+            stages: None,
+            id: None,
+        }
     }
 }
 

@@ -41,7 +41,7 @@ pub enum Outcome<T> {
     /// The member's error. A step that was never sent counts as `NoLeader`, and one whose answer was lost as
     /// `LeaderChanged`.
     Failed(ProposeError),
-    /// The member doesn't accept the request ID, and has done nothing.
+    /// The member doesn't accept the request ID, and has done nothing. It is a mirror or a relay, or the ID is wrong.
     Unsupported,
     /// The earlier attempt had no effect.
     NoEffect,
@@ -81,19 +81,18 @@ impl Repeat {
 }
 
 impl Step {
-    /// Takes this step of a write at a member's own plane. That is `node/src/peers/member_plane.rs`, which passes
-    /// each call to `Consensus` unless the cell is a mirror. The settler is `consensus/src/handle/settling.rs`. A write
-    /// then reaches `Consensus::submit`, with or without an ID.
+    /// Takes this step of a write at a node's own plane. A member's is `node/src/peers/member_plane.rs`, which passes
+    /// each write to `Consensus` unless the cell is a mirror.
     pub async fn take_at(self, member: &dyn Plane, proposal: Proposal<'_>) -> Outcome<Applied> {
-        match (self, member.settler()) {
-            (Self::Send, _) => member.propose(proposal).await.into(),
-            (Self::SendWithId(id), Some(settler)) => match settler.propose_with_id(id, proposal).await {
+        match self {
+            Self::Send => member.propose(proposal).await.into(),
+            Self::SendWithId(_) | Self::Settle(_) if !member.handles_ids() => Outcome::Unsupported,
+            Self::SendWithId(ref id) => match member.propose(Proposal { id: Some(id), ..proposal }).await {
                 // The member leads, so the sender is wrong about the log.
                 Err(ProposeError::NoLeader) if member.status().leader.0 == id.leader => Outcome::Unsupported,
                 result => result.into(),
             },
-            (Self::Settle(id), Some(settler)) => settler.settle(id).await.map_or_else(Outcome::Failed, Outcome::from),
-            (_, None) => Outcome::Unsupported,
+            Self::Settle(id) => member.settle(id).await.map_or_else(Outcome::Failed, Outcome::from),
         }
     }
 }

@@ -10,25 +10,11 @@ use tailwater_model::{HistoryId, MemberId, Position, Term};
 use tailwater_state::Applied;
 
 use crate::route::Next;
-use crate::{Proposal, Reply};
 
 /// Counter, label outcome: writes whose answer was lost, by what this node has found out. See [`label_of`].
 pub const SETTLED_WRITES: &str = "tailwater_write_settled_total";
 /// All values of that label.
 pub const OUTCOME_LABELS: [&str; 3] = ["applied", "no_effect", "unknown"];
-
-/// The part of a write plane that handles request IDs.
-pub trait Settler: Send + Sync {
-    /// Returns what this node knows of the log, or `None` if its own writes need no ID.
-    fn known_log(&self) -> Option<KnownLog>;
-
-    /// Proposes a command on this member, and never passes it on. Fails with `NoLeader`, and without effect, unless all
-    /// that `id` says of the leader and its log is true.
-    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied>;
-
-    /// Asks the leader what became of a command. This changes nothing, and an error says nothing about the command.
-    fn settle(&self, id: RequestId) -> Reply<'_, Settled>;
-}
 
 /// What became of a command.
 #[derive(Debug)]

@@ -155,7 +155,7 @@ fn alarms_of(running: &Running) -> Option<(Position, BTreeSet<u64>)> {
 
 impl World {
     /// Proposes a command at the leader. A client's command includes the caller's identity.
-    async fn propose(&self, is_clients: bool, command: Command) -> Option<Applied> {
+    async fn execute(&self, is_clients: bool, command: Command) -> Option<Applied> {
         let caller = is_clients.then(Caller::default);
         let propose = async move |leader: Consensus| {
             leader.execute(Proposal { caller, ..Proposal::internal(command) }).await.ok()
@@ -198,7 +198,7 @@ impl World {
             let put = Command::Put(pb::PutRequest { key, value, ..Default::default() });
             let alarm = self.consensus(stage.index(MEMBERS)).and_then(|member| member.alarm_instead_of(&put));
             let is_put = alarm.is_none();
-            let is_written = self.propose(is_put, alarm.unwrap_or(put)).await.is_some() && is_put;
+            let is_written = self.execute(is_put, alarm.unwrap_or(put)).await.is_some() && is_put;
             if !is_written && stage.chance(150) {
                 self.free(stage.chance(300)).await;
             }
@@ -217,7 +217,7 @@ impl World {
             }
             let by_hand = || (self.by_hand.borrow().clone(), self.report.borrow().by_hand);
             let before = by_hand();
-            let Some(applied) = self.propose(true, txn.clone()).await else { continue };
+            let Some(applied) = self.execute(true, txn.clone()).await else { continue };
             self.stage.trace(|| format!("the compactor's txn passed at {}", applied.position));
             if !before.0.is_empty() && before == by_hand() {
                 self.violate("the compactor passed an alarm that was raised by hand".to_owned());
@@ -231,7 +231,7 @@ impl World {
             if deletes_all { ("k/".to_owned(), "k0") } else { (format!("k/{}", self.stage.index(KEYS)), "") };
         let delete = pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
         let Some(Applied { answer: Answer::DeleteRange(deleted), .. }) =
-            self.propose(true, Command::DeleteRange(delete)).await
+            self.execute(true, Command::DeleteRange(delete)).await
         else {
             return false;
         };
@@ -253,7 +253,7 @@ impl World {
             let member = stage.index(MEMBERS + 1) as u64 + 1;
             self.tried_by_hand.borrow_mut().insert(member);
             let began = Instant::now();
-            if let Some(applied) = self.propose(true, alarm(AlarmAction::Activate, member)).await {
+            if let Some(applied) = self.execute(true, alarm(AlarmAction::Activate, member)).await {
                 stage.trace(|| format!("alarm of {member:x} raised by hand at {}", applied.position));
                 // Don't require the alarm to remain if the member was clearing its own alarm at the same moment,
                 // because the member couldn't have seen the manually raised one.
@@ -265,7 +265,7 @@ impl World {
             sleep(stage.millis(100, 2000)).await;
             if self.is_stormy.get() {
                 self.by_hand.borrow_mut().remove(&member);
-                if self.propose(true, alarm(AlarmAction::Deactivate, member)).await.is_some() {
+                if self.execute(true, alarm(AlarmAction::Deactivate, member)).await.is_some() {
                     self.tried_by_hand.borrow_mut().remove(&member);
                 }
             }
@@ -288,7 +288,7 @@ impl World {
                 self.quota_bytes
             ));
         }
-        if let Some(applied) = self.propose(false, command).await {
+        if let Some(applied) = self.execute(false, command).await {
             self.stage.trace(|| format!("alarm of {id:x} cleared at {}", applied.position));
             self.report.borrow_mut().ended += 1;
         }

@@ -1,24 +1,47 @@
 //! The local replica's write plane. It serves requests only while the replica is the leader.
 
 use std::future::ready;
+use std::sync::atomic::Ordering;
 
-use tailwater_api::write::command::Command;
-use tailwater_plane::settling::Settler;
-use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response, reply};
+use tailwater_api::write::{RequestId, command::Command};
+use tailwater_model::{HistoryId, Position};
+use tailwater_plane::settling::{KnownLog, Settled};
+use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
 use tailwater_state::{Applied, ApplyError};
 
 use super::Consensus;
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        if proposal.id.is_some_and(|id| !self.accepts_id(id, &proposal.command)) {
+            return Box::pin(ready(Err(ProposeError::NoLeader)));
+        }
         if matches!(*proposal.command, Command::Cells(_)) {
             return for_cells_only();
         }
-        self.submit_confirmed(None, proposal)
+        if self.shared.cells.is_unconfirmed() {
+            // A cell that has just started must first know that it is still attached.
+            return Box::pin(async move { self.once_confirmed(self.execute(proposal)).await });
+        }
+        Box::pin(self.execute(proposal))
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        Some(self)
+    fn handles_ids(&self) -> bool {
+        true
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        // An only member has no successor that could settle its writes.
+        if self.shared.serves_alone.load(Ordering::Relaxed) {
+            return None;
+        }
+        let history = HistoryId(self.shared.history.load(Ordering::Relaxed));
+        let status = self.shared.status.lock();
+        Some(KnownLog { history, term: status.term, position: Position(status.committed) })
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        Box::pin(self.find_outcome(id))
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tailwater_api::write::{self, RequestId, command::Command};
+use tailwater_api::write::{self, command::Command};
 use tailwater_model::Revision;
-use tailwater_plane::{Proposal, ProposeError, Reply};
+use tailwater_plane::{Proposal, ProposeError};
 use tailwater_state::machine::quota;
 use tailwater_state::{Answer, Applied, ApplyError};
 
@@ -23,24 +23,12 @@ impl Consensus {
     /// confirmed. Cancel safe: dropping the future doesn't withdraw the command. A lease or new member without an ID
     /// gets a random one, and a TTL below the minimum is raised to the minimum.
     ///
-    /// Only `tailwater_cells` may pass a step of cells, which it has prepared the cell for.
+    /// Only `tailwater_cells` may pass a step of cells, which it has prepared the cell for. Only `propose` may
+    /// pass a request ID, which it has checked.
     ///
     /// # Errors
     /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
     pub async fn execute(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
-        self.submit(None, proposal).await
-    }
-
-    /// Like [`Consensus::submit`], once a cell that has just started knows that it is still attached.
-    pub(super) fn submit_confirmed<'a>(&'a self, id: Option<RequestId>, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        if self.shared.cells.is_unconfirmed() {
-            return Box::pin(async move { self.once_confirmed(self.submit(id, proposal)).await });
-        }
-        Box::pin(self.submit(id, proposal))
-    }
-
-    /// Proposes a borrowed or owned command. An owned command is freed as soon as it is encoded.
-    async fn submit(&self, id: Option<RequestId>, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
         let began = Instant::now();
         if let Some(delay) = self.delay_of(&proposal.command)? {
             Box::pin(tokio::time::sleep(delay)).await;
@@ -59,8 +47,9 @@ impl Consensus {
         let answer = {
             let command = self.complete(&proposal.command);
             self.check_command(&command)?;
-            enqueue(&self.shared, flow, floor, caller, id, &command, exemption)?
+            enqueue(&self.shared, flow, floor, caller, proposal.id.copied(), &command, exemption)?
         };
+        // An owned command is freed as soon as it is encoded.
         drop(proposal.command);
         let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
         if answer.is_ok() {

@@ -3,11 +3,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{RequestId, command::Command};
 use tailwater_cells::Coordinator;
 use tailwater_consensus::Consensus;
 use tailwater_mirror::Mirror;
-use tailwater_plane::settling::Settler;
+use tailwater_plane::settling::{KnownLog, Settled};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response};
 use tailwater_state::Applied;
 
@@ -56,8 +56,16 @@ impl Plane for MemberPlane {
         }
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        self.next().settler()
+    fn handles_ids(&self) -> bool {
+        self.next().handles_ids()
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.next().known_log()
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.next().settle(id)
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{RequestId, command::Command};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
-use tailwater_plane::settling::{KnownLog, Settler};
+use tailwater_plane::settling::{KnownLog, Settled};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, Reply, Request, Response};
 use tailwater_report::rounds::next_round;
 use tailwater_state::Applied;
@@ -36,8 +36,16 @@ impl Plane for TierPlane {
         self.router.ask_leader(request)
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        self.router.settler()
+    fn handles_ids(&self) -> bool {
+        self.router.handles_ids()
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.router.known_log()
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.router.settle(id)
     }
 
     fn alarm_instead_of(&self, _: &Command) -> Option<Command> {

@@ -293,7 +293,7 @@ impl MemberNode {
             is_learner: false,
         };
         let publish = tailwater_api::write::PublishMember { member: Some(member) };
-        self.propose(Command::PublishMember(publish))
+        self.commit(Command::PublishMember(publish))
             .await
             .context("failed to publish this member's name and client URLs to the cluster")?;
         tracing::info!(name = self.config.name, "published local member to cluster through raft");
@@ -320,13 +320,13 @@ impl MemberNode {
         let decided = Fact::ClusterVersion(version.clone());
         if !facts.contains(&decided) {
             let set = SetClusterVersion { version };
-            self.propose(Command::SetClusterVersion(set)).await.context("cannot set the cluster version")?;
+            self.commit(Command::SetClusterVersion(set)).await.context("cannot set the cluster version")?;
         }
         Ok(())
     }
 
     /// Proposes a command, and retries while there is no leader or a long log replay is in progress.
-    async fn propose(&self, command: Command) -> Result<(), ProposeError> {
+    async fn commit(&self, command: Command) -> Result<(), ProposeError> {
         loop {
             match self.write_plane.propose(Proposal::internal(command.clone())).await {
                 Ok(applied) => {

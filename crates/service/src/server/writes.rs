@@ -80,6 +80,7 @@ impl ApiServer {
             stages: Some(&by.stages),
             caller: Some(caller),
             floor: self.seen().get(),
+            id: None,
         };
         // The write plane is the transport's `Router`. The call has a step if a gateway has given it a request ID.
         match &by.step {

@@ -14,7 +14,7 @@ use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_gateway::{Cells, Entry, Forwarder};
 use tailwater_model::{Cursor, ForwardingSecret, Member as Listed, MemberId, Source as _};
-use tailwater_plane::settling::Settler as _;
+use tailwater_plane::Plane as _;
 use tailwater_raft_log::{SimDisk, SyncMode};
 use tailwater_rpc::cors::AccessControl;
 use tailwater_service::config::{ApiServerConfig, AutoCompaction};

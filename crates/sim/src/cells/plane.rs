@@ -11,7 +11,7 @@ use tailwater_cells::Coordinator;
 use tailwater_consensus::Consensus;
 use tailwater_model::Term;
 use tailwater_plane::route::{Next, Outcome, Repeat, Route, Step};
-use tailwater_plane::settling::{KnownLog, Settled, Settler};
+use tailwater_plane::settling::{KnownLog, Settled};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response};
 use tailwater_state::Applied;
 use tokio::sync::oneshot;
@@ -113,27 +113,14 @@ impl SimPlane {
     }
 }
 
-impl Settler for SimPlane {
-    fn known_log(&self) -> Option<KnownLog> {
-        self.own()?.known_log()
-    }
-
-    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        Box::pin(async move {
-            let own = self.own().ok_or(ProposeError::NoLeader)?;
-            self.world().noting_given_up(self.from, own.propose_with_id(id, proposal)).await
-        })
-    }
-
-    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
-        self.ask(Repeat::Harmless, move |leader, _| {
-            leader.settler().expect("a replica settles writes").settle(id).map(Outcome::from).boxed()
-        })
-    }
-}
-
 impl Plane for SimPlane {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        if proposal.id.is_some() {
+            return Box::pin(async move {
+                let own = self.own().ok_or(ProposeError::NoLeader)?;
+                self.world().noting_given_up(self.from, own.propose(proposal)).await
+            });
+        }
         let Proposal { command, caller, floor, flow, .. } = proposal;
         let mut command = command.into_owned();
         self.world().spoil_repair(&mut command);
@@ -142,12 +129,20 @@ impl Plane for SimPlane {
             return Box::pin(async { raising.await.and(Err(tailwater_state::ApplyError::NoSpace.into())) });
         }
         let repeat = Repeat::of(&command);
-        let proposal = Proposal { command: Cow::Owned(command), caller, floor, flow, stages: None };
+        let proposal = Proposal { command: Cow::Owned(command), caller, floor, flow, stages: None, id: None };
         self.ask(repeat, move |leader, step| step.take_at(leader, proposal.clone()).boxed())
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        Some(self)
+    fn handles_ids(&self) -> bool {
+        true
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.own()?.known_log()
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        self.ask(Repeat::Harmless, move |leader, _| leader.settle(id).map(Outcome::from).boxed())
     }
 
     fn ask_leader(&self, mut request: Request) -> Reply<'_, Response> {

@@ -46,7 +46,7 @@ impl World {
         Ok((index, answer?))
     }
 
-    async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
+    async fn send(&self, command: Command) -> Result<Answer, ProposeError> {
         let proposal = tailwater_plane::Proposal {
             caller: Some(Caller::default()),
             ..tailwater_plane::Proposal::internal(command)
@@ -78,7 +78,7 @@ impl World {
 
     async fn write(&self, lease: i64) {
         let (command, write) = self.draw(lease);
-        let outcome = match self.propose(command).await {
+        let outcome = match self.send(command).await {
             Ok(answer) => {
                 self.oracle.lock().served = Some(Instant::now());
                 outcome_of(&answer)
@@ -173,7 +173,7 @@ async fn lessee(world: Arc<World>) {
         }
         let mut renewed = Instant::now();
         let restores = world.oracle.lock().acknowledged().1;
-        if world.propose(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: LEASE_TTL })).await.is_err() {
+        if world.send(Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: LEASE_TTL })).await.is_err() {
             continue;
         }
         world.write(id).await;
@@ -214,6 +214,6 @@ async fn compactor(world: Arc<World>) {
     while world.is_stormy() {
         let revision = world.oracle.lock().acknowledged().0;
         sleep(world.millis(4000, 12_000)).await;
-        world.propose(Command::Compact(pb::CompactionRequest { revision, physical: false })).await.ok();
+        world.send(Command::Compact(pb::CompactionRequest { revision, physical: false })).await.ok();
     }
 }

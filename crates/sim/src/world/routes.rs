@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::Consensus;
 use tailwater_model::MemberId;
+use tailwater_plane::Plane as _;
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Outcome, Repeat, Route};
-use tailwater_plane::settling::{RequestIds, Settler as _};
+use tailwater_plane::settling::RequestIds;
 use tailwater_state::Applied;
 
 use super::{Event, World};

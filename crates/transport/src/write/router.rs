@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tailwater_api::write::{RequestId, command::Command};
 use tailwater_model::{LeaseId, MemberId, Position};
-use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled, Settler};
+use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
 use tailwater_state::{Applied, ApplyError};
 use tokio::runtime::Handle;
@@ -179,7 +179,14 @@ impl Router {
 
 impl Plane for Router {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        Box::pin(self.inner.route_command(proposal))
+        if proposal.id.is_none() {
+            return Box::pin(self.inner.route_command(proposal));
+        }
+        // A gateway has made the ID for this member, and decides itself whether to try again.
+        match self.inner.replica.as_ref().filter(|replica| replica.handles_ids()) {
+            Some(replica) => replica.propose(proposal),
+            None => Box::pin(ready(Err(ProposeError::NoLeader))),
+        }
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
@@ -191,8 +198,16 @@ impl Plane for Router {
         }
     }
 
-    fn settler(&self) -> Option<&dyn Settler> {
-        self.inner.replica.as_ref().is_none_or(|replica| replica.settler().is_some()).then_some(&*self.inner)
+    fn handles_ids(&self) -> bool {
+        self.inner.replica.as_ref().is_none_or(|replica| replica.handles_ids())
+    }
+
+    fn known_log(&self) -> Option<KnownLog> {
+        self.inner.known_log()
+    }
+
+    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
+        Box::pin(async move { self.inner.ask(&id).await })
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
@@ -207,27 +222,14 @@ impl Plane for Router {
     }
 }
 
-impl Settler for Inner {
+impl Inner {
     fn known_log(&self) -> Option<KnownLog> {
         match &self.replica {
-            Some(replica) => replica.settler()?.known_log(),
+            Some(replica) => replica.known_log(),
             None => self.log.get().map(|log| log()),
         }
     }
 
-    fn propose_with_id<'a>(&'a self, id: RequestId, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        match self.replica.as_ref().and_then(|replica| replica.settler()) {
-            Some(settler) => settler.propose_with_id(id, proposal),
-            None => Box::pin(ready(Err(ProposeError::NoLeader))),
-        }
-    }
-
-    fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
-        Box::pin(async move { self.ask(&id).await })
-    }
-}
-
-impl Inner {
     /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
     /// space.
     async fn route_command(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {

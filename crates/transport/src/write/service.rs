@@ -221,9 +221,9 @@ async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request
         Some(Request::ProposeWithId(command @ pb::Command { request_id: Some(id), .. })) if !shared.forwards => {
             (Step::SendWithId(id), command)
         }
+        Some(Request::Settle(_)) if !replica.handles_ids() => return codec::unknown_request(),
         Some(Request::Settle(id)) => {
-            let Some(settler) = replica.settler() else { return codec::unknown_request() };
-            let outcome = settler.settle(id).await.map_or_else(Outcome::Failed, Outcome::from);
+            let outcome = replica.settle(id).await.map_or_else(Outcome::Failed, Outcome::from);
             return codec::encode_outcome(outcome, &Stages::default());
         }
         request => {
@@ -239,7 +239,13 @@ async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request
         _ => flow,
     };
     let stages = Stages::default();
-    let proposal =
-        Proposal { command: Cow::Owned(command), caller, floor: Revision(floor), flow, stages: Some(&stages) };
+    let proposal = Proposal {
+        command: Cow::Owned(command),
+        caller,
+        floor: Revision(floor),
+        flow,
+        stages: Some(&stages),
+        id: None,
+    };
     codec::encode_outcome(step.take_at(replica, proposal).await, &stages)
 }

@@ -8,7 +8,7 @@ use tailwater_api::write::{RequestId, write_response};
 use tailwater_model::MemberId;
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Outcome, Route, Step};
-use tailwater_plane::settling::{SETTLED_WRITES, Settler as _, label_of};
+use tailwater_plane::settling::{SETTLED_WRITES, label_of};
 use tailwater_state::ApplyError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};

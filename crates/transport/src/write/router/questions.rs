@@ -78,10 +78,7 @@ impl Question for RequestId {
     }
 
     async fn ask_here(&self, replica: &dyn Plane, _: Step) -> Outcome<Settled> {
-        match replica.settler() {
-            Some(settler) => settler.settle(*self).await.into(),
-            None => Outcome::Unsupported,
-        }
+        if replica.handles_ids() { replica.settle(*self).await.into() } else { Outcome::Unsupported }
     }
 
     fn encode(&self, _: Step) -> WireRequest {
