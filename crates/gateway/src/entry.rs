@@ -197,10 +197,9 @@ impl Entry {
         forwarder: &Forwarder,
         peer: SocketAddr,
         method: Method,
-        mut head: Parts,
+        head: Parts,
         body: Body,
     ) -> Response<Body> {
-        self.server().add_token_for_certificate(&mut head);
         let response = forwarder.serve(peer, method, head, body).await;
         self.server().highest_term().apply(method, response)
     }

@@ -2,8 +2,8 @@
 //! stream per call.
 //!
 //! The replica serves each call as if it had arrived separately, with its own credentials. So the stream itself grants
-//! no access, and needs no protection. An older replica returns UNIMPLEMENTED, in which case the gateway opens one
-//! stream per call.
+//! no access, and needs no protection. A proxy that blocks its path returns UNIMPLEMENTED, in which case the gateway
+//! opens one stream per call.
 //!
 //! # Format
 //!

@@ -3,8 +3,7 @@
 //! A gateway knows no users and has no audit log. So one note asks whether the call may begin, and who makes it. A
 //! second one, perhaps to another replica, says how it has ended. Both carry the client's headers, and change nothing.
 //!
-//! Notes have a path of their own, which no gateway forwards. So a client can't pass one off as a node's, and an older
-//! replica can't mistake one for the call itself.
+//! Notes have a path of their own, which no gateway forwards. So a client can't pass one off as a node's.
 
 use bytes::Bytes;
 use http::HeaderName;
@@ -12,6 +11,7 @@ use http::HeaderName;
 /// The gRPC path. Its request is a [`CallNote`], and its response a [`Noted`].
 pub const PATH: &str = "/tailwater.notes.v1.Notes/Call";
 /// On the answer to a node's health check: the replica handles notes.
+/// Gateways of 0.6.0 send no notes without it.
 pub const TAKES_NOTES: HeaderName = HeaderName::from_static("tailwater-takes-call-notes");
 /// A note may exceed the limit for a client's message by this much.
 pub const ADDED_BYTES_MAX: usize = 64 << 10;

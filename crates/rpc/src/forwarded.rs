@@ -2,8 +2,7 @@
 //!
 //! Clients and nodes may share a CA, so the forwarding node's certificate proves nothing. Between cells, the routing
 //! header proves that a node set the name. Within a cell, the node signs the name with the replica's
-//! [`ForwardingSecret`]. An older replica ignores both headers, and treats the call as anonymous because of
-//! [`PROXIED`].
+//! [`ForwardingSecret`]. [`PROXIED`] keeps the replica from taking the node's own certificate for the user's.
 
 use aws_lc_rs::hmac;
 use base64::Engine as _;
@@ -66,7 +65,7 @@ impl NameKey {
 }
 
 /// Whether a call carries a client name, but no routing header to prove that a node set it.
-pub fn needs_signature(headers: &HeaderMap) -> bool {
+fn needs_signature(headers: &HeaderMap) -> bool {
     headers::has(headers, &CLIENT) && !headers::has(headers, &ROUTING_HEADER)
 }
 

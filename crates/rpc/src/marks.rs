@@ -1,4 +1,4 @@
-//! Node-to-node extensions to the Watch RPC. Earlier releases ignore all of them.
+//! Node-to-node extensions to the Watch RPC.
 
 use http::HeaderName;
 
@@ -9,7 +9,7 @@ use crate::token_use::TokenUse;
 pub const FIRST_SWAPPED: i64 = 1 << 48;
 
 /// Response header: the replica recognizes that a node opened this stream, and so allows swaps after the token has
-/// expired.
+/// expired. A stream without the node's proof lacks it.
 pub const KNOWS_FORWARDER: HeaderName = HeaderName::from_static("tailwater-vouched");
 
 /// Indicates that a node sends a progress notification before it ends a watch stream. The node adds this header to the

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use crate::headers::formatted;
 
 /// On a health check, asks the node to answer the check itself. The response then has the node's ID in this header, in
-/// hex. Releases up to 0.3.0 ignore it.
+/// hex.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("tailwater-node");
 
 /// Makes a health check ask who answers.

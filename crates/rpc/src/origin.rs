@@ -14,7 +14,7 @@ use crate::headers;
 
 /// The client's IPv6 address and port (big endian), in base64. Absent in a node's own calls. An optional second value
 /// holds the [`ShownCertificate`] in base64, and an optional last one the
-/// [`TokenUse`](crate::token_use::TokenUse). Nodes of every release replace all values of this header, so a client
+/// [`TokenUse`](crate::token_use::TokenUse). Nodes replace all values of this header, so a client
 /// can't forge any.
 pub const REMOTE: HeaderName = HeaderName::from_static("tailwater-remote");
 

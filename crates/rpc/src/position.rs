@@ -44,16 +44,12 @@ impl Place {
         Some(Self { term: term_in(headers).unwrap_or_default(), ..place })
     }
 
-    /// Adds this position to the response to a `request` that has `asked` for a minimum. `here` is the replica's cursor.
-    pub fn tell(self, answer: &mut HeaderMap, asked: Self, request: &HeaderMap, here: Cursor) {
+    /// Adds this position to the response to a request that has `asked` for a minimum. `here` is the replica's cursor.
+    pub fn tell(self, answer: &mut HeaderMap, asked: Self, here: Cursor) {
         answer.insert(POSITION, self.to_header());
-        // Only send the remaining headers if the request has a term. Gateways from earlier releases don't recognize
-        // them, and would pass them on to clients.
-        if crate::headers::has(request, &TERM) {
-            answer.insert(TERM, formatted(format_args!("{}", self.term.0)));
-            if asked.is_given_up(here) {
-                answer.insert(GIVEN_UP, asked.to_header());
-            }
+        answer.insert(TERM, formatted(format_args!("{}", self.term.0)));
+        if asked.is_given_up(here) {
+            answer.insert(GIVEN_UP, asked.to_header());
         }
     }
 
@@ -169,13 +165,9 @@ mod tests {
         assert!(!asked.is_given_up(at(60, 5)) && !asked.is_given_up(at(300, 8)));
         assert!(asked.is_given_up(at(60, 8)));
         let mut answer = HeaderMap::new();
-        place(60, 8).tell(&mut answer, asked, &request, at(60, 8));
+        place(60, 8).tell(&mut answer, asked, at(60, 8));
         answered.remember(&mut answer);
         assert_eq!((answered.place(), answer.len()), (place(60, 8), 0));
-        // Gateways from earlier releases only get the header that they know.
-        request.remove(TERM);
-        place(60, 8).tell(&mut answer, asked, &request, at(60, 8));
-        assert_eq!(answer.len(), 1);
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! The headers with which a gateway gives its writes request IDs.
 //!
-//! An older replica would ignore a mere header, and run the write. So a write with an ID has a form that such a replica
-//! refuses: either it is a [batched call](crate::batch) of the matching kind, or its message begins with a zero
-//! byte, as no protobuf message does. The second form has the method's usual path, which every proxy passes on.
+//! A replica that ignored a mere header would run the write, even if it was only asked to settle it. So a write with an
+//! ID has a form that nobody can mistake for a plain one: either it is a [batched call](crate::batch) of the matching
+//! kind, or its message begins with a zero byte, as no protobuf message does. The second form has the method's usual
+//! path, which every proxy passes on.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -18,42 +19,19 @@ use crate::headers;
 
 /// The ID's six numbers in the order of their fields, big endian and in base64.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("tailwater-request-id");
-/// On the answer to a node's health check: the replica handles request IDs. 0.4.0 says `true`.
+/// On the answer to a node's health check: the replica handles request IDs.
 pub const TAKES_IDS: HeaderName = HeaderName::from_static("tailwater-takes-request-ids");
-/// The value of [`TAKES_IDS`] for [`TakesIds::Everywhere`].
+/// The value of [`TAKES_IDS`]. With any other, gateways of 0.6.0 would send IDs only in batches.
 pub const EVERYWHERE: &str = "everywhere";
 /// On a write outside a batch, these say what to do with its ID. Their value is the proof that a node has set them,
-/// because an older gateway passes on any header of a client.
+/// because a gateway passes on these headers of a client too.
 pub const TO_PROPOSE: HeaderName = HeaderName::from_static("tailwater-propose");
 /// Like [`TO_PROPOSE`], but the replica only finds out what became of the ID.
 pub const TO_SETTLE: HeaderName = HeaderName::from_static("tailwater-settle");
 
-/// Where a replica accepts request IDs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TakesIds {
-    /// The replica accepts none.
-    #[default]
-    Nowhere,
-    /// The replica accepts them only in batches.
-    InBatches,
-    /// The replica accepts them on any write.
-    Everywhere,
-}
-
 /// Marks a call whose message begins with the zero byte.
 #[derive(Clone, Copy)]
 struct Framed;
-
-impl TakesIds {
-    /// Reads the answer to a health check.
-    pub fn told(headers: &HeaderMap) -> Self {
-        match headers.get(TAKES_IDS) {
-            None => Self::Nowhere,
-            Some(value) if value == EVERYWHERE => Self::Everywhere,
-            Some(_) => Self::InBatches,
-        }
-    }
-}
 
 /// Frames the message of a write that has an ID, and travels outside a batch.
 pub fn frame(message: &[u8]) -> Bytes {

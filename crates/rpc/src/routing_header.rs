@@ -14,8 +14,7 @@ use crate::headers::formatted;
 /// Request header: the secret in base64, a slash, a plus, and the floor in decimal. A call with this routing header is
 /// never routed again.
 ///
-/// The plus shows that the sender supports moves between cells. Releases up to 0.2.0 don't send it, and read it as the
-/// floor's sign.
+/// After a move between cells, nodes of 0.6.0 refuse a header without the plus. It is read as the floor's sign.
 pub const ROUTING_HEADER: HeaderName = HeaderName::from_static("tailwater-cell");
 /// Response header: a revision that is at least as high as the one in the response.
 pub const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
@@ -57,11 +56,6 @@ pub(crate) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     let floor = floor.parse().ok()?;
     believe_name(head);
     Some(floor)
-}
-
-/// Whether the sender of a valid routing header supports moves between cells. The secret's alphabet has no plus.
-pub(crate) fn knows_moves(headers: &HeaderMap) -> bool {
-    headers.get(ROUTING_HEADER).is_some_and(|value| value.as_bytes().contains(&b'+'))
 }
 
 /// Reports a revision and the value of `tailwater-cells` to the routing node.
@@ -113,12 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_of_an_earlier_release_is_valid_but_recognized() {
-        // The standard alphabet of base64 would encode this secret with a plus.
-        let mut head = call(">>>", None);
-        assert!(knows_moves(&head.headers));
-        head.headers.insert(ROUTING_HEADER, HeaderValue::from_static("Pj4-/70"));
-        assert_eq!(accept(&table(">>>"), &mut head), Some(70));
-        assert!(!knows_moves(&head.headers));
+    fn the_floor_has_the_plus_that_0_6_0_requires() {
+        assert_eq!(call(">>>", None).headers[ROUTING_HEADER], "Pj4-/+70");
     }
 }

@@ -95,10 +95,6 @@ use crate::routing_header::{self, ROUTING_HEADER};
 use crate::status::{Code, Fault};
 use crate::{headers, request_id};
 
-/// The routing node passes this error on to its client, which may then try another endpoint.
-const OLDER_ROUTER: &str =
-    "tailwater: keys have moved between cells, which this endpoint's release doesn't support; upgrade it";
-
 /// What a node knows about the sender of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
@@ -124,8 +120,8 @@ pub struct Sender {
 pub enum Kind {
     /// The call isn't marked as forwarded.
     Client,
-    /// The call is marked as forwarded, but lacks the proof. It is from an earlier release, from a node that hasn't yet
-    /// learned this node's secret, or from a client that imitates a node.
+    /// The call is marked as forwarded, but lacks the proof. It is from a node that hasn't yet learned this node's
+    /// secret, or from a client that imitates a node.
     Unproven,
     /// The call is marked as forwarded, and has the proof.
     Node,
@@ -147,8 +143,6 @@ pub enum Claim<T = ()> {
 pub struct Routing {
     /// The revision to which the cell must raise its own before it serves the call.
     pub floor: i64,
-    /// Whether the sender's release supports moves between cells.
-    pub(crate) knows_moves: bool,
 }
 
 impl Sender {
@@ -217,9 +211,6 @@ impl Sender {
                 let detached = table.and_then(|table| table.message().detached().refusal());
                 Err(detached.map_or_else(Fault::other_cell, unavailable))
             }
-            Claim::Proven(routing) if !routing.knows_moves && table.is_some_and(CellTable::has_moves) => {
-                Err(unavailable(OLDER_ROUTER))
-            }
             Claim::Proven(_) | Claim::Absent => Ok(()),
         }
     }
@@ -259,7 +250,7 @@ fn check_routing(head: &mut Parts, table: Option<&CellTable>) -> Claim<Routing> 
         return Claim::Absent;
     }
     match table.and_then(|table| routing_header::accept(table, head)) {
-        Some(floor) => Claim::Proven(Routing { floor, knows_moves: routing_header::knows_moves(&head.headers) }),
+        Some(floor) => Claim::Proven(Routing { floor }),
         None => Claim::Unproven,
     }
 }

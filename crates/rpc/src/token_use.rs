@@ -22,7 +22,7 @@ pub const SIMPLE_PREFIX: &str = "tw1.";
 const GENERATION_MAX: usize = 1 << 15;
 
 /// The uses of a token at one address, until now. In a call, this is the last value of [`REMOTE`]: `use:SPAN:PAUSE`.
-/// Releases up to 0.5.0 ignore it, because it isn't base64.
+/// Unlike the other values, it isn't base64.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct TokenUse {
     /// The time since the first use. It is `u64::MAX` if the node has itself accepted the token.

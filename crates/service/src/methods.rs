@@ -88,7 +88,7 @@ impl ApiServer {
                 let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
                 mark_as_grpc(response.headers_mut());
                 if let Some(asked) = sender.position {
-                    self.place().tell(response.headers_mut(), asked, &head.headers, self.fanout().peek().cursor);
+                    self.place().tell(response.headers_mut(), asked, self.fanout().peek().cursor);
                 }
                 if method == Method::Watch && sender.origin.via != Via::Direct {
                     response.headers_mut().insert(KNOWS_FORWARDER, HeaderValue::from_static("true"));
@@ -159,7 +159,7 @@ impl ApiServer {
         observation: &mut Observation,
     ) -> Result<Answer, Fault> {
         let headers = &head.headers;
-        // Gateways of all releases take this refusal as a reason to try another replica first.
+        // Gateways take this refusal as a reason to try another replica first.
         if self.lacks_route() && sender.may_refuse {
             return Err(Fault::behind());
         }

@@ -128,8 +128,8 @@ impl Network {
     }
 
     /// Returns the message to deliver, or `None` if it is an append without the previous entry's term, which members
-    /// must never send. In an earlier release, leaders sent such appends if the log was trimmed during a read. To
-    /// simulate those leaders, this function also clears the term in some valid appends.
+    /// must never send. Raft builds one if the log is trimmed during a read. To check that followers drop them too,
+    /// this function also clears the term in some valid appends.
     pub(crate) fn sent(&self, message: Bytes, random: &mut Random) -> Option<Bytes> {
         let mut append = Message::default();
         let is_append = append.merge_from_bytes(&message).is_ok() && append.msg_type() == MessageType::MsgAppend;

@@ -199,8 +199,7 @@ pub(crate) struct Plan {
     pub(crate) admin_gap: Option<(u64, u64)>,
     /// Whether a member's other threads run while its replica thread is reading raft log files.
     pub(crate) busy: bool,
-    /// How many appends per thousand lack the previous entry's term. An earlier release sent such appends just after
-    /// trimming its log.
+    /// How many appends per thousand lack the previous entry's term. Followers must drop them.
     pub(crate) termless: u32,
     /// Number of standalone fanouts.
     pub(crate) nodes: usize,

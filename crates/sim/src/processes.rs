@@ -63,7 +63,7 @@ impl Processes {
         Self { plan, members, outbox: Outbox::default(), clock: Clock::new(), away, tasks: RefCell::default() }
     }
 
-    /// Caps the cell's format level, as a member running an earlier release would.
+    /// Caps the cell's format level, as a member does that supports no higher one.
     pub(crate) fn announcing(self, format_level: u32) -> Self {
         Self { plan: Plan { format_level, ..self.plan }, ..self }
     }

@@ -68,8 +68,6 @@ enum Name {
 enum Routing {
     None,
     Proven,
-    /// From a release that doesn't support moves.
-    Older,
     Guessed,
 }
 
@@ -125,10 +123,6 @@ impl Sent {
             Routing::None => None,
             Routing::Proven => headers.insert(ROUTING_HEADER, made(SECRET)),
             Routing::Guessed => headers.insert(ROUTING_HEADER, made(GUESS)),
-            Routing::Older => {
-                let older = made(SECRET).to_str().unwrap().replace('+', "");
-                headers.insert(ROUTING_HEADER, HeaderValue::try_from(older).unwrap())
-            }
         };
     }
 }

@@ -11,12 +11,8 @@ use super::ReplicaInfo;
 /// IDs, so only their histories tell them apart.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedCell {
-    /// The cell's own cluster ID.
-    pub cluster_id: u64,
     /// The histories that the cell's nodes report. There are two for a moment after a restore.
     pub histories: Vec<HistoryId>,
-    /// Whether the cell has a table of cells.
-    pub has_table: bool,
     /// The cell's replicas.
     pub replicas: Vec<ReplicaInfo>,
     /// All client URLs of the replicas, by their IDs. A replica that isn't listed has only the one in `replicas`.
@@ -28,18 +24,7 @@ pub struct ExpectedCell {
 /// Who answers on a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Responder {
-    /// Releases up to 0.3.0 don't tell their ID.
-    Replica {
-        history: HistoryId,
-        id: Option<u64>,
-    },
-    /// A replica of those releases that has a table of cells, and was identified by its status page.
-    OlderReplica {
-        cluster_id: u64,
-        id: u64,
-    },
-    /// The same, on a port that serves only gRPC. It refuses all calls that lack the secret of its own table.
-    SomeCell,
+    Replica { history: HistoryId, id: u64 },
     Gateway,
     Other,
 }
@@ -63,20 +48,14 @@ impl ExpectedCell {
     /// # Errors
     /// Says who has answered instead.
     pub(super) fn check(&self, meant: u64, url: &str, responder: Responder) -> Result<(), &'static str> {
-        let id = match responder {
-            Responder::Replica { history, id } if self.histories.contains(&history) => id,
-            Responder::OlderReplica { cluster_id, id } if cluster_id == self.cluster_id => Some(id),
-            Responder::SomeCell if self.has_table => None,
-            Responder::Replica { .. } | Responder::OlderReplica { .. } | Responder::SomeCell => {
-                return Err("another cluster");
-            }
-            Responder::Gateway => return Err("a gateway"),
-            Responder::Other => return Err("another kind of server"),
-        };
-        match id.filter(|id| *id != meant) {
-            Some(id) if Some(id) == self.own_id => Err("this node itself"),
-            Some(id) if !self.may_stand_in(id, meant, url) => Err("another node"),
-            _ => Ok(()),
+        match responder {
+            Responder::Replica { history, .. } if !self.histories.contains(&history) => Err("another cluster"),
+            Responder::Replica { id, .. } if id == meant => Ok(()),
+            Responder::Replica { id, .. } if Some(id) == self.own_id => Err("this node itself"),
+            Responder::Replica { id, .. } if self.may_stand_in(id, meant, url) => Ok(()),
+            Responder::Replica { .. } => Err("another node"),
+            Responder::Gateway => Err("a gateway"),
+            Responder::Other => Err("another kind of server"),
         }
     }
 
@@ -100,40 +79,29 @@ mod tests {
         let at = |id, url: &str| ReplicaInfo { id, url: url.into(), ..ReplicaInfo::default() };
         let partial = ReplicaInfo { ranges: vec![KeyRange::prefixed("a".into())], ..at(4, "service") };
         let replicas = vec![at(1, "service"), at(2, "service"), at(3, "own"), partial, at(5, "service")];
-        ExpectedCell {
-            cluster_id: 70,
-            histories: vec![HistoryId(7)],
-            replicas,
-            own_id: Some(5),
-            ..ExpectedCell::default()
-        }
+        ExpectedCell { histories: vec![HistoryId(7)], replicas, own_id: Some(5), ..ExpectedCell::default() }
     }
 
     #[test]
     fn only_a_replica_with_the_same_url_and_keys_stands_in_for_another() {
         let check = |meant, id| cell().check(meant, "service", Responder::Replica { history: HistoryId(7), id });
-        assert_eq!([Some(1), Some(2), Some(9), None].map(|id| check(1, id)), [Ok(()); 4]);
-        assert_eq!([Some(3), Some(4)].map(|id| check(1, id)), [Err("another node"); 2]);
-        assert_eq!([1, 5].map(|meant| check(meant, Some(5))), [Err("this node itself"), Ok(())]);
+        assert_eq!([1, 2, 9].map(|id| check(1, id)), [Ok(()); 3]);
+        assert_eq!([3, 4].map(|id| check(1, id)), [Err("another node"); 2]);
+        assert_eq!([1, 5].map(|meant| check(meant, 5)), [Err("this node itself"), Ok(())]);
     }
 
     #[test]
     fn a_replica_stands_in_only_at_the_url_that_both_advertise() {
         let client_urls = BTreeMap::from([(3, vec!["own".into(), "service".into()])]);
         let cell = ExpectedCell { client_urls, ..cell() };
-        let check = |url| cell.check(3, url, Responder::Replica { history: HistoryId(7), id: Some(1) });
+        let check = |url| cell.check(3, url, Responder::Replica { history: HistoryId(7), id: 1 });
         assert_eq!(["own", "service"].map(check), [Err("another node"), Ok(())]);
         assert_eq!(["own", "service"].map(|url| cell.is_shared(url)), [false, true]);
     }
 
     #[test]
     fn another_cluster_is_refused_even_if_its_ids_are_the_same() {
-        let twin = Responder::Replica { history: HistoryId(8), id: Some(1) };
-        for stranger in [twin, Responder::OlderReplica { cluster_id: 71, id: 1 }, Responder::SomeCell] {
-            assert_eq!(cell().check(1, "service", stranger), Err("another cluster"));
-        }
-        for own in [Responder::OlderReplica { cluster_id: 70, id: 1 }, Responder::SomeCell] {
-            assert_eq!(ExpectedCell { has_table: true, ..cell() }.check(1, "service", own), Ok(()));
-        }
+        let twin = Responder::Replica { history: HistoryId(8), id: 1 };
+        assert_eq!(cell().check(1, "service", twin), Err("another cluster"));
     }
 }

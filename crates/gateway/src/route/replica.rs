@@ -1,8 +1,8 @@
 //! One replica that calls may be forwarded to.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -16,11 +16,10 @@ use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::call::{Answering, timeout};
-use tailwater_rpc::call_notes::TAKES_NOTES;
-use tailwater_rpc::forwarded::{NameKey, needs_signature};
+use tailwater_rpc::forwarded::NameKey;
 use tailwater_rpc::identity::PROXIED;
 use tailwater_rpc::methods::Method;
-use tailwater_rpc::request_id::TakesIds;
+use tailwater_rpc::request_id::TAKES_IDS;
 use tailwater_rpc::verdict::{NO_ROUTE, Verdict};
 use tailwater_rpc::{headers, node_header};
 use tailwater_service::server::ApiServer;
@@ -87,19 +86,15 @@ pub(super) struct Replica {
     link: Link,
     /// Only set for a remote or simulated replica.
     probe: Option<Arc<Probe>>,
-    /// `None` if the replica runs an older release.
+    /// `None` until discovery has found the replica's secret. A replica in this process needs none.
     name_key: ArcSwapOption<NameKey>,
-    /// Ensures that a missing `name_key` is only logged once.
-    too_old: Once,
     is_member: AtomicBool,
     unready: Arc<Notify>,
     renewals_moved: Arc<Notify>,
     /// See [`super::silence`].
     silent: Notify,
-    /// The [`TakesIds`] that the replica has announced.
-    takes_ids: AtomicU8,
-    /// Whether the replica has said that it handles [call notes](tailwater_rpc::call_notes).
-    takes_notes: AtomicBool,
+    /// Whether the replica has announced that it handles request IDs. A mirror's members don't.
+    takes_ids: AtomicBool,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -183,7 +178,7 @@ impl Replica {
             probe: Some(Arc::new(probe)),
             groups: Some(Arc::default()),
             is_member: true.into(),
-            takes_ids: AtomicU8::new(TakesIds::Everywhere as u8),
+            takes_ids: true.into(),
             ..replica
         }
     }
@@ -198,13 +193,11 @@ impl Replica {
             probe: None,
             groups: None,
             name_key: ArcSwapOption::empty(),
-            too_old: Once::new(),
             position_checks: PositionChecks::default(),
             unready: Arc::default(),
             renewals_moved: Arc::default(),
             silent: Notify::new(),
-            takes_ids: AtomicU8::new(TakesIds::Nowhere as u8),
-            takes_notes: AtomicBool::new(false),
+            takes_ids: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             active: Arc::default(),
@@ -226,9 +219,8 @@ impl Replica {
     pub(super) fn sign_names_with(&self, secret: &ForwardingSecret) {
         let old = self.name_key.swap(NameKey::new(secret).map(Arc::new));
         if old.is_some_and(|old| old.secret != *secret) {
-            // The replica has restarted, perhaps with different TLS files or as an older release.
-            self.takes_ids.store(TakesIds::Nowhere as u8, Ordering::Relaxed);
-            self.takes_notes.store(false, Ordering::Relaxed);
+            // The replica has restarted, perhaps with different TLS files or as a mirror.
+            self.takes_ids.store(false, Ordering::Relaxed);
             self.tell(ReplicaHealth::on_restart);
         }
     }
@@ -250,15 +242,8 @@ impl Replica {
         // The replica sees this process's certificate rather than the client's. This header stops it from using that
         // certificate to identify the user.
         headers.insert(PROXIED, key.as_ref().map_or(HeaderValue::from_static("tailwater"), |key| key.proof.clone()));
-        match &*key {
-            Some(key) => key.sign(headers),
-            None if needs_signature(headers) => self.too_old.call_once(|| {
-                tracing::warn!(
-                    url = self.url(),
-                    "a replica is too old to accept certificate-authenticated users; upgrade it"
-                );
-            }),
-            None => {}
+        if let Some(key) = &*key {
+            key.sign(headers);
         }
     }
 
@@ -321,13 +306,8 @@ impl Replica {
         self.active.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn takes_ids(&self) -> TakesIds {
-        let all = [TakesIds::Nowhere, TakesIds::InBatches, TakesIds::Everywhere];
-        all[usize::from(self.takes_ids.load(Ordering::Relaxed))]
-    }
-
-    pub(super) fn takes_notes(&self) -> bool {
-        self.takes_notes.load(Ordering::Relaxed)
+    pub(super) fn takes_ids(&self) -> bool {
+        self.takes_ids.load(Ordering::Relaxed)
     }
 
     pub(super) fn scope(&self) -> &Scope {
@@ -402,12 +382,10 @@ impl Replica {
             return Err(format!("a proxy answered with HTTP {}", response.status()));
         }
         self.note_route(headers::has(response.headers(), &NO_ROUTE));
-        let takes_ids = TakesIds::told(response.headers());
-        let takes_notes = response.headers().contains_key(TAKES_NOTES);
+        let takes_ids = headers::has(response.headers(), &TAKES_IDS);
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
         let health = health.map_err(|fault| format!("a health check failed with {:?}", fault.status().1))?;
-        self.takes_ids.store(takes_ids as u8, Ordering::Relaxed);
-        self.takes_notes.store(takes_notes, Ordering::Relaxed);
+        self.takes_ids.store(takes_ids, Ordering::Relaxed);
         if let Some(probe) = &self.probe {
             probe.on_answer();
         }

@@ -14,7 +14,7 @@ use tailwater_plane::route::{Next, Outcome, Route, Step};
 use tailwater_plane::settling::{KnownLog, SETTLED_WRITES, label_of};
 use tailwater_rpc::batch::{SETTLE, WITH_ID};
 use tailwater_rpc::position::MAY_REFUSE;
-use tailwater_rpc::request_id::{self, TakesIds};
+use tailwater_rpc::request_id;
 use tokio::sync::futures::Notified;
 
 use super::Forwarder;
@@ -36,7 +36,7 @@ impl Forwarder {
 impl Unary<'_> {
     pub(super) fn new_id(&self, leader: &Replica) -> Option<RequestId> {
         let shared = &self.forwarder.shared;
-        let mut log = shared.log.lock().filter(|_| self.may_have_id_at(leader))?;
+        let mut log = shared.log.lock().filter(|_| leader.takes_ids())?;
         let answered = shared.answered.place();
         if (answered.history, answered.term) == (log.history, log.term) {
             log.position = log.position.max(answered.position);
@@ -44,12 +44,8 @@ impl Unary<'_> {
         Some(shared.request_ids.next(MemberId(leader.id()), log))
     }
 
-    fn may_have_id_at(&self, replica: &Replica) -> bool {
-        replica.takes_ids() >= if self.kind.is_some() { TakesIds::InBatches } else { TakesIds::Everywhere }
-    }
-
     /// Sends the write to the leader, and settles it if its answer is lost. Returns `None` if nothing was sent, because
-    /// the leader takes IDs only in batches, and the batch is full.
+    /// the leader has just restarted, or its secret is unknown.
     pub(super) async fn write_with_id(&self, leader: &Replica, id: RequestId, route: &mut Route) -> Option<Ended> {
         let deposed = self.forwarder.shared.deposed.notified();
         let mut sending = pin!(self.send_with_id(leader, id, WITH_ID));
@@ -96,7 +92,7 @@ impl Unary<'_> {
 
     /// Asks other replicas what became of the write. Returns `None` if that stays unknown.
     async fn settle(&self, id: RequestId, route: &mut Route) -> Option<Ended> {
-        let is_unfit = |replica: &&Arc<Replica>| !self.may_have_id_at(replica) || replica.id() == id.leader;
+        let is_unfit = |replica: &&Arc<Replica>| !replica.takes_ids() || replica.id() == id.leader;
         let unfit = self.forwarder.shared.replicas.read().iter().filter(is_unfit).map(|it| it.id()).collect();
         let mut attempts = Attempts::new(self.forwarder, &[], unfit);
         let mut settled = None;
@@ -129,12 +125,12 @@ impl Unary<'_> {
             }
             headers
         };
-        if let Some(kind) = self.kind.filter(|_| replica.takes_ids() >= TakesIds::InBatches)
+        if let Some(kind) = self.kind.filter(|_| replica.takes_ids())
             && let Some(answer) = replica.call_batched(kind | flag, headers(), self.message).await
         {
             return Some(answer);
         }
-        let proof = replica.proof().filter(|_| replica.takes_ids() == TakesIds::Everywhere)?;
+        let proof = replica.proof().filter(|_| replica.takes_ids())?;
         let mut headers = headers();
         headers.insert(if flag == SETTLE { request_id::TO_SETTLE } else { request_id::TO_PROPOSE }, proof);
         Some(Box::pin(self.send_alone(replica, headers, request_id::frame(self.message))).await)

@@ -13,7 +13,6 @@ use tailwater_rpc::batch;
 use tailwater_rpc::call::{post, with_prefix};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::position::MAY_REFUSE;
-use tailwater_rpc::request_id::TakesIds;
 use tailwater_rpc::routing_header::ROUTING_HEADER;
 use tailwater_rpc::status::Fault;
 
@@ -79,9 +78,10 @@ impl Forwarder {
             (false, true) => Repeat::OnProof,
             (false, false) => Repeat::Never,
         };
-        // An older leader would get a call that isn't small without an ID, while another replica's router gives it one.
+        // A leader that hasn't yet announced IDs would get the write without one, while another replica's router gives
+        // it one.
         let is_for = |leader: &Arc<Replica>| match repeat {
-            Repeat::OnProof => wanted.is_small || leader.takes_ids() == TakesIds::Everywhere,
+            Repeat::OnProof => wanted.is_small || leader.takes_ids(),
             Repeat::Harmless | Repeat::Never => method.is_for_leader(),
         };
         let may_be_for_leader = repeat == Repeat::OnProof || method.is_for_leader();

@@ -61,7 +61,7 @@ pub(crate) async fn keep(
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
             let log = seen.newest.as_ref().and_then(|(_, described)| known_log(described));
-            let mut expected = seen.expected(cluster_id);
+            let mut expected = seen.expected();
             on_answer(seen.newest.take().map(|(_, described)| described));
             let replicas = seen.replicas(&mut stale_rounds);
             expected.replicas = replicas.iter().map(|(info, _)| info.clone()).collect();
@@ -201,13 +201,11 @@ impl Seen {
     }
 
     /// Returns what identifies the cell, without its replicas.
-    fn expected(&self, cluster_id: u64) -> ExpectedCell {
+    fn expected(&self) -> ExpectedCell {
         let mut expected = ExpectedCell::default();
-        expected.cluster_id = cluster_id;
         expected.histories = self.described.values().map(|node| node.reached.history).collect();
         let nodes = self.followers.iter().chain(&self.described);
         expected.client_urls = nodes.map(|(id, node)| (*id, node.client_urls.clone())).collect();
-        expected.has_table = self.newest.as_ref().is_some_and(|(_, described)| described.cells.is_some());
         expected
     }
 

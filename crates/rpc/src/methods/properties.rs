@@ -147,7 +147,7 @@ impl Method {
     }
 
     /// Whether a gateway prefers to send all calls to this method directly to the leader. The leader has to answer them
-    /// anyway, and an older fanout would refuse them.
+    /// anyway.
     pub fn is_for_leader(self) -> bool {
         match self {
             Top | Usage | Quotas | Report => true,

@@ -42,8 +42,7 @@ pub struct DelegatedJwts {
 struct Verified {
     claimed: Claimed,
     at: Instant,
-    /// `None` from a member of 0.5.0. This node's wall clock then decides.
-    validity: Option<Validity>,
+    validity: Validity,
 }
 
 /// What a member says about a valid JWT. It travels as the `redacted_secret` of `DelegatedAuthResponse`, which has the
@@ -62,19 +61,18 @@ impl DelegatedJwts {
         Self { key_ids, forwarder, verified: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) }
     }
 
-    /// Takes over the tokens from before a change of the members' keys, except those whose key is unknown.
+    /// Takes over the tokens from before a change of the members' keys.
     pub(super) fn copy_from(&self, earlier: &Self) {
-        let mut verified = earlier.verified.lock().clone();
-        verified.retain(|_, token| token.validity.is_some());
+        let verified = earlier.verified.lock().clone();
         *self.verified.lock() = verified;
     }
 
     /// Returns the token's user if a member has verified the token, and it is still valid.
-    pub(super) fn caller(&self, token: &str, now_seconds: u64) -> Option<Caller> {
+    pub(super) fn caller(&self, token: &str) -> Option<Caller> {
         let digest = digest(token);
         let verified = self.verified.lock();
         let token = verified.get(&digest)?;
-        (token.has_key_in(&self.key_ids) && token.is_current(now_seconds)).then(|| token.claimed.user())
+        (token.has_key_in(&self.key_ids) && token.is_current()).then(|| token.claimed.user())
     }
 
     /// Whether a member must be asked to verify this token.
@@ -95,7 +93,7 @@ impl DelegatedJwts {
         let asked = (self.forwarder)(Shown::Token(token));
         let answer = if is_current { asked.await } else { timeout(EXPIRED_PATIENCE, asked).await.unwrap_or(Ok(None)) };
         match answer {
-            Ok(Some(authenticated)) => self.learn(&authenticated, now_seconds),
+            Ok(Some(authenticated)) => self.learn(&authenticated),
             Err(fault) if is_current => return Err(fault),
             Ok(None) | Err(_) => self.refused.insert(digest, is_current),
         }
@@ -103,33 +101,28 @@ impl DelegatedJwts {
     }
 
     /// Caches a token that a member has just issued or verified.
-    pub(super) fn learn(&self, Authenticated { token, redacted_secret, .. }: &Authenticated, now_seconds: u64) {
+    pub(super) fn learn(&self, Authenticated { token, redacted_secret, .. }: &Authenticated) {
         let Some(claimed) = Claimed::read(token) else { return };
+        let Some(validity) = Validity::from_redacted_secret(redacted_secret) else { return };
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
-            verified.retain(|_, token| token.has_key_in(&self.key_ids) && token.is_current(now_seconds));
+            verified.retain(|_, token| token.has_key_in(&self.key_ids) && token.is_current());
             // Without enough room, each new token would scan the cache. Evicted tokens are verified again.
             if verified.len() > VERIFIED_MAX / 8 * 7 {
                 verified.clear();
             }
         }
-        verified.insert(
-            digest(token),
-            Verified { claimed, at: Instant::now(), validity: Validity::from_redacted_secret(redacted_secret) },
-        );
+        verified.insert(digest(token), Verified { claimed, at: Instant::now(), validity });
     }
 }
 
 impl Verified {
     fn has_key_in(&self, key_ids: &BTreeSet<u64>) -> bool {
-        self.validity.is_none_or(|it| key_ids.contains(&it.key_id) || self.at.elapsed() < UNLISTED_KEY_LIFETIME)
+        key_ids.contains(&self.validity.key_id) || self.at.elapsed() < UNLISTED_KEY_LIFETIME
     }
 
-    fn is_current(&self, now_seconds: u64) -> bool {
-        match self.validity {
-            Some(validity) => millis(self.at.elapsed()) < validity.lasts_ms,
-            None => self.claimed.is_current(now_seconds),
-        }
+    fn is_current(&self) -> bool {
+        millis(self.at.elapsed()) < self.validity.lasts_ms
     }
 }
 

@@ -44,7 +44,7 @@ impl Tokens {
         match self {
             Self::None => None,
             Self::Jwt(tokens) => tokens.caller(token, wall_ms() / 1000),
-            Self::Delegated(tokens) => tokens.caller(token, wall_ms() / 1000),
+            Self::Delegated(tokens) => tokens.caller(token),
             Self::Simple(tokens) => {
                 let user = tokens.user(rules, token, tokens.now())?;
                 Some(Caller { user, auth_revision: rules.revision() })
@@ -89,7 +89,7 @@ impl Tokens {
     pub(crate) fn learn(&self, authenticated: &Authenticated) {
         match self {
             Self::Simple(tokens) => tokens.learn(authenticated, tokens.now()),
-            Self::Delegated(tokens) => tokens.learn(authenticated, wall_ms() / 1000),
+            Self::Delegated(tokens) => tokens.learn(authenticated),
             Self::Jwt(_) | Self::None => {}
         }
     }

@@ -14,7 +14,7 @@ use tailwater_api::write::Caller;
 use tailwater_model::{AlarmKind, Keys, LeaseId, Revision};
 use tailwater_rpc::checks;
 use tailwater_rpc::sender::Sender;
-use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::status::Fault;
 use tailwater_state::{Auth, Right};
 
 use crate::auth::Credentials;
@@ -93,11 +93,7 @@ impl ApiServer {
         let plans_move = request.action() == Action::Move && request.dry_run;
         let target = request.cells.first().filter(|_| plans_move).map(|cell| cell.name.clone());
         let request = leader_request::Request::Repair(RepairRequest { secret: new_secret(), ..request });
-        let older = "tailwater: the leader is running an earlier release";
-        let response = match self.ask_of_cells(request).await {
-            Err(fault) if fault == Fault::other_cell() => return Err(Fault::Other(Code::Unimplemented, older.into())),
-            answer => answer?.repair.unwrap_or_default(),
-        };
+        let response = self.ask_of_cells(request).await?.repair.unwrap_or_default();
         if let Some(target) = target.filter(|_| response.move_id == 0 && !response.plan.is_empty()) {
             self.own_node()?.check_routes_to(&target).await?;
         }

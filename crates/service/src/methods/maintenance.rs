@@ -11,7 +11,6 @@ use tailwater_api::write::command::Command;
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{AlarmKind, MemberId, Revision};
 use tailwater_plane as plane;
-use tailwater_plane::ProposeError;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_state::Answer;
 
@@ -66,16 +65,13 @@ impl ApiServer {
         let job_id = rand::random_range(1..=u64::MAX);
         let request = MoveRequest { action: Action::Defragment as i32, job_id, ..MoveRequest::default() };
         let reason = loop {
-            let report: Box<MoveResponse> = match self.ask_leader(plane::Request::Move(request.clone())).await {
-                Err(ProposeError::Mirror { code, .. }) if code == Code::Unimplemented as i32 => return Ok(()),
-                report => report?,
-            };
+            let report: Box<MoveResponse> = self.ask_leader(plane::Request::Move(request.clone())).await?;
             match report.job {
                 _ if report.state.as_ref().is_none_or(|state| state.takes_writes()) => return Ok(()),
                 Some(job) if job.outcome() == Outcome::Running => tokio::time::sleep(JOB_POLL).await,
                 Some(job) if job.id == job_id && job.outcome() == Outcome::Done => return Ok(()),
                 Some(job) if job.id == job_id => break job.reasons.join(" "),
-                _ => break "The mirror's leader is running an older release.".to_owned(),
+                _ => break "The mirror's leader didn't start the job.".to_owned(),
             }
         };
         let text = format!("tailwater: the mirrored etcd wasn't defragmented; run `etcdctl defrag` there. {reason}");

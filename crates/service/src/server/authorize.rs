@@ -10,11 +10,9 @@
 
 use std::sync::Arc;
 
-use http::{HeaderValue, request};
+use http::HeaderValue;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_rpc::identity::TOKEN;
 use tailwater_rpc::methods::{Access, Method};
-use tailwater_rpc::origin::ShownCertificate;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_rpc::token_use::{TokenKey, TokenUse};
 use tailwater_state::{Auth, AuthError, Authenticated, Shown};
@@ -135,22 +133,6 @@ impl ApiServer {
                 }
             }
             Ok(caller) => Ok((caller, view)),
-        }
-    }
-
-    /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to a replica
-    /// that is too old for [forwarded](tailwater_rpc::forwarded) names. A waiting call gets none, because a token can
-    /// become outdated on its way.
-    pub fn add_token_for_certificate(&self, head: &mut request::Parts) {
-        let credentials = Credentials::of(head);
-        let view = self.auth();
-        if let (None, Some(user)) = (credentials.token, credentials.common_name)
-            && view.rules.is_enabled()
-            && head.extensions.get::<ShownCertificate>().is_none()
-            && let Ok(token) = self.tokens().assign(&view.rules, &user)
-            && let Ok(token) = HeaderValue::try_from(token)
-        {
-            head.headers.insert(TOKEN, token);
         }
     }
 

@@ -11,7 +11,7 @@ pub(crate) enum Repairs {
     Both,
     /// The reader believes whatever it is told, and never asks.
     Source,
-    /// The source acts like 0.5.0: it names the leader only when it greets, and as a transfer would.
+    /// The source repairs nothing: it names the leader only when it greets, and as a transfer would.
     Reader,
     /// A planted bug.
     Neither,

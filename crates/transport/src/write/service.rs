@@ -16,7 +16,7 @@ use tailwater_api::write::{
 use tailwater_model::fair::Flow;
 use tailwater_model::{Revision, Stages};
 use tailwater_plane::route::{Outcome, Step};
-use tailwater_plane::{Plane, Proposal, flow_of};
+use tailwater_plane::{Plane, Proposal};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -233,11 +233,6 @@ async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request
         }
     };
     let pb::Command { command: Some(command), caller, floor, .. } = command else { return codec::unknown_request() };
-    let flow = match &caller {
-        // Older nodes don't send a flow.
-        Some(caller) if flow == Flow::URGENT => flow_of(&command, Flow::new(caller.user.as_bytes(), 1)),
-        _ => flow,
-    };
     let stages = Stages::default();
     let proposal = Proposal {
         command: Cow::Owned(command),

@@ -102,7 +102,6 @@ async fn a_users_name_needs_a_signature_or_a_routing_header() {
             (Name::Signed, Routing::None, "root"),
             (Name::None, Routing::Proven, otherwise),
             (Name::Unsigned, Routing::Proven, "root"),
-            (Name::Unsigned, Routing::Older, "root"),
         ];
         for (name, routing, user) in rows {
             let sent = Sent { name, routing, ..base };

@@ -11,7 +11,6 @@ use crate::entry::way::Way;
 use crate::route::Cells;
 
 const DETACHED: &str = "a cell is detached";
-const OLDER: &str = "which this endpoint's release doesn't support";
 const LOOP: &str = "a gateway answers at a replica's address";
 const UNREADY: &str = "it is cut off";
 
@@ -64,11 +63,10 @@ fn at_server(call: Call, node: Node) -> End {
         (PositionAndProof, Id::Guessed, ..)                                      => End::Refused(BAD_SIGNATURE),
         _ if is_probe                                                            => End::Probe,
         (_, _, Name::Guessed, ..) if needs_user                                  => End::Refused(BAD_SIGNATURE),
-        (.., Routing::Proven | Routing::Older | Routing::Guessed, Alone)         => End::Refused(OTHER_CELL),
+        (.., Routing::Proven | Routing::Guessed, Alone)                          => End::Refused(OTHER_CELL),
         (.., Routing::Guessed, Cells | Moved)                                    => End::Refused(OTHER_CELL),
         (.., Routing::Guessed, Detached)                                         => End::Refused(DETACHED),
-        (.., Routing::Older, Moved)                                              => End::Refused(OLDER),
-        (.., Routing::Proven | Routing::Older, _)                                => End::Routed,
+        (.., Routing::Proven, _)                                                 => End::Routed,
         (PositionAndGuess | PositionAndProof, .., Cells | Moved)                 => End::Refused(OTHER_CELL),
         (PositionAndGuess | PositionAndProof, ..)                                => End::Here,
         (Nothing | Proof, .., Cells | Moved)                                     => End::ToCells,
@@ -96,7 +94,7 @@ fn calls() -> Vec<Call> {
     for mark in [Mark::Nothing, Mark::Proof, Mark::PositionAndGuess, Mark::PositionAndProof] {
         for id in [Id::None, Id::Proven, Id::Guessed, Id::InBatch] {
             for name in [Name::None, Name::Unsigned, Name::Signed, Name::Guessed] {
-                for routing in [Routing::None, Routing::Proven, Routing::Older, Routing::Guessed] {
+                for routing in [Routing::None, Routing::Proven, Routing::Guessed] {
                     for (asks_who, has_token) in [(false, false), (true, false), (false, true)] {
                         let claims = [id != Id::None, name != Name::None, routing != Routing::None, asks_who];
                         let is_alone = claims.iter().filter(|is_made| **is_made).count() <= 1;
@@ -150,7 +148,7 @@ fn end_of(response: &Response<Body>) -> End {
     } else if text.contains("the headers of a forwarded call") {
         End::PassedOn
     } else {
-        let known = [BAD_SIGNATURE, OTHER_CELL, DETACHED, OLDER, LOOP, UNREADY];
+        let known = [BAD_SIGNATURE, OTHER_CELL, DETACHED, LOOP, UNREADY];
         End::Refused(known.into_iter().find(|known| text.contains(known)).unwrap_or_else(|| panic!("{text}")))
     }
 }

@@ -50,7 +50,7 @@ enum Phase {
     /// The response hasn't started yet.
     Opening,
     Open,
-    /// The replica runs an older release, or a proxy blocks this path.
+    /// A proxy blocks this path.
     Unsupported,
 }
 

@@ -252,7 +252,7 @@ impl Call<'_> {
     async fn write(&self, owners: Slots, request: Decoded) -> Result<Response<Body>, Fault> {
         let sole = owners.sole();
         let answer = self.send_decoded(sole.or(self.routes.own).unwrap_or_default(), request).await;
-        // A replica from an earlier release only reports that the keys belong to another cell.
+        // A replica whose table is behind only reports that the keys belong to another cell.
         // After a move, the keys may be in one cell again.
         let is_refused = sole.is_none() && is_misrouted(&answer) && !self.routes.table.has_moves();
         if is_refused { Err(over_two_cells(&self.routes.table, owners)) } else { answer }

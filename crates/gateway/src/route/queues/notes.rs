@@ -1,4 +1,4 @@
-//! Sends the [notes](tailwater_rpc::call_notes) of one call to replicas that have announced them.
+//! Sends the [notes](tailwater_rpc::call_notes) of one call to replicas.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::{ForClient, within};
 use crate::route::connections::Purpose;
 use crate::route::unanswered::Retry;
-use crate::route::{Replica, name_sender, no_replica};
+use crate::route::{Replica, name_sender};
 
 /// How long a gateway tries to deliver the last note, and the pause between its rounds.
 const DELIVERY_MAX: Duration = Duration::from_secs(30);
@@ -78,23 +78,14 @@ impl Notes {
         self.client.forwarder.open_stream(&[], |replica| self.send_to(replica, note.clone())).await
     }
 
-    async fn send_to(&self, chosen: Arc<Replica>, note: Bytes) -> Result<Noted, (Fault, Retry)> {
+    async fn send_to(&self, replica: Arc<Replica>, note: Bytes) -> Result<Noted, (Fault, Retry)> {
         let forwarder = &self.client.forwarder;
-        let replica = if chosen.takes_notes() { Some(chosen) } else { self.pick_newer() };
-        let replica = replica.ok_or_else(|| (no_replica(), Retry::Nowhere))?;
         let purpose = Purpose::of_request(note.len());
         let request = post(PATH, forwarder.headers(&self.headers), note.into());
         let call = replica.unless_silent(pin!(replica.call(self.method, purpose, request))).await;
         let call = call.map_err(|why| (why.fault(), Retry::after(Err(why), true)))?;
         let noted = async { Answers::of(forwarder.deliver(call))?.only().await };
         noted.await.map_err(|fault| (fault, Retry::Elsewhere))
-    }
-
-    fn pick_newer(&self) -> Option<Arc<Replica>> {
-        let forwarder = &self.client.forwarder;
-        let older: Vec<_> =
-            forwarder.shared.replicas.read().iter().filter(|it| !it.takes_notes()).map(|it| it.id()).collect();
-        forwarder.pick(&[], &older)
     }
 }
 

@@ -142,8 +142,7 @@ impl Ring {
         }
         let mut revisions = event_ends(message, &head).map(|(revision, _)| revision);
         let first = revisions.next();
-        // Prefer the last event's revision, because an older replica may send a header whose revision is ahead of the
-        // events.
+        // Prefer the last event's revision, so that a header that is ahead of its events can't skip any.
         let last = revisions.last().or(first).unwrap_or(head.revision);
         self.through = self.through.max(last);
         // Copy the message, so that it doesn't keep a larger buffer alive.

@@ -35,37 +35,24 @@ async fn a_token_lasts_as_long_as_the_member_says_whatever_the_clock() {
     for clock in [0, NOW, NOW + 600] {
         let (fanout, login) = (fanout(&["secret"]), login("secret", "u"));
         assert!(fanout.is_unknown(&login.token, clock));
-        assert_eq!(fanout.caller(&login.token, clock), None);
-        fanout.learn(&login, clock);
+        assert_eq!(fanout.caller(&login.token), None);
+        fanout.learn(&login);
         for (step_ms, is_valid) in [(0, true), (59_999, true), (1, false)] {
             advance(Duration::from_millis(step_ms)).await;
             assert!(!fanout.is_unknown(&login.token, clock));
             let expected = is_valid.then(|| Caller { user: "u".into(), auth_revision: 7 });
-            assert_eq!(fanout.caller(&login.token, clock), expected);
+            assert_eq!(fanout.caller(&login.token), expected);
         }
     }
-}
-
-#[test]
-fn a_token_from_a_member_of_0_5_0_ends_by_the_wall_clock_or_with_any_change_of_keys() {
-    let (before, after) = (fanout(&["secret"]), fanout(&["secret", "new"]));
-    let login = Authenticated { redacted_secret: RedactedSecret::default(), ..login("secret", "u") };
-    before.learn(&login, NOW);
-    for (now, is_valid) in [(NOW, true), (NOW + 59, true), (NOW + 60, false)] {
-        assert!(!before.is_unknown(&login.token, now));
-        assert_eq!(before.caller(&login.token, now).is_some(), is_valid);
-    }
-    after.copy_from(&before);
-    assert!(after.is_unknown(&login.token, NOW));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_token_ends_when_no_running_member_has_its_key() {
     let (before, after) = (fanout(&["old"]), fanout(&["new"]));
     let logins = [login("old", "u"), login("new", "u")];
-    let valid_at = |fanout: &DelegatedJwts| logins.each_ref().map(|it| fanout.caller(&it.token, NOW).is_some());
+    let valid_at = |fanout: &DelegatedJwts| logins.each_ref().map(|it| fanout.caller(&it.token).is_some());
     for login in &logins {
-        before.learn(login, NOW);
+        before.learn(login);
     }
     assert_eq!(valid_at(&before), [true, true]);
     advance(UNLISTED_KEY_LIFETIME).await;
@@ -78,12 +65,12 @@ async fn a_token_ends_when_no_running_member_has_its_key() {
 #[test]
 fn a_verified_signature_or_verified_claims_prove_nothing_for_another_token() {
     let (fanout, real) = (fanout(&["secret"]), login("secret", "u"));
-    fanout.learn(&real, NOW);
+    fanout.learn(&real);
     let of_root = login("guess", "root").token;
     let (root, _) = of_root.rsplit_once('.').expect("three parts");
     let (_, signature) = real.token.rsplit_once('.').expect("three parts");
     for forged in [login("guess", "u").token, format!("{root}.{signature}")] {
-        assert_eq!(fanout.caller(&forged, NOW), None);
+        assert_eq!(fanout.caller(&forged), None);
     }
 }
 
@@ -117,7 +104,7 @@ async fn a_silent_member_delays_the_refusal_of_an_expired_token_by_a_second() {
     let fanout = DelegatedJwts::new(BTreeSet::new(), Box::new(|_| Box::pin(std::future::pending())));
     let (token, began) = (login("secret", "u").token, Instant::now());
     assert_eq!(fanout.verify(token.clone(), NOW + 60).await, Ok(()));
-    assert_eq!((began.elapsed(), fanout.caller(&token, NOW + 60)), (EXPIRED_PATIENCE, None));
+    assert_eq!((began.elapsed(), fanout.caller(&token)), (EXPIRED_PATIENCE, None));
 }
 
 #[test]

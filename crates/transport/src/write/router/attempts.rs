@@ -198,6 +198,7 @@ impl Inner {
         }
     }
 
+    /// The error for a request that was added after the leader's release, which may be 0.6.0.
     fn too_old(&self, leader: MemberId) -> ProposeError {
         let member = self.greeter.directory().members().into_iter().find(|member| member.id == leader);
         let name = member.map(|member| member.name).filter(|name| !name.is_empty());
