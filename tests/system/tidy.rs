@@ -275,14 +275,14 @@ fn each_of_our_headers_is_listed_with_the_sender() {
 
 #[test]
 fn each_function_on_the_way_of_a_put_has_the_call_that_its_row_names() {
-    let text = fs::read_to_string(root().join("crates/gateway/src/lib.rs")).expect("the crate's doc");
+    let text = fs::read_to_string(root().join("docs/internals/architecture.md")).expect("the page");
     let rows = text.lines().map(|line| line.split('`').collect::<Vec<_>>());
-    let steps: Vec<_> = rows.filter(|row| row[0] == "//! | " && row[1].ends_with(".rs")).collect();
+    let steps: Vec<_> = rows.filter(|row| row[0] == "| " && row[1].ends_with(".rs")).collect();
     assert!(steps.len() > 20, "{steps:?}");
     for step in steps {
         let (file, function, call) = (step[1], step[3], step[step.len() - 2]);
         let has_call = |item: &str| item.split(['(', '<']).next() == Some(function) && item.contains(call);
-        let source = code(&root().join("crates").join(file));
+        let source = code(&root().join("crates").join(file.replacen('/', "/src/", 1)));
         assert!(source.split("fn ").any(has_call), "{function} in {file} lacks {call}");
     }
 }

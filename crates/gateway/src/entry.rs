@@ -2,8 +2,7 @@
 //!
 //! 1. [`Sender`] reads who has sent it, and checks what its headers claim.
 //! 2. [`way`] decides who serves it: this node, a replica, or the cells that hold its keys.
-//! 3. The call takes that way. A plain put goes to [`ApiServer::call_here`]. The crate's doc follows it from
-//!    there to the raft log.
+//! 3. The call takes that way. A plain put goes to [`ApiServer::call_here`].
 //!
 //! The files of the first two steps list all that a client can't make a node believe. Later code takes these
 //! claims only from the [`Sender`] that they have checked.
