@@ -31,13 +31,6 @@ pub fn is_unanswered(status: &Status) -> bool {
     status.code() == Code::Unavailable && !is_servers_text
 }
 
-/// Whether the server itself reports that it doesn't implement a service at all. A proxy without a route also causes
-/// UNIMPLEMENTED: Envoy sends it without a message, and tonic derives it from HTTP 404.
-#[must_use]
-pub fn lacks_service(status: &Status) -> bool {
-    status.code() == Code::Unimplemented && is_grpc(status.metadata()) && !status.message().is_empty()
-}
-
 /// Returns the response stream if the server has accepted the call. tonic also returns a stream for an HTTP error, and
 /// fails only when that stream is read.
 ///

@@ -112,7 +112,7 @@ impl Coordinator {
         } else {
             tracing::warn!(
                 cells = names.join(","),
-                "writes no longer wait for these cells, whose leaders are unreachable or run an earlier release"
+                "writes no longer wait for these cells, whose leaders are unreachable or run 0.6.0"
             );
         }
     }

@@ -73,7 +73,7 @@ impl Coordinator {
             let name = table[slot].name.clone();
             match answer? {
                 Answer::Silent => links.silent.push(name),
-                Answer::Older => {}
+                Answer::Declined => {}
                 Answer::Told(told) => match (told.table.clone().and_then(|it| CellTable::new(it).ok()), told.point) {
                     // Only record a log point that came in a response, because by then the other cell has checked its
                     // log against the previous point.
@@ -112,7 +112,7 @@ impl Coordinator {
             Ok(LeaderResponse { contact: Some(told), .. }) => {
                 self.meet(&told).await.map(|()| Answer::Told(told.into()))
             }
-            Err(ProposeError::Refused(ApplyError::OtherCell)) => Ok(Answer::Older),
+            Err(ProposeError::Refused(ApplyError::OtherCell)) => Ok(Answer::Declined),
             _ => Ok(Answer::Silent),
         }
     }
@@ -166,8 +166,7 @@ impl Coordinator {
         Ok(Links { archive: self.archive_url(), absent: self.absent_members(), progress, ..links })
     }
 
-    /// Sends a request to a cell's leader. A leader running an earlier release responds to unknown requests with
-    /// `OtherCell`.
+    /// Sends a request to a cell's leader.
     pub(crate) async fn ask_cell(&self, cell: &Cell, request: Request) -> Result<LeaderResponse, ProposeError> {
         let is_slow = match &request {
             Request::Inspect(it) => it.upgrade || it.with_state || it.call_back.is_some(),
@@ -184,7 +183,7 @@ impl Coordinator {
 
 enum Answer {
     Told(Box<Contact>),
-    /// The other leader runs an earlier release.
-    Older,
+    /// The other leader answers, but not as the cell that was meant.
+    Declined,
     Silent,
 }

@@ -106,7 +106,7 @@ impl Coordinator {
             .and_then(Box::<LeaderResponse>::try_from)
             .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
         let mut home_state = answer.ok().and_then(|answer| answer.home_state).ok_or(ProposeError::Timeout)?;
-        // A cell with a member of an earlier release keeps the default order, and still follows the home state.
+        // A cell with a member of 0.6.0 keeps the default order, and still follows the home state.
         if let Some(table) = home_state.table.as_mut().filter(|table| table.order() != Order::RealTime)
             && self.check_level(ORDER_LEVEL, ORDER_FEATURE).is_err()
         {

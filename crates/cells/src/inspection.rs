@@ -6,7 +6,6 @@ use futures_util::future::{join_all, try_join_all};
 use tailwater_api::cells::{Cell, Inspect, Inspected, Links, leader_request::Request, step::Change};
 use tailwater_model::{CellTable, Slot};
 use tailwater_plane::{Proposal, ProposeError};
-use tailwater_state::ApplyError;
 
 use crate::{Coordinator, command, refused};
 
@@ -87,7 +86,6 @@ impl Coordinator {
     async fn try_inspect(&self, cell: &Cell, request: Inspect) -> Result<Option<Inspected>, ProposeError> {
         match self.ask_cell(cell, Request::Inspect(request)).await {
             Ok(response) => Ok(response.inspected),
-            Err(ProposeError::Refused(ApplyError::OtherCell)) => Err(earlier_release(cell)),
             Err(error @ ProposeError::Refused(_)) => Err(from_cell(cell, error)),
             Err(_) => Ok(None),
         }
@@ -117,10 +115,6 @@ pub(crate) fn unreachable(cell: &Cell) -> ProposeError {
         cell.name,
         cell.peer_urls.join(",")
     ))
-}
-
-pub(crate) fn earlier_release(cell: &Cell) -> ProposeError {
-    refused(format!("the cell {} runs an earlier release; upgrade all nodes first", cell.name))
 }
 
 /// Converts an error from another cell. Callers must not mistake it for a local error, or they would start looking for

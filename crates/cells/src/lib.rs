@@ -41,7 +41,6 @@ mod move_plan;
 mod move_risks;
 mod move_tasks;
 mod mover;
-mod older_nodes;
 mod order_change;
 mod plan;
 mod plane;
@@ -49,7 +48,6 @@ mod repair;
 mod replace;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
@@ -60,7 +58,6 @@ use tailwater_consensus::Consensus;
 use tailwater_model::Position;
 use tailwater_plane::{Plane, ProposeError};
 use tailwater_state::ApplyError;
-use tokio::time::Instant;
 
 const ORDER_FEATURE: &str = "`cells order`";
 
@@ -90,8 +87,6 @@ struct Work {
     progress: Mutex<MoveProgress>,
     /// The ID of the last move for which this member was told that it may break locks.
     breaks_locks: AtomicU64,
-    /// The addresses of nodes whose release doesn't support moves, and when each last called.
-    older_nodes: Mutex<BTreeMap<IpAddr, Instant>>,
 }
 
 impl Coordinator {

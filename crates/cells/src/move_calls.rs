@@ -4,9 +4,8 @@ use tailwater_api::cells::{CopyReport, Measure, MoveRequest, MoveResponse, MoveS
 use tailwater_api::cells::{leader_request::Request, move_request::Task, move_step::Change, step};
 use tailwater_model::{CellTable, KeyRange, Slot};
 use tailwater_plane::ProposeError;
-use tailwater_state::ApplyError;
 
-use crate::inspection::{earlier_release, from_cell, unreachable};
+use crate::inspection::{from_cell, unreachable};
 use crate::{Coordinator, refused};
 
 /// How often compactions may restart the report on a range that changes.
@@ -94,7 +93,6 @@ impl Coordinator {
             self.ask_cell(cell, Request::Moving(request)).await.map(|response| response.moving.unwrap_or_default())
         };
         let response = answer.map_err(|error| match error {
-            ProposeError::Refused(ApplyError::OtherCell) if !table.has_moves() => earlier_release(cell),
             ProposeError::Refused(_) => from_cell(cell, error),
             _ if slot == Slot::HOME => error,
             _ => unreachable(cell),

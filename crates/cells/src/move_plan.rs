@@ -10,10 +10,8 @@ use tailwater_api::cells::{leader_request::Request, move_request::Task, move_ste
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope, Slot};
 use tailwater_plane::ProposeError;
-use tailwater_state::ApplyError;
 use tailwater_text::size;
 
-use crate::inspection::earlier_release;
 use crate::move_risks::{self, Findings, Part, Side};
 use crate::plan::{Repaired, allows, planned};
 use crate::{Coordinator, refused};
@@ -182,11 +180,10 @@ impl Coordinator {
         Ok(plan)
     }
 
-    /// Fails if a cell that is about to be added runs a release without moves.
+    /// Fails if a cell that is about to be added can't reach the format level of moves.
     pub(crate) async fn check_supports_moves(&self, cell: &Cell) -> Result<(), ProposeError> {
         let request = MoveRequest { task: Some(Task::Prepare(Prepare::default())), ..MoveRequest::default() };
         match self.ask_cell(cell, Request::Moving(request)).await {
-            Err(ProposeError::Refused(ApplyError::OtherCell)) => Err(earlier_release(cell)),
             Err(error @ ProposeError::Refused(_)) => Err(error),
             // The caller's other checks report a cell that can't be reached.
             _ => Ok(()),

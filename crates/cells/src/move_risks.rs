@@ -30,7 +30,7 @@ pub(crate) struct Part<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Side<'a> {
     pub(crate) cell: &'a Cell,
-    /// `None` if its leader runs an earlier release.
+    /// `None` if its leader has reported none.
     pub(crate) conditions: Option<&'a Conditions>,
 }
 
@@ -48,13 +48,6 @@ impl Findings {
     pub(crate) fn check(&mut self, part: &Part<'_>) -> Result<(), String> {
         self.check_alarms(part)?;
         self.check_contents(part);
-        for older in [part.source, part.target].iter().filter(|side| side.conditions.is_none()) {
-            self.warn(&format!(
-                "the cell {} runs an earlier release. Deleting its copy can fill it, and then stops its writes until a \
-                 compaction. Upgrade it first, or check its space, limits, archive, audit log and locks yourself",
-                older.cell.name
-            ));
-        }
         let Some((source, target)) = part.source.conditions.zip(part.target.conditions) else { return Ok(()) };
         self.check_archive(part, source, target);
         if let Some((source, target)) = source.settings.as_ref().zip(target.settings.as_ref()) {

@@ -65,7 +65,6 @@ impl Coordinator {
             self.reach_moves().await?;
         }
         self.check_level(MOVES_LEVEL, "`cells move`")?;
-        self.check_no_older_nodes()?;
         let alarms: Vec<_> = self.read_machine(|machine| machine.alarms().map(|alarm| alarm.kind).collect()).await?;
         let conditions = Conditions {
             settings: self.work.settings.get().cloned().flatten(),

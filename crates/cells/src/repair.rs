@@ -6,7 +6,6 @@ use tailwater_api::cells::{leader_request::Request, repair_request::Action, step
 use tailwater_api::errors::MOVE_UNDER_WAY;
 use tailwater_model::{CellTable, OpenMove, Slot};
 use tailwater_plane::ProposeError;
-use tailwater_state::ApplyError;
 
 use crate::distant_revision::check_within_reach;
 use crate::inspection::{is_cell, revision_of, table_of, unreachable};
@@ -58,12 +57,7 @@ impl Coordinator {
         let request =
             Inspect { call_back: Some(home.clone()), planned: Some(planned), is_added: true, ..Inspect::default() };
         match self.ask_cell(cell, Request::Links(Default::default())).await {
-            Ok(_) => {}
-            // A cell that runs an earlier release can be added, but doesn't support the remaining checks.
-            Err(ProposeError::Refused(ApplyError::OtherCell)) if self.archive_url().is_empty() => {
-                return Ok(Default::default());
-            }
-            Err(ProposeError::Refused(_)) => {}
+            Ok(_) | Err(ProposeError::Refused(_)) => {}
             Err(_) => return Err(unreachable(cell)),
         }
         let found = self.inspect_cell(cell, request).await?;

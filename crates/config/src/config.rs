@@ -26,7 +26,7 @@ use tailwater_service::config::{ApiServerConfig, AutoCompaction};
 use tailwater_service::server::tenants::AuditLevel;
 use tailwater_state::REQUEST_BYTES_MAX;
 use tailwater_text::{duration, list};
-use tailwater_transport::{LinkConfig, NodeReport, PassKey, UpstreamPolicy};
+use tailwater_transport::{LinkConfig, NodeReport, OldPeers, PassKey, UpstreamPolicy};
 
 pub use self::archiving::Archiving;
 pub use self::archiving::open_archive;
@@ -117,6 +117,8 @@ pub struct Config {
     pub founding: Option<Founding>,
     /// A warning for each of the unit's settings that has no effect.
     pub ignored_settings: Vec<String>,
+    /// The peers that this node has refused as too old. All its links share this.
+    pub old_peers: OldPeers,
     /// Whether the program runs under the name `etcd`.
     pub is_named_etcd: bool,
     /// `None` unless a systemd unit runs this node.
@@ -292,6 +294,7 @@ impl Config {
             peer_urls,
             founding,
             ignored_settings: Vec::new(),
+            old_peers: OldPeers::default(),
             is_named_etcd: false,
             served: None,
             log: LogConfig::from_flags(flags)?,
@@ -556,7 +559,13 @@ impl Config {
         // As in etcd, a long election timeout implies a slow network, where connecting also takes longer.
         let connect_timeout = link.connect_timeout.max(self.election_timeout());
         let pass_key = self.roles.is_member().then(|| self.pass_key.clone());
-        LinkConfig { tls: Some(self.tls.peer_dialer.clone()), pass_key, connect_timeout, ..link }
+        LinkConfig {
+            old_peers: self.old_peers.clone(),
+            tls: Some(self.tls.peer_dialer.clone()),
+            pass_key,
+            connect_timeout,
+            ..link
+        }
     }
 
     /// Returns the settings for client connections.

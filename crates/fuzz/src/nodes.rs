@@ -83,6 +83,7 @@ pub(crate) fn other_seeds() -> Vec<Vec<u8>> {
         peer_urls: vec!["http://a:1".into()],
         format_level: 2,
         own_urls: vec!["http://b:1".into()],
+        release: "0.6.0".into(),
     };
     let refusal = tailwater_api::peer::Refusal { reason: 3, cluster_id: 8, ..Default::default() };
     let answer = |response| write::WriteResponse { request_id: 3, response: Some(response) }.encode_to_vec();

@@ -41,7 +41,7 @@ impl ToldLeader {
 /// What a reader has last heard about the leader, from any source.
 ///
 /// Only a leader can confirm that the reader is up to date, and the newest entry then has that leader's term. A reader
-/// that has heard something else is wrong. Its source may send no corrections, as in releases up to 0.5.0. Or the
+/// that has heard something else is wrong. Its source may have sent no correction. Or the
 /// reader has ignored them, because it has heard of a higher term in which nobody was elected.
 #[derive(Debug, Default)]
 pub struct HeardLeader {

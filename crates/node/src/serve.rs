@@ -12,7 +12,7 @@ use crate::host::{Ending, open_files, threads};
 use crate::roles::fanout_node::FanoutNode;
 use crate::roles::gateway_node::GatewayNode;
 use crate::roles::member::MemberNode;
-use crate::startup::{from_archive, removed};
+use crate::startup::{from_archive, old_peers, removed};
 
 /// Builds the node, runs it until a signal arrives or it fails, and then drains it.
 ///
@@ -31,6 +31,7 @@ pub fn serve(config: Config) -> anyhow::Result<Ending> {
         let specifics = Specifics::default().detail(config.ignored_settings.join(". "));
         shared.health.report(Condition::IgnoredSetting, Some(specifics));
     }
+    old_peers::observe(&config, &shared.health);
     shared.audit.start(&shared.health)?;
     let outcome = if config.roles.is_member() {
         serve_member(&config, &shared)
@@ -50,6 +51,7 @@ fn serve_member(config: &Config, shared: &Shared) -> anyhow::Result<Ending> {
         check_reset(config, data_dir)?;
         log_label::check(&config.data_dir, data_dir.identity)?;
     }
+    old_peers::check_first_members(config, &locked)?;
     if let Some(place) = &config.wal_dir {
         log_place::move_to(&config.data_dir, place)?;
     }

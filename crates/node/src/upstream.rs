@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use tailwater_config::Config;
 use tailwater_report::health::{Condition, Health, Specifics};
-use tailwater_transport::{Backoff, DescribeClient, DescribeFailed, LinkConfig, NO_CREDENTIAL, fetch_report};
+use tailwater_transport::{
+    Backoff, DescribeClient, DescribeFailed, LinkConfig, NO_CREDENTIAL, check_release, fetch_report,
+};
 use tokio::task::JoinSet;
 
 mod choice;
@@ -43,8 +45,8 @@ impl Upstream {
     /// Polls all upstreams until their responses identify the cluster they belong to.
     ///
     /// # Errors
-    /// Fails if the upstreams that respond belong to two different clusters.
-    pub(crate) async fn find(&self, health: &Health) -> Result<Found, TwoClusters> {
+    /// Fails if the upstreams that respond belong to two different clusters, or if one in the cluster is too old.
+    pub(crate) async fn find(&self, health: &Health) -> anyhow::Result<Found> {
         let mut backoff = Backoff::new(self.link.backoff.0, PAUSE_MAX);
         let mut told: Option<Instant> = None;
         loop {
@@ -55,6 +57,10 @@ impl Upstream {
             let verdict = self.judge(&answers, |verdict| matches!(verdict, Verdict::Doubtful(_)) && !is_told).await?;
             match verdict {
                 Verdict::Clear(mut found) => {
+                    let nodes = answers.iter().flatten().map(|answer| &answer.node);
+                    nodes
+                        .filter(|node| node.cluster_id == found.cluster_id)
+                        .try_for_each(|node| check_release(&node.name, &node.version))?;
                     self.replace_local_urls(&mut found, &answers).await;
                     tracing::info!(
                         cluster_id = format!("{:x}", found.cluster_id),

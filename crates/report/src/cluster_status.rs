@@ -18,7 +18,6 @@ mod apart;
 mod asker;
 pub mod cells;
 mod findings;
-mod releases;
 mod sources;
 pub mod table;
 

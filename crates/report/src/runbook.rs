@@ -11,7 +11,7 @@ pub(crate) use self::html::render;
 
 const MARKDOWN: &str = include_str!("../../../docs/operating/runbook.md");
 
-/// How a reference ends. Releases up to 0.5.0 name the file, and so do errors that keep a node from starting.
+/// How a reference ends. Errors that keep a node from starting name the file.
 const ENDINGS: [&str; 2] = ["\" in the runbook", "\" in docs/operating/runbook.md"];
 
 /// The directory in which the Debian package has the whole manual.

@@ -389,7 +389,7 @@ impl From<ClusterReport> for Status {
             if table.message().detached() == Detached::Restored {
                 restored_cells = CellStatus::of_backup(table.message(), description.node.cluster_id);
             }
-            // Members without clients, and earlier releases, don't report this themselves.
+            // Members without clients don't report this themselves.
             let problems = &mut description.node.problems;
             if problems.iter().all(|problem| problem.kind != DETACHED) {
                 problems.extend(detached(&table).map(|specifics| specifics.problem(Condition::Detached)));

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::body::Body;
 
+use crate::OldPeers;
 use crate::pass::{Pass, PassKey};
 use crate::watched::{PING_TIMEOUT, Watched, buffered};
 use crate::workers::LinkTasks;
@@ -46,11 +47,14 @@ pub struct LinkConfig {
     pub tls: Option<ClientTls>,
     /// Set on a member, whose calls then carry a pass.
     pub pass_key: Option<PassKey>,
+    /// Records the peers that this node refuses because of their release.
+    pub old_peers: OldPeers,
 }
 
 impl Default for LinkConfig {
     fn default() -> Self {
         Self {
+            old_peers: OldPeers::default(),
             connect_timeout: Duration::from_secs(1),
             keepalive_interval: Duration::from_secs(1),
             keepalive_timeout: Duration::from_secs(4),

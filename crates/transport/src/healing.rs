@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tailwater_api::origin::lacks_service;
 use tailwater_api::peer::healing_client::HealingClient;
 use tailwater_api::peer::healing_server::{Healing, HealingServer};
-use tailwater_api::peer::{ClaimRequest, ClaimResponse, claim_response::Next};
+use tailwater_api::peer::{ClaimRequest, ClaimResponse};
 use tonic::{Request, Response, Status};
 
 use crate::{DescribeFailed, LinkConfig, connect};
@@ -43,8 +42,7 @@ impl Healing for HealingService {
     }
 }
 
-/// Sends a claim to the leader at a peer URL. If the leader's release doesn't have this service, the claim is treated
-/// as permanently refused.
+/// Sends a claim to the leader at a peer URL.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
@@ -55,15 +53,6 @@ pub async fn send_claim(
     link: &LinkConfig,
 ) -> Result<ClaimResponse, DescribeFailed> {
     let channel = connect(url, &link.within(timeout)).await?;
-    let asking = async {
-        match HealingClient::new(channel).claim(claim).await {
-            Ok(answer) => Ok(answer.into_inner()),
-            Err(status) if lacks_service(&status) => Ok(ClaimResponse {
-                next: Next::GiveUp.into(),
-                reason: "the leader runs a release that doesn't support replacing members".into(),
-            }),
-            Err(status) => Err(DescribeFailed::Failed(status)),
-        }
-    };
-    tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)?
+    let asking = async { HealingClient::new(channel).claim(claim).await.map_err(DescribeFailed::Failed) };
+    tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)?.map(Response::into_inner)
 }

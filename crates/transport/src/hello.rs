@@ -11,6 +11,7 @@ use tailwater_state::machine::FORMAT_LEVEL;
 use tonic::{Code, Status};
 
 use crate::Directory;
+use crate::release::RELEASE;
 
 /// The version number shared by all protocols served on the peer URLs.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -103,6 +104,7 @@ impl Greeter {
             peer_urls: self.directory.peer_urls(self.member_id),
             format_level: FORMAT_LEVEL,
             own_urls: self.directory.announced_urls(self.member_id),
+            release: RELEASE.into(),
         }
     }
 

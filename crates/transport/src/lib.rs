@@ -26,6 +26,7 @@ mod peer;
 mod port;
 #[cfg(test)]
 mod proxy_tests;
+mod release;
 #[cfg(test)]
 mod slow_link;
 mod standing;
@@ -47,6 +48,7 @@ pub use listener::{Listener, Listening};
 pub use pass::PassKey;
 pub use peer::{ComparisonService, PeerService, PeerSink, Peers, PeersConfig};
 pub use port::{PeerPort, PortInfo, PortServer};
+pub use release::{OldPeers, TooOld, check_release};
 pub use standing::{Asker, StandingService, Start, ask_standing};
 pub use tail::metrics as tail_metrics;
 pub use tail::{

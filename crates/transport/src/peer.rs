@@ -10,6 +10,7 @@ mod arriving;
 pub(crate) mod lane;
 mod link;
 mod log_history;
+mod release;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -42,7 +43,7 @@ use crate::endpoint::Received;
 use crate::led::find_led;
 use crate::tail::copy_counting;
 use crate::workers::{LinkTasks, LinkWorkers};
-use crate::{CopyConfig, CopyFailed, Directory, Greeter, LinkConfig, RefusalReason};
+use crate::{CopyConfig, CopyFailed, Directory, Greeter, LinkConfig, OldPeers, RefusalReason};
 
 /// Maximum number of refusals to remember, so that each is logged only once.
 const REFUSALS_MAX: usize = 64;
@@ -310,6 +311,12 @@ impl Peers {
         &self.inner.greeter
     }
 
+    /// Returns the record of the peers that were refused as too old.
+    #[must_use]
+    pub fn old_peers(&self) -> &OldPeers {
+        &self.inner.config.link.old_peers
+    }
+
     /// Returns the members whose link is currently up.
     #[must_use]
     pub fn active(&self) -> Vec<MemberId> {
@@ -541,8 +548,7 @@ impl Inner {
         if supported >= level {
             return Ok(());
         }
-        // Use a plain status. Releases that predate format levels display its text, but not the text of a `Refusal`
-        // with an unknown reason.
+        // Use a plain status. The refused member logs its text, but not that of a `Refusal` with an unknown reason.
         Err(Status::unavailable(format!(
             "this cluster has format level {level}, and the refused member's program supports level {supported}: start the new \
              release on it"

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::body::Body;
 use hyper_util::rt::TokioIo;
 use tailwater_api::origin::is_unanswered;
-use tailwater_api::peer::ClaimRequest;
 use tailwater_api::tenants::{LeaderRequest, Quota, QuotasRequest, leader_request, quotas_request};
 use tailwater_api::write::command::Command;
 use tailwater_model::{Member, MemberId, Position, Revision};
@@ -20,8 +19,8 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
 use crate::{
-    Asker, Directory, Greeter, HashFailed, LinkConfig, PeerPort, PortInfo, Router, RouterConfig, WriteService,
-    WriteServiceConfig, ask_standing, fetch_hash, fetch_snapshot, send_claim,
+    Directory, Greeter, HashFailed, LinkConfig, PeerPort, PortInfo, Router, RouterConfig, WriteService,
+    WriteServiceConfig, fetch_hash, fetch_snapshot,
 };
 
 const CLUSTER: u64 = 0xc1;
@@ -156,16 +155,5 @@ async fn hashes_and_snapshots_of_a_dead_server_count_as_unanswered() {
         for failed in [hash, snapshot] {
             assert!(matches!(&failed, HashFailed::Failed(status) if is_unanswered(status)), "{reply:?}: {failed}");
         }
-    }
-}
-
-/// Mistaking a proxy for an older release would skip the log history comparison, and make a claim fail permanently.
-#[tokio::test]
-async fn a_proxy_without_a_route_is_not_an_older_release() {
-    let link = LinkConfig::default();
-    for reply in [Reply::Grpc(Code::Unimplemented, ""), Reply::Empty(404), Reply::Page(404)] {
-        let url = serve(reply).await;
-        assert!(ask_standing(&Asker::default(), &url, PATIENCE, &link).await.is_err(), "{reply:?}");
-        assert!(send_claim(ClaimRequest::default(), &url, PATIENCE, &link).await.is_err(), "{reply:?}");
     }
 }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::origin::lacks_service;
 use tailwater_api::peer as wire;
 use tailwater_api::peer::founding_client::FoundingClient;
 use tailwater_api::peer::founding_server::{Founding, FoundingServer};
@@ -154,8 +153,7 @@ impl Founding for StandingService {
     }
 }
 
-/// Asks the member at a peer URL about its data directory, and tells it who asks. Returns `None` if its release doesn't
-/// support the request.
+/// Asks the member at a peer URL about its data directory, and tells it who asks.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
@@ -164,19 +162,14 @@ pub async fn ask_standing(
     url: &str,
     timeout: Duration,
     link: &LinkConfig,
-) -> Result<Option<Standing>, DescribeFailed> {
+) -> Result<Standing, DescribeFailed> {
     let asking = async {
         let mut client = FoundingClient::new(connect(url, &link.within(timeout)).await?);
-        match tokio::time::timeout(timeout, client.ask(asker.to_wire())).await.map_err(|_| DescribeFailed::Silent)? {
-            Ok(answer) => match from_wire(answer.into_inner()) {
-                Some(standing) => Ok(Some(standing)),
-                None => Err(DescribeFailed::Refused(
-                    "the member reported a state that this version doesn't recognize".into(),
-                )),
-            },
-            Err(status) if lacks_service(&status) => Ok(None),
-            Err(status) => Err(DescribeFailed::Failed(status)),
-        }
+        let answer = tokio::time::timeout(timeout, client.ask(asker.to_wire())).await;
+        let answer = answer.map_err(|_| DescribeFailed::Silent)?.map_err(DescribeFailed::Failed)?;
+        from_wire(answer.into_inner()).ok_or_else(|| {
+            DescribeFailed::Refused("the member reported a state that this version doesn't recognize".into())
+        })
     };
     explain(asking.await, url, &link.within(timeout)).await
 }
@@ -186,7 +179,7 @@ mod tests {
     use tailwater_tls::Door;
 
     use super::*;
-    use crate::{PeerPort, PortInfo, fetch_members, fetch_report};
+    use crate::{PeerPort, fetch_members, fetch_report};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -220,7 +213,7 @@ mod tests {
         let url = serve(PeerPort::without_group("no group yet").add_service(service.into_server()));
         let link = LinkConfig::default();
         let told = ask_standing(&Asker::default(), &url, PATIENCE, &link).await.expect("an answer");
-        assert_eq!(told, Some(standing(State::Holds)));
+        assert_eq!(told, standing(State::Holds));
         assert_eq!(askers.recv().await, Some(Asker::default()), "it didn't say who it is");
         for start in [Start::Begun, Start::Waits, Start::Refused] {
             let asker = Asker { name: "b".into(), peer_urls: vec!["http://b:2380".into()], start };
@@ -231,13 +224,5 @@ mod tests {
         assert_eq!(refused.to_string(), "no group yet");
         let refused = fetch_members(&url, PATIENCE, &link).await.expect_err("there are no members to list");
         assert!(refused.to_string().contains("503"), "{refused}");
-    }
-
-    #[tokio::test]
-    async fn an_older_release_reports_no_standing() {
-        let info = PortInfo { directory: Arc::new(Directory::new(1)), version: Arc::new(String::new) };
-        let url = serve(PeerPort::new(info));
-        let told = ask_standing(&Asker::default(), &url, PATIENCE, &LinkConfig::default()).await.expect("an answer");
-        assert_eq!(told, None);
     }
 }

@@ -35,7 +35,7 @@ pub(crate) use copy::copy_counting;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
 pub use delegated_auth::LoginLink;
 pub use describe::{DescribeClient, DescribeFailed, fetch_outline, fetch_report};
-pub(crate) use describe::{OUTLINE, explain};
+pub(crate) use describe::{OUTLINE, explain, outline_over};
 pub use description::{ClusterReport, NodeReport, RejectedNode};
 pub use hash::{HashFailed, ask_maintenance, fetch_hash, fetch_hash_kv, fetch_snapshot};
 pub use held_copy::HeldCopy;

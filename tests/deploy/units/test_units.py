@@ -427,19 +427,6 @@ class PackageUpgrade(Machine):
         self.assertEqual(self.show(MEMBER, "ActiveState"), "inactive")
         self.assert_fanout_uses_its_files()
 
-    def test_member_without_settings_or_data_is_disabled_but_can_be_started(self):
-        self.install("old")
-        self.assertEqual(self.enabled(), [MEMBER])
-        self.upgrade()
-        self.assertEqual(self.enabled(), [])
-        self.start_with_a_key()
-
-    def test_member_whose_disk_may_be_missing_stays_enabled(self):
-        self.install("old")
-        self.sh(f"mkdir -p {OLD}")
-        self.upgrade()
-        self.assertEqual(self.enabled(), [MEMBER])
-
     def upgrade_with_two_users(self, key_group, archive_owner):
         self.install("old")
         self.sh("useradd --uid 2379 tailwater-fanout")
@@ -516,14 +503,10 @@ class CopiedUnit(Machine):
         self.assert_has_the_key()
         self.sh(f"test {OLD} -ef /var/lib/tailwater")
 
-    def test_data_in_a_bind_mount_is_found_and_rolled_back_by_the_manual(self):
+    def test_data_in_a_bind_mount_is_found(self):
         self.sh(f"install -d -m 700 /var/disk /var/lib/private {OLD}; mount --bind /var/disk {OLD}")
         self.run_old_unit()
         self.start_new_unit()
-        self.assert_has_the_key()
-        self.sh(manual("upgrading.md", "umount"))
-        self.copy_unit("old")
-        self.sh("systemctl start tailwater")
         self.assert_has_the_key()
 
     def test_missing_disk_is_not_replaced_by_an_empty_store(self):

@@ -24,8 +24,8 @@ use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery};
 use tailwater_model::{Fact, KeyRange, MemberId, Revision, Source};
 use tailwater_testkit::{free_port, number, wait_until};
 use tailwater_transport::{
-    Answering, ClusterReport, HashFailed, Neighbors, OwnNode, RemoteSource, RemoteSourceConfig, SnapshotMessages,
-    SourceView, TailService, TailServiceConfig,
+    Answering, ClusterReport, HashFailed, Neighbors, OldPeers, OwnNode, RemoteSource, RemoteSourceConfig,
+    SnapshotMessages, SourceView, TailService, TailServiceConfig,
 };
 use tokio::runtime::{Builder, Runtime};
 

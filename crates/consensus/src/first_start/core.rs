@@ -13,8 +13,7 @@ use tailwater_model::Member;
 use super::cell::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 
-/// How long a tentative decision must stay unchanged before the member acts on it. Members that run older versions
-/// don't report whether they have caught up after a restart, so they are assumed to have done so after this long.
+/// How long a tentative decision must stay unchanged before the member acts on it.
 pub(super) const SETTLING: Duration = Duration::from_secs(2);
 
 /// A storage outage can leave every member with an empty volume. In that case, the members must not create an empty
@@ -39,9 +38,8 @@ pub enum Word {
 pub struct Running {
     /// The cell's founders; empty if the member was created some other way.
     pub founders: Vec<Founder>,
-    /// Whether the member has applied every entry that it knew to be committed at startup; `None` if its version
-    /// doesn't report this.
-    pub is_caught_up: Option<bool>,
+    /// Whether the member has applied every entry that it knew to be committed at startup.
+    pub is_caught_up: bool,
     /// The member's view of its cell.
     pub group: GroupView,
 }
@@ -80,8 +78,6 @@ struct Node {
     is_named: bool,
     name: String,
     word: Word,
-    /// When the node first reported that it was running in a bootstrapped cell.
-    running_since: Option<Duration>,
 }
 
 /// The decision logic for a member's first start.
@@ -128,16 +124,14 @@ impl FirstStart {
         self.told = told;
     }
 
-    /// Records a response from the node at these URLs. `now` is the time since this process started.
-    pub fn hear(&mut self, urls: &[String], word: Word, now: Duration) {
+    /// Records a response from the node at these URLs.
+    pub fn hear(&mut self, urls: &[String], word: Word) {
         if let Word::Running(running) = &word {
             for member in &running.group.members {
                 self.learn(member, false);
             }
         }
         let Some(node) = self.nodes.get_mut(urls) else { return };
-        let has_history = matches!(&word, Word::Running(running) if running.group.has_history);
-        node.running_since = has_history.then(|| node.running_since.unwrap_or(now));
         node.word = match word {
             Word::Waiting(standing) if node.is_named && standing.name != node.name => {
                 Word::Silent(format!("{} answers there", standing.name))
@@ -146,9 +140,9 @@ impl FirstStart {
         };
     }
 
-    /// Returns the next step, given the current time.
+    /// Returns the next step, given the time since this process started.
     pub fn next(&mut self, now: Duration) -> Step {
-        let (step, is_certain) = self.decide(now);
+        let (step, is_certain) = self.decide();
         if is_certain || matches!(step, Step::Wait(_)) {
             self.leaning = None;
             return step;
@@ -198,11 +192,11 @@ impl FirstStart {
             return;
         }
         let word = Word::Silent("no answer yet".into());
-        self.nodes.entry(urls).or_insert(Node { is_named, name: member.name.clone(), word, running_since: None });
+        self.nodes.entry(urls).or_insert(Node { is_named, name: member.name.clone(), word });
     }
 
     /// Returns the next step, and whether it is final regardless of further responses.
-    fn decide(&self, now: Duration) -> (Step, bool) {
+    fn decide(&self) -> (Step, bool) {
         if self.nodes.is_empty() {
             return (Step::Refuse(cell::nobody_to_join("--initial-cluster lists no other member")), true);
         }
@@ -220,9 +214,7 @@ impl FirstStart {
                 let cluster_id = running.group.cluster_id;
                 return (Step::Refuse(cell::founded_without(cluster_id, &self.own)), false);
             }
-            let has_settled = |node: &Node| node.running_since.is_some_and(|since| now >= since + SETTLING);
-            let can_tell =
-                |(node, running): &&(&Node, &Running)| running.is_caught_up.unwrap_or_else(|| has_settled(node));
+            let can_tell = |(_, running): &&(&Node, &Running)| running.is_caught_up;
             let witness = |(_, running): &(&Node, &'_ Running)| (running.founders.clone(), running.group.clone());
             let witnesses: Vec<_> = with_history.iter().filter(can_tell).map(witness).collect();
             let have_all_answered = witnesses.len() == with_history.len()
@@ -281,10 +273,6 @@ impl FirstStart {
                  served clients, stop all its members, remove their data directories, and start them again"
                     .into(),
             ));
-        }
-        if begun().any(|running| running.is_caught_up.is_none()) {
-            // Members running older versions start raft without polling, and then wait for this member.
-            return (self.found(), false);
         }
         if begun().next().is_some() {
             return wait(Waits::Operator(

@@ -61,11 +61,11 @@ fn running(slot: usize, leader: Option<usize>, members: Vec<Member>) -> Running 
         leader: leader.map(|slot| MemberId(slot as u64 + 1)),
         ..Default::default()
     };
-    Running { founders: Vec::new(), is_caught_up: Some(true), group }
+    Running { founders: Vec::new(), is_caught_up: true, group }
 }
 
-fn hear(core: &mut FirstStart, slot: usize, running: Running, now: Duration) {
-    core.hear(&urls(slot), Word::Running(Box::new(running)), now);
+fn hear(core: &mut FirstStart, slot: usize, running: Running) {
+    core.hear(&urls(slot), Word::Running(Box::new(running)));
 }
 
 fn refusal(step: Step) -> String {
@@ -78,15 +78,15 @@ fn refusal(step: Step) -> String {
 #[test]
 fn founders_persist_their_list_and_start_once_all_agree() {
     let mut core = empty(0);
-    core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())), START);
+    core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())));
     assert!(matches!(core.next(START), Step::Wait(Waits::Silent { members, .. }) if members == "c=http://c:2380"));
-    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
+    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())));
     assert_eq!(core.next(START), Step::Hold(founders()));
     core.on_written(Told { disk: 10, founders: founders() });
     assert_eq!(core.standing(), standing(0, founders()));
-    core.hear(&urls(1), Word::Waiting(standing(1, founders())), START);
+    core.hear(&urls(1), Word::Waiting(standing(1, founders())));
     assert_eq!(core.next(START), Step::Wait(Waits::Others));
-    core.hear(&urls(2), Word::Waiting(standing(2, founders())), START);
+    core.hear(&urls(2), Word::Waiting(standing(2, founders())));
     assert!(matches!(core.next(START), Step::Begin(beginning) if beginning.founds && beginning.members.len() == 3));
 }
 
@@ -94,11 +94,11 @@ fn founders_persist_their_list_and_start_once_all_agree() {
 #[test]
 fn a_member_killed_during_founding_resumes_with_the_others() {
     let mut core = empty(0);
-    core.hear(&urls(1), Word::Waiting(standing(1, founders())), START);
+    core.hear(&urls(1), Word::Waiting(standing(1, founders())));
     assert_eq!(core.next(START), Step::Hold(founders()));
     core.on_written(Told { disk: 10, founders: founders() });
     let started = Running { founders: founders(), ..running(1, None, Vec::new()) };
-    hear(&mut core, 1, started, START);
+    hear(&mut core, 1, started);
     assert!(matches!(core.next(START), Step::Begin(beginning) if beginning.founds));
 }
 
@@ -107,7 +107,7 @@ fn a_member_killed_during_founding_resumes_with_the_others() {
 fn a_founder_that_has_published_itself_does_not_begin_again() {
     let mut core = core(0, false, Told { disk: 10, founders: founders() });
     let members = (0..3).map(|slot| member(slot, true)).collect();
-    hear(&mut core, 1, Running { founders: founders(), ..running(1, None, members) }, START);
+    hear(&mut core, 1, Running { founders: founders(), ..running(1, None, members) });
     assert!(refusal(core.next(START)).contains("already been bootstrapped"));
 }
 
@@ -123,23 +123,23 @@ fn joining_without_other_members_is_refused_immediately() {
 #[test]
 fn a_disk_that_was_lost_while_the_cluster_was_founded_needs_an_operator() {
     let mut core = core(0, false, Told { disk: 99, founders: Vec::new() });
-    core.hear(&urls(1), Word::Waiting(standing(1, founders())), START);
-    core.hear(&urls(2), Word::Waiting(standing(2, founders())), START);
+    core.hear(&urls(1), Word::Waiting(standing(1, founders())));
+    core.hear(&urls(2), Word::Waiting(standing(2, founders())));
     assert!(matches!(core.next(START), Step::Wait(Waits::Operator(reason)) if reason.contains("remove their data")));
     let mut core = self::core(1, false, Told { disk: 11, founders: founders() });
-    core.hear(&urls(0), Word::Waiting(Standing { disk: 99, ..standing(0, Vec::new()) }), START);
-    core.hear(&urls(2), Word::Waiting(standing(2, founders())), START);
+    core.hear(&urls(0), Word::Waiting(Standing { disk: 99, ..standing(0, Vec::new()) }));
+    core.hear(&urls(2), Word::Waiting(standing(2, founders())));
     assert!(matches!(core.next(START), Step::Wait(Waits::Operator(reason)) if reason.contains("remove their data")));
 }
 
 #[test]
 fn members_with_mismatched_flags_are_reported() {
     let mut core = empty(0);
-    core.hear(&urls(1), Word::Waiting(standing(2, Vec::new())), START);
-    core.hear(&urls(2), Word::Waiting(Standing { cluster_id: 7, ..standing(2, Vec::new()) }), START);
+    core.hear(&urls(1), Word::Waiting(standing(2, Vec::new())));
+    core.hear(&urls(2), Word::Waiting(Standing { cluster_id: 7, ..standing(2, Vec::new()) }));
     let Step::Wait(Waits::Silent { members, reasons }) = core.next(START) else { panic!("it doesn't wait") };
     assert_eq!((members.as_str(), reasons.as_str()), ("b=http://b:2380", "c answers there"));
-    core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())), START);
+    core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())));
     assert!(
         matches!(core.next(START), Step::Wait(Waits::Operator(reason)) if reason.starts_with("c isn't configured to"))
     );
@@ -150,7 +150,7 @@ fn a_member_that_has_started_before_is_refused_with_the_commands_that_replace_it
     for joins in [false, true] {
         let mut core = core(2, joins, Told::default());
         let members = (0..3).map(|slot| member(slot, true)).collect();
-        hear(&mut core, 0, running(0, Some(0), members), START);
+        hear(&mut core, 0, running(0, Some(0), members));
         let reason = refusal(core.next(START));
         let commands = "`etcdctl member remove 3 --endpoints=http://a:2379,http://b:2379`, then `etcdctl member add c \
                         --peer-urls=http://c:2380 --endpoints=http://a:2379,http://b:2379`, then start it with \
@@ -165,7 +165,7 @@ fn a_member_that_has_started_before_is_refused_with_the_commands_that_replace_it
 fn a_founding_member_with_another_disk_is_refused_though_it_has_published_nothing() {
     let mut core = core(2, false, Told { disk: 99, founders: Vec::new() });
     let members = (0..3).map(|slot| member(slot, false)).collect();
-    hear(&mut core, 0, Running { founders: founders(), ..running(0, Some(0), members) }, START);
+    hear(&mut core, 0, Running { founders: founders(), ..running(0, Some(0), members) });
     assert!(refusal(core.next(START)).contains("already been bootstrapped"));
 }
 
@@ -173,9 +173,9 @@ fn a_founding_member_with_another_disk_is_refused_though_it_has_published_nothin
 #[test]
 fn one_old_member_without_a_leader_is_enough_to_refuse() {
     let mut core = empty(1);
-    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
+    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())));
     let members = (0..3).map(|slot| member(slot, true)).collect();
-    hear(&mut core, 0, running(0, None, members), START);
+    hear(&mut core, 0, running(0, None, members));
     assert_eq!(core.next(START), Step::Wait(Waits::Others), "another member may know better");
     assert!(refusal(core.next(SETTLING)).contains("--force-new-cluster"));
 }
@@ -186,7 +186,7 @@ fn an_added_member_joins_whatever_its_flags_say() {
         let mut core = core(2, joins, Told::default());
         let added = Member { id: MemberId(77), name: String::new(), ..member(2, false) };
         let members = vec![member(0, true), member(1, true), added];
-        hear(&mut core, 0, running(0, Some(0), members.clone()), START);
+        hear(&mut core, 0, running(0, Some(0), members.clone()));
         let Step::Begin(beginning) = core.next(START) else { panic!("it doesn't join") };
         assert_eq!(beginning.identity, Identity { member_id: 77, cluster_id: CLUSTER });
         assert!(!beginning.founds && beginning.members == members);
@@ -198,7 +198,7 @@ fn an_added_member_joins_whatever_its_flags_say() {
 fn a_second_member_joins_a_cell_that_has_no_leader_without_it() {
     let mut core = core(2, true, Told::default());
     let added = Member { id: MemberId(77), name: String::new(), ..member(2, false) };
-    hear(&mut core, 0, running(0, None, vec![member(0, true), added]), START);
+    hear(&mut core, 0, running(0, None, vec![member(0, true), added]));
     assert!(matches!(core.next(START), Step::Begin(_)));
 }
 
@@ -208,9 +208,9 @@ fn a_member_does_not_join_on_the_word_of_a_minority() {
     let mut core = core(2, true, Told::default());
     let added = Member { id: MemberId(77), name: String::new(), ..member(2, false) };
     let members = vec![member(0, true), member(1, true), added];
-    hear(&mut core, 0, running(0, None, members.clone()), START);
+    hear(&mut core, 0, running(0, None, members.clone()));
     assert!(matches!(core.next(10 * SETTLING), Step::Wait(_)));
-    hear(&mut core, 1, running(1, None, members), START);
+    hear(&mut core, 1, running(1, None, members));
     assert!(matches!(core.next(10 * SETTLING), Step::Begin(_)));
 }
 
@@ -220,10 +220,10 @@ fn members_join_one_that_was_restored_alone_once_all_have_answered() {
     for joins in [false, true] {
         let mut core = core(2, joins, Told::default());
         let unstarted = |slot| Member { name: String::new(), ..member(slot, false) };
-        hear(&mut core, 0, running(0, None, vec![member(0, false), unstarted(1), unstarted(2)]), START);
+        hear(&mut core, 0, running(0, None, vec![member(0, false), unstarted(1), unstarted(2)]));
         let step = core.next(10 * SETTLING);
         assert!(matches!(step, Step::Wait(Waits::Operator(reason)) if reason.starts_with("a was restored alone")));
-        core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())), START);
+        core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())));
         assert!(matches!(core.next(10 * SETTLING), Step::Begin(beginning) if !beginning.founds));
     }
 }
@@ -231,35 +231,8 @@ fn members_join_one_that_was_restored_alone_once_all_have_answered() {
 #[test]
 fn an_unknown_node_is_told_to_be_added_first() {
     let mut core = core(2, true, Told::default());
-    hear(&mut core, 0, running(0, Some(0), vec![member(0, true), member(1, true)]), START);
+    hear(&mut core, 0, running(0, Some(0), vec![member(0, true), member(1, true)]));
     assert!(refusal(core.next(START)).contains("`etcdctl member add c --peer-urls=http://c:2380` first"));
-}
-
-/// Older members start raft without polling, and report neither their founders nor whether they have caught up.
-#[test]
-fn a_cell_can_be_founded_with_members_of_an_older_version() {
-    let older = |slot, ready| {
-        let mut running = running(slot, None, (0..3).map(|slot| member(slot, false)).collect());
-        (running.is_caught_up, running.group.has_history) = (None, ready);
-        running
-    };
-    let mut core = empty(0);
-    hear(&mut core, 1, older(1, false), START);
-    assert!(matches!(core.next(START), Step::Wait(Waits::Silent { .. })), "the third may have old data");
-    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
-    assert_eq!(core.next(START), Step::Wait(Waits::Others));
-    assert!(matches!(core.next(SETTLING), Step::Begin(beginning) if beginning.founds));
-    // A restarting member briefly reports that it has no history.
-    let mut core = empty(0);
-    core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
-    hear(&mut core, 1, older(1, false), START);
-    assert_eq!(core.next(START), Step::Wait(Waits::Others));
-    let mut restarted = older(1, true);
-    restarted.group.members = (0..3).map(|slot| member(slot, true)).collect();
-    hear(&mut core, 1, restarted, SETTLING / 2);
-    assert!(matches!(core.next(SETTLING), Step::Wait(_)));
-    assert!(matches!(core.next(SETTLING * 3 / 2), Step::Wait(_)));
-    assert!(refusal(core.next(SETTLING * 4)).contains("already been bootstrapped"));
 }
 
 /// A simulated process and its disk, for the randomized test.
@@ -349,7 +322,7 @@ fn walks(count: usize, mistake: Option<Mistake>) -> Result<usize, usize> {
                         disk.told.founders.clear();
                         disk.core.on_written(disk.told.clone());
                     }
-                    disk.core.hear(&urls(slot), word, START);
+                    disk.core.hear(&urls(slot), word);
                 }
                 _ if disks[this].has_started => {}
                 _ => match disks[this].core.next(START) {

@@ -7,7 +7,7 @@
 //! entry above its applied position, it finishes the work.
 //!
 //! The entry also raises the revision above those that the lost members may have used. The log is then dropped, so new
-//! members copy the state. An older release would apply the entry without the raise.
+//! members copy the state. 0.6.0 would apply the entry without the raise.
 
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};

@@ -1,7 +1,7 @@
 //! Reports the leader's commit index to every member. Raft doesn't do this: its heartbeats cover only the entries that
 //! the follower has acknowledged, so a follower that receives no entries would appear to be up to date.
 //!
-//! The report is carried in heartbeat fields that raft doesn't use. Earlier releases leave them at 0 and ignore them.
+//! The report is carried in heartbeat fields that raft doesn't use.
 //!
 //! | field | holds |
 //! |---|---|

@@ -100,7 +100,7 @@ pub struct World {
     /// Number of keys that those reads have returned, and that they have counted.
     pub keys_sent: AtomicUsize,
     pub keys_counted: AtomicUsize,
-    /// Whether those reads leave out no unchanged keys, like releases up to 0.5.0.
+    /// Whether those reads leave out no unchanged keys, as a source may.
     pub sends_whole_pages: AtomicBool,
 }
 

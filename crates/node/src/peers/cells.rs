@@ -14,7 +14,7 @@ use tailwater_cells::Coordinator;
 use tailwater_config::Config;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::MemberId;
-use tailwater_transport::{DescribeClient, Directory, Greeter, Router, RouterConfig};
+use tailwater_transport::{DescribeClient, Directory, Greeter, LinkConfig, Router, RouterConfig};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -98,14 +98,15 @@ impl Link {
         let router_config = RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) };
         // ID 0 identifies this node as a non-member, which may connect from any address.
         let router = Router::new(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
-        let finding =
-            find_members(cell.clone(), directory, router.clone(), DescribeClient::new(&config.link()).for_outlines());
+        let finding = find_members(cell.clone(), directory, router.clone(), config.link());
         Self { router: Arc::new(router), is_used: true, _finding: AbortOnDropHandle::new(peers.spawn(finding)) }
     }
 }
 
-/// Polls a cell's members for the member list and the leader, and uses the response with the highest term.
-async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, client: DescribeClient) {
+/// Polls a cell's members for the member list and the leader, and uses the response with the highest term. A
+/// member that is too old counts as silent.
+async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, link: LinkConfig) {
+    let client = DescribeClient::new(&link).for_outlines();
     let mut known_term = None;
     loop {
         let known = directory.members();
@@ -115,7 +116,7 @@ async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, cli
             urls.iter().map(|url| client.report(url, cell.cluster_id, MEMBERS_INTERVAL)).collect();
         let mut told = Vec::new();
         while let Some(answer) = answers.next().await {
-            told.extend(answer);
+            told.extend(answer.ok().filter(|it| link.old_peers.check(&it.node.name, &it.node.version).is_ok()));
             // A new link and a new leader don't wait for an unresponsive member.
             let newest = told.iter().max_by_key(|told| (told.term, told.leader.is_some()));
             if let Some(newest) = newest.filter(|newest| known_term < Some(newest.term) || answers.is_empty()) {

@@ -8,7 +8,7 @@ use tailwater_gateway::{ExpectedCell, Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
 use tailwater_plane::settling::KnownLog;
 use tailwater_report::rejected::is_quarantined;
-use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
+use tailwater_transport::{ClusterReport, DescribeClient, NodeReport, OldPeers, TooOld};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -39,6 +39,7 @@ pub(crate) async fn keep(
 ) {
     // With default settings, this timeout keeps an unresponsive node from delaying the next round.
     let timeout = upstream.link.connect_timeout * 9 / 10;
+    let old_peers = upstream.link.old_peers.clone();
     let (upstream, client) = (upstream.urls.clone(), DescribeClient::new(&upstream.link));
     let mut discovery = Discovery {
         upstream,
@@ -47,6 +48,7 @@ pub(crate) async fn keep(
         cluster_id,
         members: BTreeSet::new(),
         local_urls: LocalUrls::default(),
+        old_peers,
         warned: None,
     };
     let mut rounds = tokio::time::interval(ROUND);
@@ -93,6 +95,7 @@ struct Discovery {
     /// The members' peer URLs, so that the cluster can still be found if all upstreams are gone.
     members: BTreeSet<String>,
     local_urls: LocalUrls,
+    old_peers: OldPeers,
     /// The expected cluster ID. Nodes of other clusters reject the queries.
     cluster_id: u64,
     /// The time of the last warning that no node is responding. Cleared by any response.
@@ -141,6 +144,10 @@ impl Discovery {
             while let Some(answered) = answers.join_next().await {
                 match answered {
                     Ok((url, Ok(mut described))) => {
+                        if let Err(refusal) = leave_out_old(&mut described, &self.old_peers) {
+                            reasons.insert(url, refusal.to_string());
+                            continue;
+                        }
                         if self.upstream.contains(&url) {
                             self.local_urls.note(&url, &described, &self.client).await;
                         }
@@ -233,6 +240,13 @@ impl Seen {
     }
 }
 
+/// Removes the readers whose release is too old, so that they get no calls. Fails if the node itself is too old.
+fn leave_out_old(described: &mut ClusterReport, old_peers: &OldPeers) -> Result<(), TooOld> {
+    old_peers.check(&described.node.name, &described.node.version)?;
+    described.readers.retain(|reader| old_peers.check(&reader.name, &reader.version).is_ok());
+    Ok(())
+}
+
 /// Returns `None` for a cell of one member, which has no successor that could settle its writes.
 fn known_log(described: &ClusterReport) -> Option<KnownLog> {
     let reached = described.node.reached;
@@ -272,6 +286,17 @@ mod tests {
             ready,
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn nodes_that_are_too_old_are_left_out() {
+        let of = |id, version: &str| NodeReport { version: version.into(), ..node(id, &["fanout"], &[], true) };
+        let readers = vec![of(2, "0.5.0"), of(3, "0.6.0")];
+        let mut described = ClusterReport { node: of(1, "0.6.0"), readers, ..Default::default() };
+        assert_eq!(leave_out_old(&mut described, &OldPeers::default()), Ok(()));
+        assert_eq!(described.readers, [of(3, "0.6.0")]);
+        described.node = of(1, "0.5.0");
+        assert!(leave_out_old(&mut described, &OldPeers::default()).is_err());
     }
 
     #[test]

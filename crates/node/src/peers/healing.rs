@@ -60,8 +60,7 @@ async fn answer(consensus: &Consensus, healing: &Healing, link: &LinkConfig, req
 
 async fn standing_at(urls: Vec<String>, link: &LinkConfig) -> Result<Standing, String> {
     let ask = async |url: String| {
-        let standing = ask_standing(&Asker::default(), &url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
-        standing.ok_or_else(|| format!("{url} runs an older release"))
+        ask_standing(&Asker::default(), &url, TIMEOUT, link).await.map_err(|error| error.to_string())
     };
     if urls.is_empty() {
         return Err("the member has no peer URL".into());

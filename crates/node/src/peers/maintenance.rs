@@ -69,9 +69,6 @@ impl Sender {
         let member = request.member_id;
         asked.map_err(|failed| match failed {
             HashFailed::Failed(status) if !is_of_node(&status) => status,
-            HashFailed::Failed(status) if status.code() == tonic::Code::Unimplemented => Status::failed_precondition(
-                format!("tailwater: member {member:x} or a relay runs an older release; use the member's client URL"),
-            ),
             HashFailed::Failed(status) => unreached(member, status.message()),
             failed => unreached(member, &failed.to_string()),
         })

@@ -1,12 +1,10 @@
 //! What a member tells the nodes that follow it, and does for them.
 
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tailwater_api::tail::{CellSettings, MaintainRequest, MaintainResponse, StoreLoad};
-use tailwater_cells::Coordinator;
 use tailwater_consensus::Consensus;
 use tailwater_eventlog::{LocalSource, StoreHash};
 use tailwater_fanout::{Fanout, MemberSource};
@@ -19,7 +17,7 @@ use tailwater_report::rejected::Known;
 use tailwater_service::snapshot::Snapshots;
 use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{
-    Answering, ClusterReport, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OwnNode, Peers,
+    Answering, ClusterReport, HashFailed, LoginChecker, Maintainer, Neighbors, NodeReport, OldPeers, OwnNode, Peers,
     SnapshotMessages, SourceView,
 };
 
@@ -36,7 +34,6 @@ pub(crate) struct OwnMember {
     pub(super) first_peer_urls: Vec<String>,
     pub(super) quota_bytes: u64,
     pub(super) consensus: Consensus,
-    pub(super) coordinator: Coordinator,
     pub(super) mirror: Mirror,
     pub(super) peers: Peers,
     pub(super) snapshots: Snapshots,
@@ -154,8 +151,8 @@ impl OwnNode for OwnMember {
         None
     }
 
-    fn note_older_node(&self, address: IpAddr) {
-        self.coordinator.note_older_node(address);
+    fn old_peers(&self) -> Option<&OldPeers> {
+        Some(self.peers.old_peers())
     }
 
     fn hash(&self, _: Revision) -> Answering<StoreHash, HashFailed> {

@@ -236,7 +236,6 @@ impl PeerSide {
             first_peer_urls: self.first_members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             quota_bytes: self.quota_bytes,
             consensus: consensus.clone(),
-            coordinator: plane.coordinator.clone(),
             mirror: plane.mirror.clone(),
             peers: self.peers.clone(),
             snapshots: Snapshots::new(consensus.event_log()),

@@ -1,7 +1,6 @@
 //! The services that a fanout offers to nodes that follow it: streaming its tail, and forwarding requests to the
 //! leader.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,8 +14,8 @@ use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
 use tailwater_state::{Authenticated, Shown};
 use tailwater_transport::{
-    Answering, ClusterReport, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport, OwnNode,
-    PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, SourceView, TailService, TailServiceConfig,
+    Answering, ClusterReport, Greeter, Guard, HashFailed, LinkWorkers, LoginChecker, Neighbors, NodeReport, OldPeers,
+    OwnNode, PeerPort, PortInfo, RemoteSource, Router, SnapshotMessages, SourceView, TailService, TailServiceConfig,
     WriteService, WriteServiceConfig,
 };
 use tokio::runtime::Handle;
@@ -121,7 +120,9 @@ impl OwnNode for OwnRelay {
     }
 
     /// Only members keep track of such nodes.
-    fn note_older_node(&self, _: IpAddr) {}
+    fn old_peers(&self) -> Option<&OldPeers> {
+        Some(&self.tasks.link.old_peers)
+    }
 
     fn hash(&self, at: Revision) -> Answering<StoreHash, HashFailed> {
         Some(Box::pin(hashes::ask(self.tasks.directory.clone(), self.tasks.link.clone(), at)))

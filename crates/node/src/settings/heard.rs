@@ -37,7 +37,7 @@ struct Answer {
     given: Instant,
     /// `None` if the member's release reports none.
     settings: Option<Settings>,
-    /// The member's Unix time when it answered. `None` if a node of an earlier release has sent the answer.
+    /// The member's Unix time when it answered. `None` if a node of 0.6.0 has sent the answer.
     clock_ms: Option<u64>,
 }
 
@@ -274,7 +274,7 @@ mod tests {
             heard.clock_ms(now)
         };
         assert_eq!(time_after(1, Some(50_000), 0), Some(50_000));
-        assert_eq!(time_after(2, None, 0), None, "a member of an earlier release runs");
+        assert_eq!(time_after(2, None, 0), None, "a member of 0.6.0 runs");
         assert_eq!(time_after(3, Some(900_000), 5), Some(55_000));
         assert_eq!(time_after(2, Some(0), 6), Some(56_000), "a member that is down still counts");
     }

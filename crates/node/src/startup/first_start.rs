@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::from_archive;
+use super::{from_archive, old_peers};
 use crate::host::{Bound, end_at_once, serve_nodes, told_to_end};
 use crate::settings::joining;
 
@@ -253,7 +253,7 @@ impl Starting<'_> {
             // Wake up regularly, because elapsed time alone can change the decision.
             let first = tokio::time::timeout(PAUSES.1, heard.recv()).await.ok().flatten();
             for (urls, word) in first.into_iter().chain(std::iter::from_fn(|| heard.try_recv().ok())) {
-                self.core.hear(&urls, word, begun.elapsed());
+                self.core.hear(&urls, word);
             }
         }
     }
@@ -352,18 +352,16 @@ async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, word
 
 async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, String> {
     let standing = ask_standing(asker, url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
-    let (founders, is_caught_up) = match standing {
-        Some(standing) => match standing.state {
-            State::Member { is_caught_up } => (standing.founders, Some(is_caught_up)),
-            State::Empty | State::Holds => return Ok(Word::Waiting(standing)),
-        },
-        None => (Vec::new(), None),
-    };
+    let State::Member { is_caught_up } = standing.state else { return Ok(Word::Waiting(standing)) };
+    let founders = standing.founders;
     let description = fetch_outline(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
     let node = description.node;
     let members = description.members;
     let own = asker.peer_urls.clone();
     let members = tokio::task::spawn_blocking(|| as_named(members, own)).await.map_err(|error| error.to_string())?;
+    if old_peers::lists(&members, &asker.peer_urls) {
+        link.old_peers.check(&node.name, &node.version).map_err(|refusal| refusal.to_string())?;
+    }
     let group = GroupView {
         id: node.id,
         name: node.name,

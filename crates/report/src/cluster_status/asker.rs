@@ -109,7 +109,6 @@ impl Asker {
         let found = [
             // Answers at peer URLs don't mention the audit log.
             cluster_status.unaudited().filter(|_| !asking.prefers_peers),
-            cluster_status.outdated_fanouts(),
             cluster_status.orphaned_gateways(),
             cluster_status.feeding_leader(),
         ];

@@ -6,10 +6,7 @@ use tailwater_model::{KeyRange, Scope};
 
 use super::{ClusterStatus, Door, Doors};
 use crate::runbook::see;
-use crate::status::{CellStatus, DETACHED, Node, Range, Status};
-
-/// Version prefix of the releases whose fanouts can't detect that their cell is detached.
-const BEFORE_REPAIRS: &str = "0.1.";
+use crate::status::{CellStatus, Node, Range, Status};
 
 /// Returns the most complete description of the cells. Gateways report the cells' states but hide their keys, so the
 /// keys may come from another node.
@@ -49,25 +46,7 @@ impl ClusterStatus {
         let is_listed = |cell: &CellStatus| {
             self.nodes.iter().any(|it| it.node.peer_urls.iter().any(|url| cell.peer_urls.contains(url)))
         };
-        // Nodes running earlier releases don't report the cells' URLs.
         self.cells.iter().filter(move |cell| !cell.peer_urls.is_empty() && !is_listed(cell))
-    }
-
-    /// Lists the fanouts that would keep serving if their cell were detached.
-    pub fn outdated_fanouts(&self) -> Option<String> {
-        let nodes = || self.nodes.iter().map(|it| (it.is_member, &it.node));
-        let is_detached = nodes().any(|(_, node)| node.problems.iter().any(|problem| problem.kind == DETACHED));
-        let outdated = nodes().filter(|(is_member, node)| {
-            !is_member && !node.is_only_gateway() && node.version.starts_with(BEFORE_REPAIRS)
-        });
-        let names: Vec<_> = outdated.map(|(_, node)| &*node.name).collect();
-        (!names.is_empty() && (is_detached || self.cells.len() > 1)).then(|| {
-            format!(
-                "{}: a fanout older than 0.2.0 serves stale values once its cell is detached, replaced or removed; \
-                 upgrade or stop it",
-                names.join(", ")
-            )
-        })
     }
 
     /// Lists the fanouts whose `--prefixes` don't cover `ranges`, or may not, if they are hidden.

@@ -11,7 +11,7 @@ use crate::rejected;
 use crate::runbook::see;
 use crate::status::Problem;
 
-/// The warning for NOSPACE. Releases up to 0.4.0 don't report that as a condition.
+/// The warning for NOSPACE in the JSON of `tailwater status`. The table shows the condition in its place.
 pub const NOSPACE: &str = "NOSPACE is raised, so writes are refused. `tailwater alarm list` shows whose alarm it is; \
                            a member that is down can't end its own. See \"NOSPACE\" in the runbook";
 
@@ -86,7 +86,7 @@ impl ClusterStatus {
 
     /// Returns what is wrong with the nodes, the serious findings first. Without details, no finding names a path.
     pub(crate) fn findings(&self, with_details: bool) -> Vec<Finding> {
-        let warnings = self.warnings.iter().filter(|warning| *warning != NOSPACE || !self.reports_nospace());
+        let warnings = self.warnings.iter().filter(|warning| *warning != NOSPACE);
         let warnings = warnings.map(|warning| Finding { summary: warning.clone(), ..Finding::default() });
         let mut all = self.silent_nodes();
         all.extend(warnings);
@@ -231,7 +231,7 @@ impl ClusterStatus {
         found
     }
 
-    /// A probe's read can fail for a reason that the node doesn't know, and earlier releases report few conditions.
+    /// A probe's read can fail for a reason that the node doesn't know.
     fn unexplained(&self) -> Vec<Finding> {
         let mut reasons = BTreeMap::<&str, Vec<&ListedNode>>::new();
         for listed_node in self.nodes.iter().filter(|it| it.lacks_reason()) {

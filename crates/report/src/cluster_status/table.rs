@@ -129,7 +129,7 @@ fn put_finding(out: &mut String, finding: &Finding) {
 
 /// Says where to find the runbook that the problems refer to.
 fn put_manual(out: &mut String, cluster_status: &ClusterStatus) {
-    let nodes = cluster_status.nodes.iter().filter(|it| it.answered && it.serves_runbook());
+    let nodes = cluster_status.nodes.iter().filter(|it| it.answered);
     // A member that is starting answers nothing on its client port.
     let (starting, started): (Vec<_>, Vec<_>) =
         nodes.partition(|node| node.conditions().any(|it| it == Condition::Starting));
@@ -139,7 +139,7 @@ fn put_manual(out: &mut String, cluster_status: &ClusterStatus) {
         None if !starting.is_empty() => {
             put_line(out, &format!("A member that is starting serves {} on --listen-metrics-urls.", ui::RUNBOOK));
         }
-        None => put_line(out, &format!("Nodes serve the runbook at {}, from release 0.6.0 on.", ui::RUNBOOK)),
+        None => put_line(out, &format!("Nodes serve the runbook at {}.", ui::RUNBOOK)),
     }
     put_line(out, &format!("The package installs the whole manual in {MANUAL_DIRECTORY}."));
     out.push('\n');

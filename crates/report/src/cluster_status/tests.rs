@@ -259,24 +259,20 @@ fn the_table_has_no_figures_for_a_silent_node_and_seconds_for_old_data() {
 }
 
 #[test]
-fn problems_come_with_the_address_of_a_node_that_has_the_runbook() {
-    let mut answers = answers();
-    answers.get_mut("1").expect("a member").node.version = "0.5.0".into();
-    let shown = |answers: &_| render(&compose(answers, Vec::new(), Vec::new()));
-    assert!(shown(&answers).contains("\nNodes serve the runbook at /ui/runbook, from"), "{}", shown(&answers));
-    answers.get_mut("a").expect("a relay").node.version = env!("CARGO_PKG_VERSION").into();
-    assert!(shown(&answers).contains("\nThe runbook is at http://c:a/ui/runbook\n"), "{}", shown(&answers));
+fn problems_come_with_the_address_of_the_runbook() {
+    let shown = render(&compose(&answers(), Vec::new(), Vec::new()));
+    assert!(shown.contains("\nThe runbook is at http://c:") && shown.contains("/ui/runbook\n"), "{shown}");
 }
 
 #[test]
 fn the_runbook_is_not_at_the_client_port_of_a_member_that_is_starting() {
     let mut answers = answers();
-    let member = &mut answers.get_mut("1").expect("a member").node;
-    member.version = env!("CARGO_PKG_VERSION").into();
-    member.problems.push(Problem { kind: "starting".into(), ..Problem::default() }.into());
+    for answer in answers.values_mut() {
+        answer.node.problems.push(Problem { kind: "starting".into(), ..Problem::default() }.into());
+    }
     let shown = |answers: &_| render(&compose(answers, Vec::new(), Vec::new()));
     assert!(shown(&answers).contains(" serves /ui/runbook on --listen-metrics-urls.\n"), "{}", shown(&answers));
-    answers.get_mut("a").expect("a relay").node.version = env!("CARGO_PKG_VERSION").into();
+    answers.get_mut("a").expect("a relay").node.problems.clear();
     assert!(shown(&answers).contains("\nThe runbook is at http://c:a/ui/runbook\n"), "{}", shown(&answers));
 }
 
@@ -316,18 +312,6 @@ fn the_keys_of_cells_come_from_any_node_that_shows_them() {
     answers.get_mut("1").expect("a member").cells =
         vec![cell("home", "7", ""), CellStatus { ranges, ..cell("x", "8", "") }];
     assert!(shown(&answers).ends_with("ready  -         -     x*\n"), "{}", shown(&answers));
-}
-
-#[test]
-fn fanouts_that_would_miss_a_repair_are_named_only_with_several_cells() {
-    let mut answers = answers();
-    for (id, version) in [("1", "0.1.0"), ("a", "0.2.0"), ("b", "0.1.0")] {
-        answers.get_mut(id).expect("it answered").node.version = version.into();
-    }
-    let mut cluster_status = compose(&answers, Vec::new(), Vec::new());
-    assert_eq!(cluster_status.outdated_fanouts(), None);
-    cluster_status.cells = vec![cell("home", "7", "ready"), cell("x", "8", "ready")];
-    assert!(cluster_status.outdated_fanouts().expect("a warning").starts_with("nb: "));
 }
 
 #[test]

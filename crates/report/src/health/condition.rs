@@ -437,6 +437,14 @@ conditions! {
         remedy: "give all members the same value, and start fanouts and gateways without the flag",
         section: "Settings differ",
     }
+    OldPeer {
+        kind: "old-peer",
+        effect: Warns,
+        logged: Error,
+        summary: "this node refuses another one, whose release is too old",
+        remedy: "its log names that node. Upgrade or stop it",
+        section: "A node is too old",
+    }
     IgnoredSetting {
         kind: "ignored-setting",
         effect: Warns,

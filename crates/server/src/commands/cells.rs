@@ -5,7 +5,6 @@ mod checks;
 pub(crate) mod flags;
 pub(crate) mod layout;
 mod moving;
-mod older_nodes;
 mod overrides;
 mod repair;
 mod show;

@@ -131,20 +131,10 @@ async fn ask(doors: Vec<Vec<Door>>, asking: &Asking) -> ClusterStatus {
             listed_node.note_failed_probe(reason);
         }
     }
-    if cluster_status.reports_nospace() || is_full(&cluster_status, asking).await {
+    if cluster_status.reports_nospace() {
         cluster_status.warnings.push(NOSPACE.into());
     }
     cluster_status
-}
-
-/// Whether the NOSPACE alarm is raised. Up to release 0.4.0, only `/health` reports this without authentication.
-async fn is_full(cluster_status: &ClusterStatus, asking: &Asking) -> bool {
-    let mut serving =
-        cluster_status.nodes.iter().filter(|it| it.answered && it.node.ready && !it.node.is_only_gateway());
-    let Some(url) = serving.find_map(|it| cluster_status.client_url_of(&it.node)) else { return false };
-    let probe = async |path| fetch_text(url, path, asking.patience, &asking.clients).await;
-    refusal(probe("/health?serializable=true").await).is_some()
-        && probe("/health?serializable=true&exclude=NOSPACE").await.is_ok()
 }
 
 /// Returns the reason for which a probe has failed.
@@ -168,18 +158,6 @@ pub(crate) async fn silent_members(connection: &Connection, cell: &CellStatus) -
     let silent = nodes.into_iter().filter(|it| it.is_member && !it.answered).map(|it| it.node);
     // A member that has never started has no name yet.
     silent.map(|node| if node.name.is_empty() { node.peer_urls.join(",") } else { node.name }).collect()
-}
-
-/// Returns a warning for each cell whose fanouts are too old to notice a repair. Only a running cell knows its fanouts.
-pub(crate) async fn outdated_fanouts(connection: &Connection) -> Vec<String> {
-    all_cells(connection).await.iter().filter_map(ClusterStatus::outdated_fanouts).collect()
-}
-
-/// Returns the status of the endpoints' cell, and then of each other cell, as far as their nodes respond quickly.
-pub(crate) async fn all_cells(connection: &Connection) -> Vec<ClusterStatus> {
-    let own = ask_briefly(connection.urls().into_iter().map(|url| vec![Door::Client(url)]).collect(), connection).await;
-    let others = join_all(own.other_cells().map(|cell| ask_cell_briefly(cell, connection))).await;
-    [own].into_iter().chain(others).collect()
 }
 
 /// Returns a warning if some of `cell`'s fanouts don't hold all of `ranges`.

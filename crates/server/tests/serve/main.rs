@@ -31,6 +31,7 @@ mod lifecycle;
 mod limits;
 mod lists;
 mod new_history;
+mod old_peers;
 mod open_files;
 mod other_sites;
 mod peer_guard;

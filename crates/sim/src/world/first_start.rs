@@ -69,7 +69,7 @@ impl World {
             for urls in urls {
                 let word = self.word(member, &urls);
                 empty += usize::from(matches!(word, Word::Waiting(_)));
-                asking.core.hear(&urls, word, now);
+                asking.core.hear(&urls, word);
             }
             let is_majority = empty > self.members.len() / 2 && self.healing.has_had_outage;
             if is_majority && self.config.bug == Some(Bug::FoundWhenSilent) {
@@ -145,7 +145,7 @@ impl World {
             });
             group.members = members.unwrap_or_default();
         }
-        let is_caught_up = Some(group.has_history && has_applied);
+        let is_caught_up = group.has_history && has_applied;
         Word::Running(Box::new(Running { founders: this.told.founders.clone(), is_caught_up, group }))
     }
 

@@ -38,7 +38,12 @@ async fn assert_answers(url: &str, link: &LinkConfig) {
         ask_standing(&asker, url, LIMIT, link),
         send_claim(Default::default(), url, LIMIT, link)
     );
-    assert!(matches!(answers, (Err(DescribeFailed::ClientUrl(_)), Ok(None), Ok(_))), "{answers:?}");
+    let (Err(DescribeFailed::ClientUrl(_)), Err(DescribeFailed::Failed(standing)), Err(DescribeFailed::Failed(claim))) =
+        &answers
+    else {
+        panic!("{answers:?}");
+    };
+    assert_eq!([standing.code(), claim.code()], [tonic::Code::Unimplemented; 2], "the port has neither service");
 }
 
 #[test]

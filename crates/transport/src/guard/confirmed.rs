@@ -18,7 +18,7 @@ use super::Registered;
 use crate::{LinkConfig, connect};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// For this long an answer proves that a member runs an earlier release, or lists another member.
+/// For this long an answer proves that a member runs 0.6.0, or lists another member.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The answers from each URL. Clones share state.

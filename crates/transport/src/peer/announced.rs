@@ -10,7 +10,7 @@ use tailwater_api::peer::Hello;
 use tailwater_model::MemberId;
 use tonic::Request;
 
-/// gRPC metadata of a member's stream: its election timeout in milliseconds. Releases up to 0.4.0 don't send it.
+/// gRPC metadata of a member's stream: its election timeout in milliseconds.
 const ELECTION_TIMEOUT: &str = "tailwater-election-timeout";
 
 /// Wraps a stream in a request that announces this election timeout.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tailwater_api::origin::lacks_service;
 use tailwater_api::peer;
 use tailwater_api::peer::comparison_client::ComparisonClient;
 use tailwater_api::peer::comparison_server::{Comparison, ComparisonServer};
@@ -21,8 +20,7 @@ const QUESTION_BYTES_MAX: usize = 64 << 10;
 /// Polling interval while waiting for the replica to be attached.
 const SINK_PAUSE: Duration = Duration::from_millis(5);
 
-/// Compares log histories with a peer and returns `false` if they have diverged. A peer whose release is too old to
-/// support the comparison is assumed to match.
+/// Compares log histories with a peer and returns `false` if they have diverged. Fails if its release is too old.
 pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result<bool, Status> {
     // Links start while the replica is still being created, so wait for it to be attached.
     let sink = loop {
@@ -32,11 +30,8 @@ pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result
         }
     };
     let question = peer::LogHistory { hello: Some(inner.greeter.hello(to)), ..message(&sink.log_history()) };
-    let answer = match ComparisonClient::new(channel).compare(question).await {
-        Ok(answer) => answer.into_inner(),
-        Err(status) if lacks_service(&status) => return Ok(true),
-        Err(status) => return Err(status),
-    };
+    let answer = ComparisonClient::new(channel.clone()).compare(question).await?.into_inner();
+    inner.check_callee(answer.hello.as_ref(), channel).await?;
     Ok(sink.compare(to, &log_history(&answer)?, answer.is_other))
 }
 
@@ -65,7 +60,7 @@ impl Comparison for ComparisonService {
         let refused = request.extensions().get::<Refused>().cloned();
         let question = request.into_inner();
         let inner = &self.peers.inner;
-        let answer = answer(inner, &question, refused);
+        let answer = answer(inner, &question, refused).await;
         if let Err(refusal) = &answer
             && refusal.code() == Code::FailedPrecondition
         {
@@ -75,17 +70,24 @@ impl Comparison for ComparisonService {
     }
 }
 
-fn answer(inner: &Inner, question: &peer::LogHistory, refused: Option<Refused>) -> Result<peer::LogHistory, Status> {
+async fn answer(
+    inner: &Inner,
+    question: &peer::LogHistory,
+    refused: Option<Refused>,
+) -> Result<peer::LogHistory, Status> {
     let from = inner.check_hello(question.hello.as_ref())?;
     if let Some(Refused(refusal)) = refused {
         inner.check_removed(from)?;
         return Err(refusal);
     }
+    if let Some(hello) = &question.hello {
+        inner.check_caller(hello).await?;
+    }
     let Some(sink) = inner.sink() else {
         return Err(Status::unavailable("this member has not started yet"));
     };
     let is_other = !sink.compare(from, &log_history(question)?, false);
-    Ok(peer::LogHistory { is_other, ..message(&sink.log_history()) })
+    Ok(peer::LogHistory { hello: Some(inner.greeter.hello(from)), is_other, ..message(&sink.log_history()) })
 }
 
 fn message(log_history: &LogHistory) -> peer::LogHistory {

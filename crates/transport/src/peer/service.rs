@@ -75,6 +75,7 @@ impl Peer for PeerService {
             }
         };
         let hello = hello.cloned().unwrap_or_default();
+        inner.check_caller(&hello).await.inspect_err(|refusal| inner.log_refusal(Some(&hello), remote, refusal))?;
         if let Some(url) = self.peers.find_twin(from, &hello.own_urls, inner.announced.own_urls(from)).await {
             inner.log_refusal(
                 Some(&hello),

@@ -272,7 +272,8 @@ async fn in_flight_bytes_are_limited_and_a_stuck_peer_is_disconnected() {
     let stuck = member_at(2, &[url(&listener)]);
     let directory = Arc::new(Directory::new(CLUSTER));
     let info = PortInfo { directory, version: Arc::new(|| "{}".into()) };
-    let server = PeerPort::new(info).add_service(PeerServer::new(Stuck)).into_server();
+    let comparison = Node::start(2, CLUSTER).peers.comparison().into_server();
+    let server = PeerPort::new(info).add_service(PeerServer::new(Stuck)).add_service(comparison).into_server();
     tokio::spawn(server.clone().serve(listener, tailwater_tls::Door::plain()));
     let one = Node::start_on(1, CLUSTER, free_listener(), |config| {
         config.append_bytes_max = 16 << 20;

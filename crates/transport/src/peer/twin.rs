@@ -31,7 +31,7 @@ impl Peers {
             let report = fetch_outline(&url, self.directory().cluster_id(), ANSWER_MAX, &self.inner.config.link).await;
             report.ok().filter(is_twin).map(|_| url)
         };
-        // Earlier releases don't send their own URLs, so skip the search if `own_urls` is empty.
+        // Without `own_urls`, the process itself would look like its twin.
         let others = urls.into_iter().filter(|url| !own_urls.is_empty() && !own_urls.contains(url));
         let asking: Vec<_> = others.take(URLS_MAX).map(ask).collect();
         join_all(asking).await.into_iter().flatten().next()

@@ -15,8 +15,7 @@ pub(super) const PROTOCOL_VERSION: u32 = 1;
 pub(super) const COPY_ONLY: &str = "tailwater-copy-only";
 /// gRPC metadata on a transfer: the reader's description, so that `tailwater status` can find the reader.
 pub(super) const READER: &str = "tailwater-reader-bin";
-/// gRPC metadata on a Follow call: the maximum interval between heartbeats, in milliseconds. Releases up to 0.2.0
-/// neither send nor read it.
+/// gRPC metadata on a Follow call: the maximum interval between heartbeats, in milliseconds.
 pub(super) const HEARTBEAT_MS: &str = "tailwater-heartbeat-ms";
 /// Maximum response size, set to gRPC's framing limit. Neither a row nor the set of users and roles is ever split
 /// across messages, but both have far lower size limits of their own. Sources are trusted: a reader accepts whatever

@@ -11,14 +11,14 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::codec::PROTOCOL_VERSION;
-use super::description::ClusterReport;
+use super::description::{ClusterReport, NodeReport};
 use super::level::announcing_level;
 use super::neighbors::{NeighborOffers, Neighbors, put_offer};
 use super::uplink;
 use crate::endpoint::{CONNECTION_AGE_MAX, Received, connect_counting};
 use crate::{Channel, ConnectError, LinkConfig};
 
-/// gRPC metadata that asks for [an outline](fetch_outline). Releases up to 0.6.0 send the whole description.
+/// gRPC metadata that asks for [an outline](fetch_outline). 0.6.0 sends the whole description.
 pub(crate) const OUTLINE: &str = "tailwater-outline";
 
 /// Why a node's description could not be fetched.
@@ -67,6 +67,14 @@ pub async fn fetch_outline(
     link: &LinkConfig,
 ) -> Result<ClusterReport, DescribeFailed> {
     DescribeClient::with_link(link.clone()).for_outlines().report(url, cluster_id, timeout).await
+}
+
+/// Returns how the node at the other end of an open connection describes itself in an outline, if it does.
+pub(crate) async fn outline_over(channel: Channel, cluster_id: u64) -> Option<NodeReport> {
+    let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id, ..Default::default() };
+    let mut request = announcing_level(request);
+    request.metadata_mut().insert(OUTLINE, 1.into());
+    uplink::client(channel).describe(request).await.ok()?.into_inner().self_.map(NodeReport::from_wire)
 }
 
 /// If a request failed because the node at `url` rejected our certificate, returns an error that explains this.

@@ -305,7 +305,7 @@ mod tests {
             closed_links: vec![(MemberId(1), MemberId(2))],
             problems: vec![wire::Problem { kind: "kind".into(), summary: "summary".into(), detail: "detail".into() }],
             allowed_unsafe: vec!["open-peers".into()],
-            version: "0.1.0".into(),
+            version: "0.6.0".into(),
             cluster_id: 7,
             ready: true,
             load: NodeLoad {

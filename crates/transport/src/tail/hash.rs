@@ -78,11 +78,6 @@ async fn fetch(
         _ => HashFailed::Failed(status),
     })?;
     let answer = answer.into_inner();
-    if as_etcd && !answer.as_etcd {
-        return Err(HashFailed::Failed(Status::unavailable(
-            "the node runs an older version that computes different hashes",
-        )));
-    }
     let compacted = Revision(answer.compacted_revision);
     let revision = Revision(answer.revision);
     Ok(StoreHash { hash: answer.hash, compacted, revision })

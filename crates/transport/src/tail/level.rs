@@ -1,16 +1,13 @@
-//! Shuts out nodes of earlier releases once keys have begun to move between cells. Such a fanout would serve the copy
-//! of a moved range as history, and such a gateway would give consistent lists too low a revision.
+//! The format level that a node announces in its calls to the tail's service. A gateway names no release, so this is
+//! the only way to tell one that would misread moved keys.
 
-use tailwater_model::{CellTable, Fact};
-use tailwater_state::machine::{FORMAT_LEVEL, MOVES_LEVEL};
-use tonic::{Request, Status};
+use tailwater_state::machine::FORMAT_LEVEL;
+use tonic::Request;
 
 /// gRPC metadata on Follow, Transfer and Describe calls: the highest format level that the caller's program knows.
-/// Releases up to 0.2.0 neither send nor read it.
 const LEVEL: &str = "tailwater-format-level";
-/// Earlier releases log this text, so it is written for their operator.
-const TOO_OLD: &str = "this cluster has moved keys between cells, which the calling node's release doesn't support; \
-                       upgrade that node to 0.3.0 or later";
+/// The releases that don't send it.
+const WITHOUT_LEVEL: &str = "0.2.0 or earlier";
 
 /// Wraps a message in a request that announces this program's format level.
 pub(super) fn announcing_level<T>(message: T) -> Request<T> {
@@ -19,34 +16,12 @@ pub(super) fn announcing_level<T>(message: T) -> Request<T> {
     request
 }
 
-/// The format level that a caller has announced, or 0.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CallerLevel(u32);
-
-impl CallerLevel {
-    pub(super) fn of<T>(request: &Request<T>) -> Self {
-        Self(request.metadata().get(LEVEL).and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(0))
+/// Returns the caller's name and release if it is a node that announces no level. Running nodes name the cluster, and
+/// commands such as `tailwater status` don't.
+pub(super) fn caller_without_level<T>(request: &Request<T>, cluster_id: u64) -> Option<(String, &'static str)> {
+    if cluster_id == 0 || request.metadata().contains_key(LEVEL) {
+        return None;
     }
-
-    pub(super) fn knows_moves(self) -> bool {
-        self.0 >= MOVES_LEVEL
-    }
-
-    /// Fails if the caller would misread a cluster that has this table.
-    pub(super) fn check_table(self, table: &CellTable) -> Result<(), Status> {
-        if table.has_moves() && !self.knows_moves() { Err(Status::failed_precondition(TOO_OLD)) } else { Ok(()) }
-    }
-
-    /// Like [`CallerLevel::check_table`], for every table among `facts`.
-    pub(super) fn check_facts<'a>(self, facts: impl IntoIterator<Item = &'a Fact>) -> Result<(), Status> {
-        if self.knows_moves() {
-            return Ok(());
-        }
-        for fact in facts {
-            if let Fact::Cells(table) = fact {
-                self.check_table(table)?;
-            }
-        }
-        Ok(())
-    }
+    let address = request.remote_addr().map(|remote| remote.ip().to_canonical());
+    Some((address.map_or_else(|| "a node".into(), |address| format!("the node at {address}")), WITHOUT_LEVEL))
 }

@@ -1,6 +1,5 @@
 //! What a node tells the readers of its tail, and does for them.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use super::description::ClusterReport;
 use super::hash::HashFailed;
 use super::neighbors::Neighbors;
 use super::server::{SnapshotMessages, SourceView};
+use crate::OldPeers;
 
 /// The future answer to another node's request. `None` if this node doesn't serve such requests, or not yet.
 pub type Answering<T, E = Status> = Option<BoxFuture<'static, Result<T, E>>>;
@@ -38,7 +38,7 @@ pub trait OwnNode: Send + Sync {
     fn description(&self) -> Option<ClusterReport>;
 
     /// Returns the members' settings, without the revocation lists whose IDs are `known`. Without settings, this node
-    /// answers as releases up to 0.4.0 do.
+    /// answers with its description.
     fn settings(&self, known: &[u64]) -> Option<wire::CellSettings>;
 
     /// Returns the neighbors that the service exchanges with nodes that ask for settings, and tells its readers of.
@@ -53,9 +53,8 @@ pub trait OwnNode: Send + Sync {
     /// Returns whether a relay's calls reach the leader.
     fn route(&self) -> Option<RouteVerdict>;
 
-    /// Gets the address of each node that asks for this node's description, and whose release doesn't support moves
-    /// between cells. It is only called while this node's cell serves as one of several.
-    fn note_older_node(&self, address: IpAddr);
+    /// Returns where to record the callers that are refused as too old.
+    fn old_peers(&self) -> Option<&OldPeers>;
 
     /// Asks a member for the client-facing hash of the data up to a revision, or the latest for 0. It is only called if
     /// the service has no log.

@@ -65,7 +65,7 @@ pub(super) enum Fitness {
     Stale,
     /// It accepts connections, but may be a proxy or belong to another cluster. It is only used as a last resort.
     Undescribed,
-    /// It is downstream of the reader, or lacks some of its keys.
+    /// It is downstream of the reader, lacks some of its keys, or runs a release that is too old.
     Unfit,
     Unreachable,
 }

@@ -25,13 +25,14 @@ use super::delegated_auth::{authenticated_out, shown_in};
 use super::describe::OUTLINE;
 use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
-use super::level::CallerLevel;
+use super::level::caller_without_level;
 use super::metrics;
 use super::neighbors::read_offer;
 use super::own_node::OwnNode;
 use super::rate::ByteRate;
 use super::serving::{self, Messages, Serving, Sink};
 use super::topology::Topology;
+use crate::check_release;
 use crate::workers::LinkTasks;
 use follow::{Follower, Wanted};
 use hold::{Handovers, Hold};
@@ -276,6 +277,22 @@ impl TailService {
         Ok(())
     }
 
+    /// Refuses a node whose release is too old. `reader` is how it describes itself, if it does.
+    fn check_caller<T>(
+        &self,
+        request: &Request<T>,
+        cluster_id: u64,
+        reader: Option<&wire::Node>,
+    ) -> Result<(), Status> {
+        let named = reader.filter(|it| !it.version.is_empty()).map(|it| (it.name.clone(), it.version.as_str()));
+        let Some((name, release)) = named.or_else(|| caller_without_level(request, cluster_id)) else { return Ok(()) };
+        let checked = match self.node().old_peers() {
+            Some(old_peers) => old_peers.check(&name, release),
+            None => check_release(&name, release),
+        };
+        checked.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    }
+
     fn serving(&self, kind: &'static str, slots: &Arc<Semaphore>) -> Result<Serving, Status> {
         let permit = Arc::clone(slots).try_acquire_owned();
         let permit =
@@ -315,9 +332,10 @@ impl Tail for TailService {
         let asked = Duration::from_millis(asked.unwrap_or(0)).min(HEARTBEAT_INTERVAL_MAX);
         let heartbeat_interval = self.inner.config.heartbeat_interval.max(asked);
         let tasks = request.extensions().get::<LinkTasks>().cloned().unwrap_or_default();
-        let level = CallerLevel::of(&request);
+        let asked = request.get_ref();
+        self.check(asked.protocol_version, asked.cluster_id)?;
+        self.check_caller(&request, asked.cluster_id, asked.reader.as_ref())?;
         let request = request.into_inner();
-        self.check(request.protocol_version, request.cluster_id)?;
         let cursor = request.cursor.as_ref().map(cursor_in).ok_or_else(|| Status::invalid_argument("no cursor"))?;
         if request.reader.as_ref().is_some_and(|reader| reader.encoded_len() > ANNOUNCED_BYTES_MAX) {
             return Err(Status::invalid_argument(
@@ -331,7 +349,7 @@ impl Tail for TailService {
         let announced = request.reader.map(NodeReport::from_wire).unwrap_or_default();
         let reader = inner.topology.register(NodeReport { id: MemberId(request.reader_id), ..announced });
         let (sink, messages) = Sink::new(serving);
-        let wanted = Wanted { cursor, ranges, needs, level, heartbeat_interval };
+        let wanted = Wanted { cursor, ranges, needs, heartbeat_interval };
         tasks.spawn(Follower::new(inner, reader, wanted, sink).serve());
         Ok(Response::new(messages))
     }
@@ -341,16 +359,17 @@ impl Tail for TailService {
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<Self::TransferStream>, Status> {
         let will_follow = !request.metadata().contains_key(COPY_ONLY);
-        let level = CallerLevel::of(&request);
         let announced =
             request.metadata().get_bin(READER).and_then(|it| prost::Message::decode(it.to_bytes().ok()?).ok());
+        let asked = request.get_ref();
+        self.check(asked.protocol_version, asked.cluster_id)?;
+        self.check_caller(&request, asked.cluster_id, announced.as_ref())?;
         let request = request.into_inner();
-        self.check(request.protocol_version, request.cluster_id)?;
         let serving = self.bulk("transfer", &self.inner.transfers)?;
         let inner = Arc::clone(&self.inner);
         Ok(Response::new(serving::spawn(serving, move |sink| {
             let _listed = announced.map(|node| inner.topology.register(NodeReport::from_wire(node)));
-            transfer::serve(&inner, request, level, will_follow, sink)
+            transfer::serve(&inner, request, will_follow, sink)
         })?))
     }
 
@@ -423,12 +442,12 @@ impl Tail for TailService {
         &self,
         request: Request<wire::DescribeRequest>,
     ) -> Result<Response<wire::DescribeResponse>, Status> {
-        let level = CallerLevel::of(&request);
-        let remote = request.remote_addr();
         let offered = read_offer(request.metadata());
         let wants_outline = request.metadata().contains_key(OUTLINE);
+        let asked = request.get_ref();
+        self.check(asked.protocol_version, asked.cluster_id)?;
+        self.check_caller(&request, asked.cluster_id, None)?;
         let request = request.into_inner();
-        self.check(request.protocol_version, request.cluster_id)?;
         let node = self.node();
         // This comes first, because the guard lets anyone ask for an outline.
         if wants_outline {
@@ -451,15 +470,6 @@ impl Tail for TailService {
         let (readers, count) =
             if request.count_readers { (Vec::new(), topology.count()) } else { (topology.reports(), 0) };
         let description = ClusterReport { readers, ..description };
-        // Running nodes name the cluster, and commands such as `tailwater status` don't. A gateway makes no other calls
-        // on this port, and it doesn't become ready without the answer.
-        let table = description.cells.as_ref().filter(|table| !table.is_detached());
-        if let Some(table) = table.filter(|_| request.cluster_id != 0 && !level.knows_moves()) {
-            if let Some(remote) = remote {
-                node.note_older_node(remote.ip().to_canonical());
-            }
-            level.check_table(table)?;
-        }
         let reader_count = u32::try_from(count).unwrap_or(u32::MAX);
         let store = node.store();
         let lacks_route = node.route().is_some_and(|route| route.is_failing);

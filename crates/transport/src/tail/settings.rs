@@ -33,39 +33,6 @@ impl SettingsClient {
     ) -> Result<wire::CellSettings, DescribeFailed> {
         let mut client = self.0.clone();
         client.known_revocations = known_revocations;
-        client.fetch(url, cluster_id, timeout).await.map(settings_in)
-    }
-}
-
-/// Releases up to 0.4.0 answer with their description. It names the members, and shows that the sender reports no
-/// settings.
-fn settings_in(answer: wire::DescribeResponse) -> wire::CellSettings {
-    let sender = answer.self_.map(|node| node.id);
-    let without_settings = |member: wire::Member| wire::MemberSettings {
-        age_ms: (Some(member.id) == sender).then_some(0),
-        member: Some(member),
-        ..Default::default()
-    };
-    let members = answer.members.unwrap_or_default().members;
-    answer.settings.unwrap_or_else(|| wire::CellSettings {
-        members: members.into_iter().map(without_settings).collect(),
-        ..Default::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_of_an_earlier_release_answers_only_for_itself() {
-        let members = [1, 2].map(|id| wire::Member { id, ..Default::default() }).to_vec();
-        let answer = wire::DescribeResponse {
-            self_: Some(wire::Node { id: 2, ..Default::default() }),
-            members: Some(wire::Members { members }),
-            ..Default::default()
-        };
-        let found: Vec<_> = settings_in(answer).members.into_iter().map(|it| (it.age_ms, it.settings)).collect();
-        assert_eq!(found, [(None, None), (Some(0), None)]);
+        client.fetch(url, cluster_id, timeout).await.map(|answer| answer.settings.unwrap_or_default())
     }
 }

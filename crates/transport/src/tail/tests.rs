@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::plain_node::PlainNode;
 use super::*;
+use crate::OldPeers;
 
 mod choosing;
 mod copying;

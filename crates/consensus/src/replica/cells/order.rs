@@ -82,7 +82,7 @@ pub struct Request {
 pub enum Outcome {
     /// The leader has answered with its own bound.
     Answered(Bound),
-    /// The leader takes no part: it runs an earlier release, serves no keys, or has the weaker order.
+    /// The leader takes no part: it runs 0.6.0, serves no keys, or has the weaker order.
     Declined,
     /// No answer has come.
     Failed,

@@ -5,7 +5,7 @@
 //! majority includes a witness whose log the new leader continues. Otherwise the leader proposes an entry that suspends
 //! quiet watches.
 //!
-//! Members use fields that raft reads only in other messages. Earlier releases leave them at 0, and so count as
+//! Members use fields that raft reads only in other messages. Members of 0.6.0 leave them at 0, and so count as
 //! witnesses, and as leaders that have decided.
 //!
 //! | message | `priority` | `log_term` |

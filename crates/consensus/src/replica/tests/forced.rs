@@ -75,7 +75,7 @@ fn force_new_cluster_keeps_entries_not_known_to_be_committed() {
     assert_eq!(cluster.node(survivor).tail().end().revision, Revision(2 + FORCED_RAISE));
 }
 
-/// An older release would replay the entry without raising its revision.
+/// 0.6.0 would replay the entry without raising its revision.
 #[test]
 fn a_member_that_joins_a_forced_cluster_copies_the_state() {
     let mut cluster = Cluster::new(1);

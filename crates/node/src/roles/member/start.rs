@@ -34,7 +34,7 @@ use crate::peers::{logins, maintenance, pacing};
 use crate::roles::member_front::MemberFront;
 use crate::roles::stalled_disk::StalledDisk;
 use crate::roles::{archiving, checks, memory, mirroring, remedy};
-use crate::startup::{alone, copied_disk, first_start, wrong_disk};
+use crate::startup::{alone, copied_disk, first_start, old_peers, wrong_disk};
 use crate::upstream::Upstream;
 
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
@@ -82,6 +82,7 @@ impl MemberNode {
             consensus.exempt_compactor();
         }
         check_disk(config, &host, &data_dir, &peer).inspect_err(|_| consensus.stop())?;
+        check_later_members(config, &host, &data_dir, &peer).inspect_err(|_| consensus.stop())?;
         log_label::write(&config.data_dir, identity);
 
         // 4. Serve the other members, and wait for the history ID.
@@ -296,6 +297,17 @@ fn check_disk(config: &Config, host: &Host, data_dir: &DataDir, peer: &PeerSide)
     }
     wrong_disk::check(config, identity, &members)?;
     host.control.block_on(copied_disk::check_listed(config, identity, &members, peer.peers()))
+}
+
+/// Fails if a member that has joined or moved since the first start is too old. Only the store knows of those.
+fn check_later_members(config: &Config, host: &Host, data_dir: &DataDir, peer: &PeerSide) -> anyhow::Result<()> {
+    let Identity { member_id, cluster_id } = data_dir.identity;
+    let members = peer.directory().members();
+    let later = members.iter().filter(|member| {
+        member.id.0 != member_id && data_dir.members.iter().all(|first| first.peer_urls != member.peer_urls)
+    });
+    let checking = old_peers::check(config, later.collect(), |report| report.node.cluster_id == cluster_id);
+    Ok(host.control.block_on(checking)?)
 }
 
 /// Formats the other members as name=URL pairs.

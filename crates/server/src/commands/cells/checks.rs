@@ -68,7 +68,7 @@ pub(super) async fn urls_fit(cell: &Connection) -> anyhow::Result<()> {
 
 /// Fails if `cell` already is a cell of `table`, but not the cell `name`.
 pub(super) async fn has_no_other_name(table: &Table, cell: &mut Endpoints, name: &str) -> anyhow::Result<()> {
-    // An earlier release can't identify itself. The home cell still refuses it later if its ranges differ.
+    // If the cell doesn't identify itself, the home cell still refuses it later if its ranges differ.
     let Ok(own) = own_cell(cell).await else { return Ok(()) };
     let is_known = table.cells.iter().skip(1).any(|it| it.cluster_id == own.cluster_id && it.name == own.name);
     ensure!(
@@ -125,7 +125,7 @@ pub(super) async fn first_key(cluster: &mut Endpoints, span: &Span) -> anyhow::R
 
 /// Fails if a quota in the home cell covers any of the new cell's keys.
 pub(super) async fn quotas_stay(home: &mut Endpoints, spans: &[Span]) -> anyhow::Result<()> {
-    // Ignore failures: an older release has no quotas, and a newer home cell repeats this check when the cell is added.
+    // Ignore failures: the home cell repeats this check when the cell is added.
     let asking = tokio::time::timeout(Duration::from_secs(5), home.ask(QUOTAS, &QuotasRequest { change: None }));
     let Ok(Ok(QuotasResponse { quotas })) = asking.await else { return Ok(()) };
     for prefix in quotas.into_iter().filter_map(|it| it.quota).map(|it| it.prefix).filter(|it| !it.is_empty()) {

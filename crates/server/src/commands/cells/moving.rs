@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::flags::MoveFlags;
 use super::repair::REPAIR;
-use super::{NO_TABLE, POLL_INTERVAL, ask, checks, older_nodes, statuses};
+use super::{NO_TABLE, POLL_INTERVAL, ask, checks, statuses};
 use crate::commands::connection::{self, Purpose};
 use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::print::say;
@@ -91,7 +91,6 @@ pub(super) async fn run(flags: &MoveFlags) -> anyhow::Result<String> {
 impl Run<'_> {
     /// Moves the spans of `target` to the cell with its name, one part after another.
     async fn move_keys(&mut self, target: Cell) -> anyhow::Result<String> {
-        older_nodes::check(&self.connection).await?;
         let mut request = request(Action::Move, vec![target.clone()]);
         request.accepted.clone_from(&self.flags.accept);
         let planned = self.print_plan(&request).await?;

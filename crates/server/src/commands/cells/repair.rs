@@ -18,7 +18,6 @@ use crate::commands::cells::flags::RepairFlags;
 use crate::commands::connection::flags::{ClusterFlags, ConnectFlags};
 use crate::commands::connection::{self, Purpose};
 use crate::commands::endpoints::{AskError, Endpoints};
-use crate::commands::status::outdated_fanouts;
 
 pub(super) const REPAIR: &str = "/tailwater.cells.v1.Repairs/Repair";
 const UPGRADE: &str = "all nodes must run a release that supports this command";
@@ -113,12 +112,9 @@ impl Repair {
         let mut cluster = Endpoints::new(&self.connection, UPGRADE);
         let mut request =
             RepairRequest { action: action.into(), cells, accept_loss, dry_run: true, ..Default::default() };
-        let RepairResponse { mut plan, is_lossy, .. } = cluster.ask(REPAIR, &request).await?;
+        let RepairResponse { plan, is_lossy, .. } = cluster.ask(REPAIR, &request).await?;
         if plan.is_empty() {
             return Ok("Nothing to do.\n".into());
-        }
-        if matches!(action, Action::Replace | Action::Remove | Action::Upgrade) {
-            plan.extend(outdated_fanouts(&self.connection).await.iter().map(|text| format!("Warning: {text}.")));
         }
         plan.iter().try_for_each(|line| writeln!(std::io::stdout(), "{}", without_controls(line, &[])))?;
         if self.dry_run {

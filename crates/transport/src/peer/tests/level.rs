@@ -28,7 +28,7 @@ async fn a_member_below_the_format_level_is_told_to_upgrade() {
         let text =
             "this cluster has format level 2, and the refused member's program supports level 1: start the new release";
         assert!(refusal.message().starts_with(text), "{refusal}");
-        // The first release hides the text of an unknown reason, and stops permanently if the reason is "removed".
+        // The refused member would hide the text of an unknown reason.
         assert_eq!(RefusalReason::of(&refusal), None);
     }
     assert!(open(&one, 2).await.is_ok());

@@ -30,7 +30,7 @@ impl Reports {
         let Some(told) = heartbeat.freshness else {
             let position = Position(heartbeat.reached.map_or(0, |reached| reached.position));
             let age = Some(Duration::from_millis(heartbeat.core_age_ms));
-            // A source running an earlier release reports a nonzero age only while it has no leader.
+            // A source without a report gives a nonzero age only while it has no leader.
             let is_leaderless = heartbeat.core_age_ms > 0;
             return FreshnessReport { position, age, committed: position, stalled: Duration::ZERO, is_leaderless };
         };

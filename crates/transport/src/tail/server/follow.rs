@@ -19,7 +19,6 @@ use super::hold::Hold;
 use super::secrets::Needs;
 use super::{Inner, covers};
 use crate::tail::codec::{cursor_out, fact_out, sealed};
-use crate::tail::level::CallerLevel;
 use crate::tail::metrics;
 use crate::tail::pieces::{PIECE_BYTES, Pieces};
 use crate::tail::serving::{Gone, Sink, behind, bytes_of};
@@ -36,7 +35,6 @@ pub(super) struct Wanted {
     pub(super) cursor: Cursor,
     pub(super) ranges: Vec<KeyRange>,
     pub(super) needs: Needs,
-    pub(super) level: CallerLevel,
     pub(super) heartbeat_interval: Duration,
 }
 
@@ -137,10 +135,7 @@ impl Follower {
 
     /// Sends frames, or a heartbeat if there are none.
     async fn send_frames(&mut self, frames: Frames) -> Result<(), Gone> {
-        let Wanted { cursor, needs, level, heartbeat_interval, .. } = self.wanted;
-        if let Err(status) = level.check_facts(frames.iter().flat_map(|frame| &frame.facts)) {
-            return self.end(Err(status)).await;
-        }
+        let Wanted { cursor, needs, heartbeat_interval, .. } = self.wanted;
         let now = Instant::now();
         // A busy stream needs heartbeats too, because frames don't carry the time since the last contact with the cell.
         // A heartbeat that is nearly due is sent with the frames, which saves a message.
@@ -203,8 +198,7 @@ impl Follower {
     /// is repeated once a lagging source has caught up with the reader.
     async fn greet(&mut self) -> Result<Position, Gone> {
         let begin = self.source.transfer_begin().map_err(|error| Status::unavailable(error.to_string()));
-        // A reader that will be refused must get no heartbeat, or it would go on serving what it has.
-        match begin.and_then(|begin| self.wanted.level.check_facts(&begin.1).map(|()| begin)) {
+        match begin {
             Ok((at, _)) if at.history != self.wanted.cursor.history => {
                 let other = wire::Resync { reason: Reason::OtherHistory.into(), history_id: at.history.0 };
                 self.end(Ok(wire::FollowResponse { resync: Some(other), ..Default::default() })).await.and(Err(Gone))

@@ -12,7 +12,6 @@ use super::chunks::{Chunk, MESSAGE_BYTES, Place};
 use super::secrets::Needs;
 use super::{Hold, Inner, chunks, covers};
 use crate::tail::codec::{add_rows, cursor_in, cursor_out, fact_out, range_in, transfer_point_in, transfer_point_out};
-use crate::tail::level::CallerLevel;
 use crate::tail::serving::{Gone, Sink, ranges_left};
 
 /// The polling interval and number of polls while waiting for this source to reach the starting cursor of a resumed
@@ -23,7 +22,6 @@ const BEHIND_LOOKS: u32 = 40;
 pub(super) fn serve(
     inner: &Inner,
     request: wire::TransferRequest,
-    level: CallerLevel,
     will_follow: bool,
     sink: &mut Sink<wire::TransferResponse>,
 ) -> Result<(), Gone> {
@@ -35,8 +33,8 @@ pub(super) fn serve(
     let resume = request.resume_at.as_ref().map(cursor_in);
     let after = resume.and(Some(request.resume_after).filter(|after| !after.is_empty()));
     let (at, begin) = match resume {
-        None => begin(inner, &*source, needs, level, sink)?,
-        Some(at) => (at, resumed(inner, &*source, at, level, sink)?),
+        None => begin(inner, &*source, needs, sink)?,
+        Some(at) => (at, resumed(inner, &*source, at, sink)?),
     };
     sink.send(begin)?;
     let mut chunks = chunks::Reader::new(&mut inner.recent.lock(), source.clone(), at);
@@ -93,11 +91,9 @@ fn begin(
     inner: &Inner,
     source: &dyn Source,
     needs: Needs,
-    level: CallerLevel,
     sink: &mut Sink<wire::TransferResponse>,
 ) -> Result<(Cursor, wire::TransferResponse), Gone> {
     let (at, facts) = source.transfer_begin().map_err(|error| failed(error, sink))?;
-    level.check_facts(&facts).map_err(|status| sink.fail(status))?;
     let facts = inner.facts_for(needs, facts).iter().map(fact_out).collect();
     let deletes = source.transfer_deletes().as_ref().map(Into::into);
     Ok((at, wire::TransferResponse { at: Some(cursor_out(at)), facts, deletes, ..Default::default() }))
@@ -109,12 +105,10 @@ fn resumed(
     inner: &Inner,
     source: &dyn Source,
     at: Cursor,
-    level: CallerLevel,
     sink: &mut Sink<wire::TransferResponse>,
 ) -> Result<wire::TransferResponse, Gone> {
     for _ in 0..BEHIND_LOOKS {
-        let (here, facts) = source.transfer_begin().map_err(|error| failed(error, sink))?;
-        level.check_facts(&facts).map_err(|status| sink.fail(status))?;
+        let (here, _) = source.transfer_begin().map_err(|error| failed(error, sink))?;
         let merged = inner.log.as_ref().map(|log| log.state().merge_point);
         if here.contradicts(at) || merged.is_some_and(|merged| merged > at.revision) {
             let reason = if here.contradicts(at) { Reason::OtherHistory } else { Reason::Compacted };

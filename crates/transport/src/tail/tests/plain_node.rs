@@ -1,6 +1,5 @@
 //! A node that serves a source, and little else. The system tests include this file too.
 
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tailwater_model::{FreshnessReport, Position, Revision, Source};
 use tailwater_plane::route_health::RouteVerdict;
 use tailwater_state::{Authenticated, Shown};
 
-use super::{Answering, ClusterReport, HashFailed, Neighbors, OwnNode, SnapshotMessages, SourceView};
+use super::{Answering, ClusterReport, HashFailed, Neighbors, OldPeers, OwnNode, SnapshotMessages, SourceView};
 
 type Getter<T> = Box<dyn Fn() -> T + Send + Sync>;
 
@@ -47,7 +46,9 @@ impl OwnNode for PlainNode {
         self.description.get().map(|report| report())
     }
 
-    fn note_older_node(&self, _: IpAddr) {}
+    fn old_peers(&self) -> Option<&OldPeers> {
+        None
+    }
 
     fn freshness(&self) -> Option<FreshnessReport> {
         None

@@ -92,7 +92,8 @@ impl Wishes {
         let ClusterReport { node, leader, .. } = source;
         let is_current = node.ready && !node.path.is_empty() && node.core_age <= self.core_age_max.min(FRESH_AGE_MAX);
         let lacks_keys = !Scope::new(&node.ranges).covers_all(&self.ranges) || self.copy.refuses(node.reached.history);
-        let fitness = if node.path.contains(&self.reader_id.0) || lacks_keys {
+        let is_too_old = self.link.old_peers.check(&node.name, &node.version).is_err();
+        let fitness = if node.path.contains(&self.reader_id.0) || lacks_keys || is_too_old {
             Fitness::Unfit
         } else if is_current && leader.is_some() && readers < FOLLOWERS_MAX {
             Fitness::Fresh

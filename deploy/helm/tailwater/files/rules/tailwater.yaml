@@ -176,8 +176,7 @@ groups:
       summary: "{{ $labels.instance }}: at this rate the quota is used up within four hours."
       runbook_url: "docs/operating/runbook.md#a-store-is-near-its-quota"
   - alert: TailwaterDataCorruption
-    # The second part is for releases up to 0.4.0, and needs /readyz probes without exclude=data_corruption.
-    expr: max by (job, namespace) (tailwater_condition{job="tailwater-members",kind="corrupt"}) == 1 or min by (job, namespace) (etcd_server_healthcheck{job="tailwater-members",type="readyz",name="data_corruption"}) == 0
+    expr: max by (job, namespace) (tailwater_condition{job="tailwater-members",kind="corrupt"}) == 1
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.job }}: members disagree about the data; changes are refused."
