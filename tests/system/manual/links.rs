@@ -8,9 +8,7 @@ use regex::Regex;
 use super::{read, root};
 
 const SIDEBAR: &str = "docs/SUMMARY.md";
-/// Pages that released programs name, and that only lead to their successors.
-const MOVED: &[&str] = &["docs/OPERATIONS.md", "docs/SIZING.md"];
-/// What else released programs and charts refer to.
+/// What released programs and charts refer to.
 const RELEASED: &[&str] = &[
     "docs/operating/backup.md",
     "docs/operating/running.md#which-source-a-fanout-follows",
@@ -76,16 +74,14 @@ fn every_page_is_in_the_sidebar() {
 /// Returns the pages of the manual that aren't `listed`, although they should be.
 fn pages_except(listed: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs").canonicalize().expect("docs/"), &["md"]);
-    pages.retain(|page| {
-        !listed.contains(page) && !page.ends_with(SIDEBAR) && !MOVED.iter().any(|it| page.ends_with(it))
-    });
+    pages.retain(|page| !listed.contains(page) && !page.ends_with(SIDEBAR));
     pages
 }
 
 #[test]
 fn the_pages_and_headings_that_messages_name_exist() {
     let pattern = Regex::new(r#"(?:\\"([^"]+)\\" in[\s\\]+)?\b(docs/[\w/-]+\.md)"#).expect("a pattern");
-    let mut named: Vec<String> = RELEASED.iter().chain(MOVED).map(ToString::to_string).collect();
+    let mut named: Vec<String> = RELEASED.iter().map(ToString::to_string).collect();
     for file in files(&root(), &["rs", "html", "proto", "yaml", "sh", "py"]) {
         let text = Some(read(file)).filter(|text| text.contains("docs/")).unwrap_or_default();
         for found in pattern.captures_iter(&text) {

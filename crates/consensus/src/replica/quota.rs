@@ -141,7 +141,7 @@ impl Quota {
                 quota_bytes = self.bytes,
                 "this store may come from release 0.3.0 or earlier. The quota now counts data before compression, so \
                  the same load can need three times as much. Triple --quota-backend-bytes, unless you already have; \
-                 see docs/operating/upgrade-checklist.md"
+                 see docs/operating/upgrading.md"
             );
         }
         let allowance = match (stored, self.allowance.load(Ordering::Relaxed)) {
