@@ -238,7 +238,6 @@ fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
         ranges: shared.config.ranges.clone(),
         cluster_id: shared.config.cluster_id,
         forwarding_secret: shared.forwarding_secret.clone(),
-        allowed_unsafe: Vec::new(),
         ..shared.config.announced.clone()
     };
     let request = wire::FollowRequest {
