@@ -191,10 +191,6 @@ impl Coordinator {
     }
 
     fn check_home(&self) -> Result<(), ProposeError> {
-        if self.is_home() {
-            Ok(())
-        } else {
-            Err(refused("the endpoint runs an earlier release; upgrade all nodes first"))
-        }
+        if self.is_home() { Ok(()) } else { Err(refused("only the home cell moves keys")) }
     }
 }

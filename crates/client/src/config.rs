@@ -82,7 +82,7 @@ impl Builder {
         }
     }
 
-    /// Asks the endpoints to forward Status, HashKV and Defragment to this member. etcd and Tailwater 0.2.0 ignore the
+    /// Asks the endpoints to forward Status, HashKV and Defragment to this member. etcd ignores the
     /// option, so check the member ID in the response header.
     #[doc(hidden)]
     #[must_use]

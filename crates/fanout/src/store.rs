@@ -95,8 +95,8 @@ impl Store {
         store
     }
 
-    /// Adopts the source's delete summary. A source that runs an older release sends no summary. It also doesn't report
-    /// whether it was restored from a backup, so revisions are then assumed to be reused.
+    /// Adopts the source's delete summary. Without one, nothing says whether the source was restored from a backup, so
+    /// revisions are assumed to be reused.
     pub(crate) fn begin_deletes(&mut self, summary: Option<DeleteSummary>) {
         let is_unknown = summary.is_none();
         *self.deletes.lock().summary_mut() = summary.unwrap_or_else(|| DeleteSummary::above(self.cursor().revision));

@@ -4,8 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// A random per-process secret. It is only sent over peer ports, so anyone who knows it must be a node. It is empty for
-/// nodes that run older releases.
+/// A random per-process secret. It is only sent over peer ports, so anyone who knows it must be a node. It is empty if a
+/// node has told none.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ForwardingSecret(pub Bytes);
 

@@ -115,11 +115,11 @@ fn check_room(shared: &Shared, command: &Command, caller: Option<&Caller>, bytes
     Ok(())
 }
 
-/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current API servers
-/// check the same limits and give clients the reason. Older ones don't, but they understand `TooLarge`.
+/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. API servers check
+/// the same limits first, and give clients the reason.
 fn check_size(shared: &Shared, command: &Command) -> Result<(), ProposeError> {
     if let Err(error) = check_limits(command) {
-        tracing::warn!(%error, "refused a write that exceeds a limit; it came through a gateway running an older release");
+        tracing::warn!(%error, "refused a write that exceeds a limit");
         return Err(ProposeError::TooLarge);
     }
     let auth_bytes = shared.auth_bytes.load(Ordering::Relaxed);

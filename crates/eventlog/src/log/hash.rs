@@ -6,7 +6,7 @@
 //! * [`EventLog::hash_kv`] is etcd's `HashKV`, so that a copy can be compared with its source cluster. It is the
 //!   CRC-32C of etcd's database rows in revision order. Of the versions up to the compacted revision, etcd includes
 //!   those that are still live at the requested revision, or all of them if no key is live.
-//! * [`EventLog::hash`] is the hash that members compare with each other, compatible with the first release. It is the
+//! * [`EventLog::hash`] is the hash that members compare with each other, so it must stay as 0.6.0 has it. It is the
 //!   sum, modulo 2^32, of one number per event: the CRC-32C of revision and sub-revision (12 bytes, big endian) and the
 //!   event bytes, times an odd constant.
 

@@ -219,7 +219,6 @@ async fn record_fanouts(fanouts: &[Fanout], unpacked_reach: usize, figures: &mut
         if let Some(bytes) = metric(&fanout.endpoint, "tailwater_fanout_window_bytes").await? {
             add(WINDOW, bytes as f64 / MIB);
         }
-        // Releases up to 0.5.0 lack this gauge.
         if let Some(oldest) = metric(&fanout.endpoint, "tailwater_fanout_window_oldest_revision").await? {
             add(REACH, revision_of(&fanout.endpoint).await? as f64 - oldest as f64);
         }

@@ -208,7 +208,7 @@ pub(super) fn name_terms(raft: &Raft<RaftStore>, messages: &mut [Message]) {
 }
 
 /// Keeps a heartbeat without a `log_term` from committing a local entry that differs from the leader's. A leader omits
-/// `log_term` if it has trimmed the entry, or runs the first release. This member's disk may have been rolled back
+/// `log_term` if it has trimmed the entry. This member's disk may have been rolled back
 /// since it acknowledged that index, so its entry is only sure to match if it is from the leader's current term. Other
 /// entries are committed later, by an append or a state copy.
 pub(super) fn limit_commit(raft: &Raft<RaftStore>, heartbeat: &mut Message) {

@@ -54,8 +54,7 @@ impl ReplicaCore {
         needed > announced && !self.node.raft.msgs.is_empty()
     }
 
-    /// Adds the grace period to heartbeats, in a field that raft uses only for rejections. Earlier releases leave the
-    /// field at 0 and ignore it.
+    /// Adds the grace period to heartbeats, in a field that raft uses only for rejections.
     pub(super) fn tell_grace(&self, messages: &mut [Message]) {
         let heartbeats = messages.iter_mut().filter(|message| message.msg_type() == MessageType::MsgHeartbeat);
         for heartbeat in heartbeats {

@@ -291,7 +291,7 @@ fn a_vote_rejection_from_an_earlier_term_still_advances_the_commit_index() {
     assert_eq!(node.applied, [data(b"a")]);
 }
 
-/// Leaders that run an earlier release can send an append without the term of the preceding entry.
+/// Raft sends an append without the term of the preceding entry if that entry is trimmed during the read.
 #[test]
 fn an_append_without_the_term_of_the_entry_before_is_ignored() {
     let mut cell = Cell::new();

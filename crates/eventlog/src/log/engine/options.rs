@@ -40,7 +40,7 @@ const TABLE_FORMAT_VERSION: i32 = 7;
 /// wouldn't fit in the cache otherwise.
 const INDEX_RESTART_INTERVAL: i32 = 16;
 /// Level 0 of `base` is merged once it has this many files. Each merge rewrites the whole next level, so it pays to
-/// wait. Releases up to 0.3.0 stop writes at 36 files, which matters after a rollback.
+/// wait.
 pub(super) const BASE_NEW_FILES: u8 = 32;
 /// RocksDB slows writes down at this many files in level 0, and stops them at twice as many.
 pub(super) const STALL_FILES: i32 = 64;

@@ -26,15 +26,6 @@ async fn users_log_in_at_a_fanout_and_a_new_password_ends_their_tokens() {
     let members = Members::start(1);
     let mut first = members.fanout("first", &[]);
     first.wait_ready();
-    // Below format level 2, a fanout might be running a release that needs the secrets.
-    eventually("the format level rises", async || {
-        let endpoint = format!("--endpoints=127.0.0.1:{}", first.port);
-        let mut command = tailwater(&["status", &endpoint, "-w", "json"]);
-        let output = command.stdout(std::process::Stdio::piped()).output().unwrap();
-        let cluster_status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        (cluster_status["format_level"].as_u64() >= Some(2)).then_some(())
-    })
-    .await;
     let mut second = members.fanout("second", &[]);
     second.wait_ready();
 

@@ -1,8 +1,7 @@
 //! Decides which readers get the auth secrets: the password hashes and the secret that signs tokens.
 //!
-//! Relays get the secrets because they check logins for downstream fanouts. Fanouts that run the first release also get
-//! the secrets, which they need in order to work. All other readers get redacted secrets
-//! ([`Auth::without_secrets`]).
+//! Relays get the secrets because they check logins for downstream fanouts. All other readers get redacted
+//! secrets ([`Auth::without_secrets`]).
 
 use std::sync::Arc;
 
@@ -11,10 +10,6 @@ use tailwater_model::{Fact, Frame};
 use tailwater_state::Auth;
 
 use super::Inner;
-
-/// The lowest format level at which a reader's request for redacted secrets is honored. From this level on, no member
-/// can be downgraded to the first release, which can't check logins for other nodes.
-const MARKS_LEVEL: u32 = 2;
 
 /// The request fields that determine whether a reader gets the secrets.
 #[derive(Clone, Copy, Debug)]
@@ -25,22 +20,23 @@ pub(super) struct Needs {
     pub(super) without_secrets: bool,
 }
 
-impl Inner {
-    fn gives_secrets(&self, needs: Needs) -> bool {
-        let level = || self.node.description().map_or(0, |report| report.node.format_level);
-        needs.cluster_id != 0 && (!needs.without_secrets || level() < MARKS_LEVEL)
+impl Needs {
+    fn gets_secrets(self) -> bool {
+        self.cluster_id != 0 && !self.without_secrets
     }
+}
 
+impl Inner {
     /// Redacts the auth secrets in `facts`, unless the reader is allowed to receive them.
     pub(super) fn facts_for(&self, needs: Needs, facts: Vec<Fact>) -> Vec<Fact> {
-        if self.gives_secrets(needs) { facts } else { without_secrets(facts) }
+        if needs.gets_secrets() { facts } else { without_secrets(facts) }
     }
 
     /// Redacts the auth secrets in `frames`, unless the reader is allowed to receive them. Secrets only appear in a
     /// frame's `facts`, which are rarely present.
     pub(super) fn frames_for(&self, needs: Needs, frames: Vec<Arc<Frame>>) -> Vec<Arc<Frame>> {
         let has_auth = |frame: &Frame| frame.facts.iter().any(|fact| matches!(fact, Fact::Auth(_)));
-        if !frames.iter().any(|frame| has_auth(frame)) || self.gives_secrets(needs) {
+        if !frames.iter().any(|frame| has_auth(frame)) || needs.gets_secrets() {
             return frames;
         }
         frames.into_iter().map(|frame| if has_auth(&frame) { self.marked.of(&frame) } else { frame }).collect()

@@ -499,18 +499,11 @@ fn users_and_roles_are_followed_however_large_they_are() {
     assert!(facts.iter().any(is_whole));
 }
 
-/// Readers that run the first release need the auth secrets, and relays forward them. A reader without the cluster ID
-/// is not part of the cluster, so it doesn't get them.
+/// Relays need the auth secrets. A reader without the cluster ID is not part of the cluster, so it doesn't get them.
 #[test]
 fn only_nodes_that_need_auth_secrets_get_them() {
     let writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
-    let level = Arc::new(AtomicU64::new(2));
-    let told = level.clone();
-    node.own.describe_with(move || {
-        let format_level = u32::try_from(told.load(Ordering::SeqCst)).unwrap();
-        ClusterReport { node: NodeReport { format_level, ..Default::default() }, ..Default::default() }
-    });
     let user = tailwater_api::authpb::User { name: "u".into(), password: "the hash".into(), ..Default::default() };
     let auth = tailwater_model::AuthFacts {
         users: vec![prost::Message::encode_to_vec(&user).into()],
@@ -524,10 +517,7 @@ fn only_nodes_that_need_auth_secrets_get_them() {
         facts: vec![Fact::Auth(auth.clone())],
         ..Frame::default()
     })]);
-    for (format_level, cluster_id, without_secrets, gets_secrets) in
-        [(2, 7, false, true), (2, 7, true, false), (2, 0, false, false), (1, 7, true, true)]
-    {
-        level.store(format_level, Ordering::SeqCst);
+    for (cluster_id, without_secrets, gets_secrets) in [(7, false, true), (7, true, false), (0, false, false)] {
         let config = RemoteSourceConfig {
             cluster_id,
             without_secrets,
