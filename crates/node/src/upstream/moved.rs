@@ -48,7 +48,7 @@ enum Finding {
     Leave(u64),
     /// The node's cluster is gone, and an upstream belongs to one that was founded empty.
     Emptied,
-    /// The node's cluster was forced or rolled back, and lacks some writes that this node has.
+    /// The node's cluster was forced to continue without some writes that this node has.
     Ahead,
     /// The node's cluster is gone, and those at its upstreams may have nothing to do with it.
     Stranger,
@@ -178,10 +178,7 @@ impl Upstream {
         if has_last_copy && refused().any(|answer| own.copy.is_emptied(answer.node.reached.history)) {
             return Ok(Finding::Emptied);
         }
-        let is_forced = refused().any(|answer| answer.node.cluster_id == found.cluster_id);
-        let is_rolled_back =
-            answers.iter().flatten().any(|answer| own.copy.is_ahead_of_rollback(answer.node.reached.history));
-        if has_last_copy && (is_forced || is_rolled_back) {
+        if has_last_copy && refused().any(|answer| answer.node.cluster_id == found.cluster_id) {
             return Ok(Finding::Ahead);
         }
         if verdict.is_err() && checks.is_complete && own.contact != Contact::Lost {

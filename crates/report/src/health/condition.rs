@@ -161,7 +161,7 @@ conditions! {
         kind: "lost-writes",
         effect: RefusesCalls("tailwater: this fanout keeps writes that its cluster has lost; save them, and restart it"),
         logged: Error,
-        summary: "this fanout has writes that a force or a rollback has lost, so it keeps them and refuses calls",
+        summary: "this fanout has writes that --force-new-cluster has lost, so it keeps them and refuses calls",
         remedy: "run `tailwater snapshot save FILE --from-memory` against it, restart it, and put the keys back with \
                  `tailwater restore --snapshot=FILE`. To give up those writes, only restart it",
         section: "A fanout keeps lost writes",

@@ -1,10 +1,9 @@
 //! Keeps a reader from giving up writes that its cluster has lost by accident.
 //!
 //! If all members come back without their disks, they found an empty cluster. If a survivor is forced to continue alone,
-//! it may lack the newest writes, and so may members whose disks were rolled back. If the members that a survivor left
-//! behind return in its place, they lack all of its writes.
+//! it may lack the newest writes. If the members that it left behind return in its place, they lack all of its writes.
 //! A fanout then has the last copy, so the reader treats such nodes as no source at all.
-//! It does follow members that were restored from a backup, because those go back on purpose.
+//! It does follow members that were restored from a backup or all rolled back, because those go back on purpose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,8 +27,6 @@ struct Held {
     followed: BTreeSet<HistoryId>,
     /// The last history in which the reader has seen a write happen.
     last_written_in: HistoryId,
-    /// Whether a source with the reader's history has had another log since the last frame.
-    is_contradicted: bool,
 }
 
 impl HeldCopy {
@@ -41,7 +38,6 @@ impl HeldCopy {
         }
         for frame in frames {
             held.reached = held.reached.after(frame);
-            held.is_contradicted = false;
             if let Some(last) = frame.events.last() {
                 held.written = Cursor { revision: last.revision(), ..held.reached };
                 held.last_written_in = cursor.history;
@@ -74,28 +70,6 @@ impl HeldCopy {
         let lacks_writes = history.is_founded_empty() || history.is_forced_without(held.written, held.reached);
         held.has_writes() && lacks_writes
     }
-
-    /// Whether the reader must not start again from a source at this cursor.
-    pub(super) fn refuses_transfer(&self, at: Cursor) -> bool {
-        let reached = self.0.lock().reached;
-        self.refuses(at.history) || (reached.contradicts(at) && self.refuses_other_log(at.history))
-    }
-
-    /// Records that a source with this history lacks what the reader has reached. Returns whether the reader must not
-    /// follow it: in the reader's own history, only disks that were rolled back lack anything.
-    pub(super) fn refuses_other_log(&self, history: HistoryId) -> bool {
-        let mut held = self.0.lock();
-        let is_refused = held.has_writes() && held.reached.history == history;
-        held.is_contradicted |= is_refused;
-        is_refused
-    }
-
-    /// Whether the reader has refused a source of this history that was rolled back, and has found no other since.
-    #[must_use]
-    pub fn is_ahead_of_rollback(&self, history: HistoryId) -> bool {
-        let held = self.0.lock();
-        held.is_contradicted && held.reached.history == history
-    }
 }
 
 impl Held {
@@ -111,8 +85,6 @@ impl Held {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_model::{Position, Term};
-
     use super::*;
 
     fn at(history: HistoryId, revision: i64) -> Cursor {
@@ -133,19 +105,6 @@ mod tests {
         assert_eq!(refused_at(own, 3), [false, true, false, true]);
         assert_eq!(refused_at(forced, 7), [false, true, false, false]);
         assert_eq!(refused_at(restored, 9), [false, true, false, false], "the restore can be undone");
-    }
-
-    #[test]
-    fn a_rollback_is_refused_until_a_source_continues_the_log() {
-        let copy = HeldCopy::default();
-        let reached = Cursor { position: Position(9), term: Term(2), ..at(HistoryId(1), 5) };
-        copy.note(reached, &[]);
-        assert!(!copy.refuses_transfer(Cursor { position: Position(20), ..reached }));
-        assert!(!copy.refuses_other_log(HistoryId(2)) && !copy.is_ahead_of_rollback(reached.history));
-        assert!(copy.refuses_transfer(Cursor { position: Position(8), term: Term(3), ..reached }));
-        assert!(copy.is_ahead_of_rollback(reached.history));
-        copy.note(reached, &[Arc::new(Frame { revision: Revision(6), ..Frame::default() })]);
-        assert!(!copy.is_ahead_of_rollback(reached.history));
     }
 
     #[test]

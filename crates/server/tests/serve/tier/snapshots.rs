@@ -161,7 +161,7 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
 }
 
 #[test]
-fn a_fanout_keeps_the_writes_that_a_rollback_of_all_disks_has_lost() {
+fn a_rescue_after_a_rollback_keeps_the_writes_that_reuse_its_revisions() {
     let mut members = Members::start(1);
     let mut fanout = members.fanout("front", &[]);
     fanout.wait_ready();
@@ -173,13 +173,12 @@ fn a_fanout_keeps_the_writes_that_a_rollback_of_all_disks_has_lost() {
     let revision = put_soon(&fanout, "lost");
     wait_until("the fanout has it", || fanout.command("get lost").is_ok());
     members.kill(0);
+    let rescued = members.home.path().join("rescued").display().to_string();
+    fanout.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&old_disk, &data).unwrap();
     members.restart(0, &[]);
     assert_eq!(put_soon(&members.servers[0], "later"), revision);
-    wait_until("the fanout says why not", || get(fanout.port, "/readyz").body.contains("its cluster has lost"));
-    let rescued = members.home.path().join("rescued").display().to_string();
-    fanout.command(&format!("snapshot save {rescued} --from-memory")).unwrap();
 
     let member = &members.servers[0];
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=l");

@@ -296,9 +296,7 @@ impl Open {
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
         shared.neighbors.merge(&message.neighbors, self.heard);
         if let Some(resync) = message.resync {
-            let history = HistoryId(resync.history_id);
-            let has_other_log = resync.reason() == Reason::OtherHistory;
-            if shared.copy.refuses(history) || (has_other_log && shared.copy.refuses_other_log(history)) {
+            if shared.copy.refuses(HistoryId(resync.history_id)) {
                 return Told::Leave(Departure::Failed, LACKS_WRITES.into());
             }
             return Told::Resync(resync.reason());

@@ -134,7 +134,7 @@ impl Transferring {
         let range = shared.config.ranges.first().cloned().unwrap_or_else(KeyRange::all);
         let (stream, first) = open(shared, None, &range, None, &self.point, &mut self.refusals).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
-        if shared.copy.refuses_transfer(at) {
+        if shared.copy.refuses(at.history) {
             return Err(left(shared, &stream, LACKS_WRITES));
         }
         let facts: Result<Vec<Fact>, _> = first.facts.into_iter().map(fact_in).collect();

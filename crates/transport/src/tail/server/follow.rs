@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_model::{Cursor, Frame, HistoryId, KeyRange, Position, Source, TailError, ToldLeader};
+use tailwater_model::{Cursor, Frame, KeyRange, Position, Source, TailError, ToldLeader};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
@@ -122,11 +122,8 @@ impl Follower {
         Handle::current().block_on(async {
             match frames {
                 Ok(frames) => self.send_frames(frames).await,
-                Err(TailError::Behind(_)) => self.end(Ok(resync(Reason::Compacted, HistoryId(0)))).await,
-                Err(TailError::OtherHistory) => {
-                    let history = self.source.transfer_begin().map_or(HistoryId(0), |(at, _)| at.history);
-                    self.end(Ok(resync(Reason::OtherHistory, history))).await
-                }
+                Err(TailError::Behind(_)) => self.end(Ok(resync(Reason::Compacted))).await,
+                Err(TailError::OtherHistory) => self.end(Ok(resync(Reason::OtherHistory))).await,
                 Err(TailError::Closed) => {
                     self.end(Err(Status::unavailable("the source closed its stream of changes"))).await
                 }
@@ -203,7 +200,8 @@ impl Follower {
         let begin = self.source.transfer_begin().map_err(|error| Status::unavailable(error.to_string()));
         match begin {
             Ok((at, _)) if at.history != self.wanted.cursor.history => {
-                self.end(Ok(resync(Reason::OtherHistory, at.history))).await.and(Err(Gone))
+                let other = wire::Resync { reason: Reason::OtherHistory.into(), history_id: at.history.0 };
+                self.end(Ok(wire::FollowResponse { resync: Some(other), ..Default::default() })).await.and(Err(Gone))
             }
             Ok((at, _)) => self.send_heartbeat().await.map(|()| at.position),
             Err(status) => self.end(Err(status)).await.and(Err(Gone)),
@@ -249,9 +247,6 @@ fn view(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
     }
 }
 
-fn resync(reason: Reason, history: HistoryId) -> wire::FollowResponse {
-    wire::FollowResponse {
-        resync: Some(wire::Resync { reason: reason.into(), history_id: history.0 }),
-        ..Default::default()
-    }
+fn resync(reason: Reason) -> wire::FollowResponse {
+    wire::FollowResponse { resync: Some(wire::Resync { reason: reason.into(), history_id: 0 }), ..Default::default() }
 }
