@@ -59,6 +59,7 @@ impl Node {
         let info = PortInfo { directory, version: Arc::new(|| "{}".into()) };
         let server = PeerPort::new(info)
             .add_service(peers.service().into_server())
+            .add_service(peers.comparison().into_server())
             .add_service(service.clone().into_server())
             .into_server();
         tokio::spawn(server.clone().serve(listener, tailwater_tls::Door::plain()));

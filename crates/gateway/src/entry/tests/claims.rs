@@ -73,9 +73,17 @@ async fn believed(fanout: &Fanout, request: Request<Body>) -> (Option<CallRecord
     (records.0.lock().pop(), entry.server().seen().get())
 }
 
+/// Returns the record of a put at a node that serves it itself. With several cells, that needs a routing header.
+async fn record_of(sent: Sent) -> CallRecord {
+    let layout = if sent.routing == Routing::Proven { Layout::Cells } else { Layout::Alone };
+    let (fanout, _dir) = fanout(layout, false).await;
+    let (record, _) = believed(&fanout, put(sent)).await;
+    fanout.stop();
+    record.unwrap()
+}
+
 #[tokio::test]
 async fn only_a_node_can_name_a_clients_address_or_a_json_clients_certificate() {
-    let (fanout, _dir) = fanout(Layout::Cells, false).await;
     let rows = [
         (CLIENT, CONNECTED, None),
         (Sent { mark: Mark::Proof, ..CLIENT }, CONNECTED, None),
@@ -84,15 +92,13 @@ async fn only_a_node_can_name_a_clients_address_or_a_json_clients_certificate() 
         (NODE, CLAIMED, Some("browser")),
     ];
     for (sent, remote, certificate) in rows {
-        let record = believed(&fanout, put(sent)).await.0.unwrap();
+        let record = record_of(sent).await;
         assert_eq!((record.remote, record.shown_certificate.as_deref()), (address(remote), certificate), "{sent:?}");
     }
-    fanout.stop();
 }
 
 #[tokio::test]
 async fn a_users_name_needs_a_signature_or_a_routing_header() {
-    let (fanout, _dir) = fanout(Layout::Cells, false).await;
     // The certificate of a connection that carries forwarded calls is the forwarding node's.
     for (base, otherwise) in [(CLIENT, "own"), (UNPROVEN, ""), (NODE, "")] {
         let rows = [
@@ -105,10 +111,9 @@ async fn a_users_name_needs_a_signature_or_a_routing_header() {
         ];
         for (name, routing, user) in rows {
             let sent = Sent { name, routing, ..base };
-            assert_eq!(believed(&fanout, put(sent)).await.0.unwrap().certificate, user, "{sent:?}");
+            assert_eq!(record_of(sent).await.certificate, user, "{sent:?}");
         }
     }
-    fanout.stop();
 }
 
 #[tokio::test]
@@ -185,8 +190,9 @@ async fn only_a_call_with_a_routing_header_can_consult_a_cell() {
         let request = request(Method::Consult.path(), sent, with_prefix(&[]));
         fault_of(&entry(&fanout, None).serve(anywhere(), request).await).map(|fault| fault.status().0)
     };
-    for base in [CLIENT, UNPROVEN, NODE] {
-        assert_eq!(consult(base).await, Some(Code::PermissionDenied));
+    // A node that sends no routing header lacks the table, and is told to ask another cell.
+    for (base, code) in [(CLIENT, Code::PermissionDenied), (UNPROVEN, Code::Unavailable), (NODE, Code::Unavailable)] {
+        assert_eq!(consult(base).await, Some(code), "{base:?}");
         assert_eq!(consult(Sent { routing: Routing::Proven, ..base }).await, None);
     }
     fanout.stop();
