@@ -73,6 +73,11 @@ pub trait Feed {
         None
     }
 
+    /// Whether the archive is a directory, which also looks empty while its disk isn't mounted.
+    fn is_directory(&self) -> bool {
+        false
+    }
+
     /// Tells the operator why the archive isn't working, or that it has recovered.
     fn show_problem(&self, _problem: Option<String>) {}
 }

@@ -137,6 +137,12 @@ impl Writer {
         if let Some(name) = members.member_with_key() {
             return Err(ArchiveError::Refused(format!("waiting for member {name} to begin the archive with its key")));
         }
+        // Only a member has a record of the directory's mount.
+        if let Some((name, _)) = members.known.first().filter(|_| self.feed.is_directory()) {
+            return Err(ArchiveError::Refused(format!(
+                "the directory is empty, so its disk may not be mounted; waiting for member {name} to begin the archive"
+            )));
+        }
         // A member whose flags are unknown may have a key too, so it gets a head start.
         if members.is_incomplete
             && timeout(self.archive.intervals.heartbeat, self.await_next_incarnation(0)).await.is_ok()

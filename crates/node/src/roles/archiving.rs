@@ -175,6 +175,10 @@ impl Feed for Node {
         self.archiving.refusal_to_begin.clone()
     }
 
+    fn is_directory(&self) -> bool {
+        self.archiving.url.starts_with("file://")
+    }
+
     fn show_problem(&self, problem: Option<String>) {
         self.health.report(Condition::Archive, problem.map(|problem| Specifics::default().detail(problem)));
     }

@@ -53,10 +53,10 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
             let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, &flags.keys)?;
             let mut plan = put_back.preview(earlier).await?;
             // Only a file from a fanout's memory names no members.
-            if !origin.members.is_empty() {
-                origin.warn_if_foreign(&put_back, &mut plan).await;
-            } else if !flags.keys.missing {
+            if origin.members.is_empty() {
                 rescue::warn_of_later_writes(&origin, &put_back, &mut plan).await;
+            } else {
+                origin.warn_if_foreign(&put_back, &mut plan).await;
             }
             if let Err(lack) = file.check_is_newest() {
                 plan.warn(&format!("{lack:#}"));

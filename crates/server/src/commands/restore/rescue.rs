@@ -3,6 +3,9 @@
 //!
 //! Such a file is meant to differ from the cluster, so a difference doesn't show that it is from another one.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_model::KeyRange;
@@ -13,6 +16,7 @@ use super::origin::Origin;
 use super::plan::Plan;
 use super::put_back::PutBack;
 use crate::commands::history::replay::replay_all;
+use crate::commands::print::escaped;
 
 /// A cluster that is this far ahead of a rescued file has had its revision raised, usually by billions.
 const RAISED_MIN: i64 = 500_000_000;
@@ -20,24 +24,26 @@ const RAISED_MIN: i64 = 500_000_000;
 pub(super) async fn warn_of_later_writes(file: &Origin, cluster: &PutBack<'_>, plan: &mut Plan) {
     // Without a raise, the cluster may have used the file's revisions again.
     let seen = if cluster.revision - file.revision >= RAISED_MIN { file.revision } else { 0 };
-    let Ok(Ok(deleted)) = timeout(SEARCH_MAX, newest_undone_delete(cluster, plan)).await else {
-        return plan.warn("this may bring back deleted keys, because the search for deletes failed");
-    };
-    let newest = plan.newest_replaced().max(deleted);
+    let (name, newest) = (&file.name, plan.newest_replaced());
     if newest > seen {
         plan.warn(&format!(
-            "this undoes writes that {} may never have seen, up to revision {newest}. --missing only adds keys",
-            file.name
+            "this undoes writes that {name} may never have seen, up to revision {newest}. --missing overwrites nothing"
         ));
+    }
+    let Ok(Ok(deleted)) = timeout(SEARCH_MAX, deleted_after(seen, cluster, plan)).await else {
+        return plan.warn("this may bring back deleted keys, because the search for deletes failed");
+    };
+    for key in deleted {
+        plan.warn(&format!("this brings back {}, whose delete {name} may never have seen", escaped(&key)));
     }
 }
 
-/// Returns the revision of the last delete in the cluster's history whose key the plan adds again, or 0.
-async fn newest_undone_delete(cluster: &PutBack<'_>, plan: &Plan) -> anyhow::Result<i64> {
-    let mut newest = 0;
+/// Returns the keys that the plan adds again, although the cluster has deleted them after the revision `seen`.
+async fn deleted_after(seen: i64, cluster: &PutBack<'_>, plan: &Plan) -> anyhow::Result<BTreeSet<Bytes>> {
+    let mut deleted = BTreeSet::new();
     let mut note = |delete: &KeyValue, _: Option<&KeyValue>| {
-        if plan.repairs.contains_key(&delete.key) {
-            newest = newest.max(delete.mod_revision);
+        if delete.mod_revision > seen && plan.repairs.get(&delete.key).is_some_and(|repair| repair.mod_revision == 0) {
+            deleted.insert(Bytes::copy_from_slice(&delete.key));
         }
     };
     for (key, range_end) in cluster.scope.spans().iter().map(KeyRange::to_etcd) {
@@ -45,5 +51,5 @@ async fn newest_undone_delete(cluster: &PutBack<'_>, plan: &Plan) -> anyhow::Res
         let watch = WatchCreateRequest { key, range_end, filters, ..Default::default() };
         replay_all(&cluster.client, &watch, cluster.revision, &mut note).await?;
     }
-    Ok(newest)
+    Ok(deleted)
 }

@@ -240,3 +240,22 @@ fn a_fanout_does_not_begin_the_archive_of_a_member_that_has_a_key() {
     }
     assert!(bucket.is_empty());
 }
+
+#[test]
+fn no_node_begins_an_archive_again_on_the_disk_below_its_mount() {
+    let mut archived = Archived::start();
+    let directory = archived.path("the archive");
+    let record = archived.path("data/ARCHIVE_MOUNT");
+    assert!(record.exists());
+    // This is what a member finds if the directory was a mount point at its last start.
+    kill(&mut archived.server);
+    std::fs::write(&record, directory.display().to_string()).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    archived.server = archived.server.again(archived.path("again.log"));
+    archived.server.wait_ready();
+    await_status(&archived.server, "is no longer mounted");
+    let mut fanout = fanout(&archived.server, &[&archived.flag]);
+    fanout.wait_ready();
+    await_status(&fanout, "its disk may not be mounted");
+    assert!(!directory.join("lives").exists());
+}

@@ -94,6 +94,25 @@ fn an_emptied_cluster_with_the_same_first_key_does_not_replace_its_backup() {
 }
 
 #[test]
+fn a_backup_from_before_a_force_is_set_aside_once() {
+    let mut members = Members::start(1);
+    let folder = tempfile::tempdir().unwrap();
+    let save = format!("snapshot save {}", folder.path().join("nightly.db").display());
+    put_soon(&members.servers[0], "key");
+    members.servers[0].command(&save).unwrap();
+    let backup = std::fs::read(folder.path().join("nightly.db")).unwrap();
+    members.kill(0);
+    members.restart(0, &["--force-new-cluster"]);
+    for key in ["a", "b"] {
+        put_soon(&members.servers[0], key);
+        members.servers[0].command(&save).unwrap();
+    }
+    let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
+    let aside: Vec<_> = files.filter(|file| !file.ends_with("nightly.db")).collect();
+    assert!(aside.len() == 1 && std::fs::read(&aside[0]).unwrap() == backup, "{aside:?}");
+}
+
+#[test]
 fn a_member_without_a_quorum_saves_only_on_request() {
     let mut cluster = Cluster::new();
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &[]));
@@ -154,9 +173,11 @@ fn writes_that_only_a_fanout_has_outlive_the_loss_of_a_majority() {
     for words in ["del later", "del early", "del late"] {
         fanout.command(words).unwrap();
     }
-    assert!(fanout.command(&restore).unwrap_err().contains("this undoes writes"));
-    assert_eq!(fanout.command("get early m").unwrap(), "");
-    fanout.command(&format!("{restore} --missing")).unwrap();
+    for flag in ["", " --missing"] {
+        assert!(fanout.command(&format!("{restore}{flag}")).unwrap_err().contains("this brings back early,"));
+        assert_eq!(fanout.command("get early m").unwrap(), "");
+    }
+    fanout.command(&format!("{restore} --yes")).unwrap();
     assert_eq!(fanout.command("get early m").unwrap(), "early\n2\nlate\n1\n");
 }
 

@@ -115,12 +115,19 @@ pub(super) fn replace(file: &Path, new: &Path, is_current: bool) -> anyhow::Resu
         );
     }
     let history = history_of(new)?;
-    if history.is_founded_empty() && history_of(file).is_ok_and(|before| before != history) {
+    let Some(before) = history_of(file).ok().filter(|before| *before != history) else { return rename(new, file) };
+    if history.is_founded_empty() {
         fs::remove_file(new).with_context(|| format!("cannot remove {}", new.display()))?;
         bail!(
             "{name} was kept, because it is no snapshot of this cluster, which began empty. Check that this is the \
              right cluster, and that it has its data. If so, move the file away"
         );
+    }
+    // The cluster was restored or forced on purpose, so its backups go on. But it may lack writes that the file has.
+    if before != HistoryId(0) {
+        let aside = file.with_added_extension(format!("old-{:016x}", before.0));
+        rename(file, &aside)?;
+        complain(&format!("note: {name} was from before a restore or a force, and is kept as {}", aside.display()));
     }
     rename(new, file)
 }
