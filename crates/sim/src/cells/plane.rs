@@ -76,6 +76,8 @@ impl SimPlane {
                 if let Some((leader, consensus, coordinator)) = self.any_leader() {
                     let step = route.step(|| Some(world.request_ids.next(consensus.member_id(), self.known_log()?)));
                     let term = consensus.status().term;
+                    // This task outlives a crash of the leader, and must not keep its database open.
+                    drop(consensus);
                     let (reply, outcome) = oneshot::channel();
                     let take = take.clone();
                     let known = world.clone();
