@@ -1,7 +1,7 @@
 //! `Maintenance.Snapshot`: exports a member's store at one revision, as a file that etcd's tools can read.
 //!
 //! A thread reads the store twice, first to compute sizes and then to write, and produces messages as the client
-//! consumes them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore`](mod@restore) does
+//! consumes them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore()`] does
 //! the reverse: it builds a store from one of our snapshots or one of etcd's.
 
 use std::io::{self, Write};

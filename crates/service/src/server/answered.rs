@@ -10,7 +10,7 @@ const POSITION_BITS: u32 = 48;
 const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
 
 /// The highest position that clients have seen. It is only valid until the fanout switches to a different log history
-/// ([`tailwater_fanout::ReadSnapshot::past`]). Positions in that log may be lower, and reads must not wait for
+/// ([`tailwater_fanout::ReadSnapshot::history_number`]). Positions in that log may be lower, and reads must not wait for
 /// discarded positions.
 #[derive(Debug, Default)]
 pub(super) struct Answered(AtomicU64);
