@@ -98,14 +98,17 @@ fn a_backup_from_before_a_force_is_set_aside_once() {
     let mut members = Members::start(1);
     let folder = tempfile::tempdir().unwrap();
     let save = format!("snapshot save {}", folder.path().join("nightly.db").display());
-    put_soon(&members.servers[0], "key");
-    members.servers[0].command(&save).unwrap();
+    let fanout = members.fanout("front", &[]);
+    put_soon(&fanout, "key");
+    fanout.command(&save).unwrap();
+    drop(fanout);
     let backup = std::fs::read(folder.path().join("nightly.db")).unwrap();
     members.kill(0);
     members.restart(0, &["--force-new-cluster"]);
+    let fanout = members.fanout("restarted", &[]);
     for key in ["a", "b"] {
-        put_soon(&members.servers[0], key);
-        members.servers[0].command(&save).unwrap();
+        put_soon(&fanout, key);
+        fanout.command(&save).unwrap();
     }
     let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
     let aside: Vec<_> = files.filter(|file| !file.ends_with("nightly.db")).collect();
@@ -199,13 +202,13 @@ fn a_rescue_after_a_rollback_keeps_the_writes_that_reuse_its_revisions() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&old_disk, &data).unwrap();
     members.restart(0, &[]);
-    assert_eq!(put_soon(&members.servers[0], "later"), revision);
+    wait_until("the fanout goes back", || fanout.command("get lost") == Ok(String::new()));
+    assert_eq!(put_soon(&fanout, "later"), revision);
 
-    let member = &members.servers[0];
     let restore = format!("restore --snapshot={rescued} --prefix=early --prefix=l");
-    assert!(member.command(&restore).unwrap_err().contains("this undoes writes"));
-    member.command(&format!("{restore} --missing")).unwrap();
-    assert_eq!(member.command("get l m").unwrap(), "later\n1\nlost\n1\n");
+    assert!(fanout.command(&restore).unwrap_err().contains("this undoes writes"));
+    fanout.command(&format!("{restore} --missing")).unwrap();
+    assert_eq!(fanout.command("get l m").unwrap(), "later\n1\nlost\n1\n");
 }
 
 #[test]
