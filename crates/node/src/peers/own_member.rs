@@ -10,8 +10,8 @@ use tailwater_eventlog::{LocalSource, StoreHash};
 use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_mirror::Mirror;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
-use tailwater_plane::ConsensusStatus;
 use tailwater_plane::route_health::RouteVerdict;
+use tailwater_plane::{ConsensusStatus, Plane as _, ProposeError, Request};
 use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
 use tailwater_service::snapshot::Snapshots;
@@ -153,6 +153,11 @@ impl OwnNode for OwnMember {
 
     fn old_peers(&self) -> Option<&OldPeers> {
         Some(self.peers.old_peers())
+    }
+
+    fn barrier(&self) -> Answering<Position, ProposeError> {
+        let consensus = self.consensus.clone();
+        Some(Box::pin(async move { consensus.ask_leader(Request::Barrier).await.and_then(Position::try_from) }))
     }
 
     fn hash(&self, _: Revision) -> Answering<StoreHash, HashFailed> {

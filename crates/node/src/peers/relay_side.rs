@@ -9,6 +9,7 @@ use tailwater_api::tail::{CellSettings, MaintainRequest, MaintainResponse, Store
 use tailwater_eventlog::StoreHash;
 use tailwater_fanout::Fanout;
 use tailwater_model::{FreshnessReport, MemberId, Position, Revision, Source};
+use tailwater_plane::ProposeError;
 use tailwater_plane::route_health::RouteVerdict;
 use tailwater_report::health::Health;
 use tailwater_report::rejected::Known;
@@ -122,6 +123,11 @@ impl OwnNode for OwnRelay {
     /// Only members keep track of such nodes.
     fn old_peers(&self) -> Option<&OldPeers> {
         Some(&self.tasks.link.old_peers)
+    }
+
+    /// A relay may keep a last copy, and its leader then belongs to another history.
+    fn barrier(&self) -> Answering<Position, ProposeError> {
+        None
     }
 
     fn hash(&self, at: Revision) -> Answering<StoreHash, HashFailed> {

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tailwater_api::tail as wire;
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{FreshnessReport, Position, Revision, Source};
+use tailwater_plane::ProposeError;
 use tailwater_plane::route_health::RouteVerdict;
 use tailwater_state::{Authenticated, Shown};
 use tonic::Status;
@@ -55,6 +56,9 @@ pub trait OwnNode: Send + Sync {
 
     /// Returns where to record the callers that are refused as too old.
     fn old_peers(&self) -> Option<&OldPeers>;
+
+    /// Asks a member's leader for a position that includes all that was committed before the call.
+    fn barrier(&self) -> Answering<Position, ProposeError>;
 
     /// Asks a member for the client-facing hash of the data up to a revision, or the latest for 0. It is only called if
     /// the service has no log.

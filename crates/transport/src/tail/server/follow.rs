@@ -8,9 +8,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_model::{Cursor, Frame, KeyRange, Position, Source, TailError, ToldLeader};
+use tailwater_plane::ProposeError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
@@ -20,6 +22,7 @@ use super::secrets::Needs;
 use super::{Inner, covers};
 use crate::tail::codec::{cursor_out, fact_out, sealed};
 use crate::tail::metrics;
+use crate::tail::own_node::Answering;
 use crate::tail::pieces::{PIECE_BYTES, Pieces};
 use crate::tail::serving::{Gone, Sink, behind, bytes_of};
 use crate::tail::topology::Reader;
@@ -51,6 +54,8 @@ pub(super) struct Follower {
     /// Whether this source is behind the reader, which can happen while a restarted member replays its log. The reader
     /// misses everything that the source publishes until the source has overtaken it.
     is_behind: bool,
+    /// The question to the leader while this source is behind the reader.
+    barrier: Answering<Position, ProposeError>,
     told: ToldLeader,
     /// Fires when the next heartbeat is due.
     heartbeat: Pin<Box<Sleep>>,
@@ -68,6 +73,7 @@ impl Follower {
             hold: inner.holds.take(reader.id(), wanted.cursor),
             newest: Position(0),
             is_behind: false,
+            barrier: None,
             told: ToldLeader::default(),
             heartbeat: Box::pin(tokio::time::sleep(wanted.heartbeat_interval)),
             sent_bytes: ::metrics::counter!(metrics::SENT_BYTES, "kind" => "follow"),
@@ -86,7 +92,13 @@ impl Follower {
         // Fail early on a relay that has no state yet, rather than keep the reader waiting.
         self.newest = self.greet().await?;
         self.is_behind = self.newest < self.wanted.cursor.position;
+        if self.is_behind {
+            self.barrier = self.inner.node.barrier();
+        }
         loop {
+            if self.is_ahead_of_leader() {
+                return self.end(Ok(resync(Reason::OtherHistory))).await;
+            }
             // Once the reader has reached `newest`, the remaining frames are in memory, so the hold is no longer
             // needed.
             self.hold.take_if(|_| self.wanted.cursor.position >= self.newest);
@@ -103,6 +115,15 @@ impl Follower {
                 }
             }
         }
+    }
+
+    /// Whether the leader has confirmed that it lacks the reader's last entry, so the members' disks were rolled back.
+    /// Terms don't show that yet if the new leader's clock is no later than the old one's.
+    fn is_ahead_of_leader(&mut self) -> bool {
+        self.barrier.take_if(|_| !self.is_behind);
+        let Some(answer) = self.barrier.as_mut().and_then(|barrier| barrier.now_or_never()) else { return false };
+        self.barrier = if answer.is_err() { self.inner.node.barrier() } else { None };
+        answer.is_ok_and(|confirmed| (self.newest..self.wanted.cursor.position).contains(&confirmed))
     }
 
     /// Waits for frames, or until a heartbeat is due. Returns `None` if the source can't serve from memory.

@@ -601,3 +601,23 @@ fn a_reader_ahead_of_its_source_learns_who_leads() {
         facts.contains(&leader)
     });
 }
+
+/// The source is at position 5 and the reader at 8. Their terms say nothing.
+#[test]
+fn a_reader_ahead_of_its_source_starts_again_only_if_the_leader_lacks_its_entries() {
+    for (committed, is_lost) in [(5, true), (7, true), (8, false), (4, false)] {
+        let mut writer = Writer::new();
+        writer.fill(5, 10);
+        let node = Node::start(&writer, TailServiceConfig::default());
+        let remote = remote(&[&node]);
+        let cursor = Cursor { revision: Revision(9), position: Position(8), ..begin() };
+        let follow = || remote.follow(cursor, 1 << 20, Duration::from_millis(20));
+        wait_until("the reader is served", || follow().unwrap().is_empty() && node.service.streams() == 1);
+        node.own.committed.set(Position(committed)).unwrap();
+        if is_lost {
+            wait_until("the reader is told", || matches!(follow(), Err(TailError::OtherHistory)));
+        } else {
+            assert!((0..20).all(|_| follow().unwrap().is_empty()), "{committed}");
+        }
+    }
+}

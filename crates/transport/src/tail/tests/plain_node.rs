@@ -6,6 +6,7 @@ use std::time::Duration;
 use tailwater_api::tail as wire;
 use tailwater_eventlog::StoreHash;
 use tailwater_model::{FreshnessReport, Position, Revision, Source};
+use tailwater_plane::ProposeError;
 use tailwater_plane::route_health::RouteVerdict;
 use tailwater_state::{Authenticated, Shown};
 
@@ -17,6 +18,8 @@ pub(super) struct PlainNode {
     source: Getter<Arc<dyn Source>>,
     view: Getter<SourceView>,
     description: OnceLock<Getter<ClusterReport>>,
+    /// What the leader confirms. There is no leader until it is set.
+    pub(super) committed: OnceLock<Position>,
 }
 
 impl PlainNode {
@@ -24,7 +27,12 @@ impl PlainNode {
         source: impl Fn() -> Arc<dyn Source> + Send + Sync + 'static,
         view: impl Fn() -> SourceView + Send + Sync + 'static,
     ) -> Self {
-        Self { source: Box::new(source), view: Box::new(view), description: OnceLock::new() }
+        Self {
+            source: Box::new(source),
+            view: Box::new(view),
+            description: OnceLock::new(),
+            committed: OnceLock::new(),
+        }
     }
 
     /// Sets the answer to Describe requests, which fail until then.
@@ -76,6 +84,10 @@ impl OwnNode for PlainNode {
 
     fn route(&self) -> Option<RouteVerdict> {
         None
+    }
+
+    fn barrier(&self) -> Answering<Position, ProposeError> {
+        Some(Box::pin(std::future::ready(self.committed.get().copied().ok_or(ProposeError::NoLeader))))
     }
 
     fn hash(&self, _: Revision) -> Answering<StoreHash, HashFailed> {
