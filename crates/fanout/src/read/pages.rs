@@ -50,20 +50,33 @@ impl Pages {
         left.push_back(Left { history_number, at, range, keys });
     }
 
-    /// Removes and returns the count at `at` that begins closest before `range`, and ends where it does: its first key,
-    /// and its number of keys. The caller then caches the count for the next page.
-    pub(crate) fn take(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<(Bytes, usize)> {
-        let (start, end) = range.to_etcd();
-        let is_earlier = |left: &Left| {
-            (left.history_number, left.at) == (history_number, at)
-                && *left.range.start() <= start
-                && left.range.to_etcd().1 == end
-        };
-        let mut left = self.left.lock();
-        let earlier = left.iter().enumerate().filter(|(_, left)| is_earlier(left));
-        let (place, _) = earlier.max_by_key(|(_, left)| left.range.start())?;
-        left.remove(place).map(|left| (left.range.start().clone(), left.keys))
+    /// Returns the count that a page of `range` at `at` can start from: its first key, and its number of keys.
+    pub(crate) fn find(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<(Bytes, usize)> {
+        let left = self.left.lock();
+        let closest = &left[closest(&left, history_number, at, range)?];
+        Some((closest.range.start().clone(), closest.keys))
     }
+
+    /// Removes that count. Call it only once the page is complete, because a read starts again if its revision leaves
+    /// the window.
+    pub(crate) fn forget(&self, history_number: u64, at: Revision, range: &KeyRange) {
+        let mut left = self.left.lock();
+        if let Some(place) = closest(&left, history_number, at, range) {
+            left.remove(place);
+        }
+    }
+}
+
+/// Returns the place of the count at `at` that begins closest before `range`, and ends where it does.
+fn closest(left: &VecDeque<Left>, history_number: u64, at: Revision, range: &KeyRange) -> Option<usize> {
+    let (start, end) = range.to_etcd();
+    let is_earlier = |left: &Left| {
+        (left.history_number, left.at) == (history_number, at)
+            && *left.range.start() <= start
+            && left.range.to_etcd().1 == end
+    };
+    let earlier = left.iter().enumerate().filter(|(_, left)| is_earlier(left));
+    earlier.max_by_key(|(_, left)| left.range.start()).map(|(place, _)| place)
 }
 
 #[cfg(test)]
@@ -75,16 +88,19 @@ mod tests {
     }
 
     #[test]
-    fn count_is_returned_once_for_the_same_range_revision_and_log_history() {
+    fn a_count_serves_its_range_revision_and_log_history_until_it_is_forgotten() {
         let pages = Pages::default();
         let (history_number, at) = (1, Revision(7));
         pages.note(history_number, at, &behind("k"), 5);
-        assert_eq!(pages.take(2, at, &behind("k")), None);
-        assert_eq!(pages.take(history_number, Revision(8), &behind("k")), None);
-        assert_eq!(pages.take(history_number, at, &behind("j")), None);
-        assert_eq!(pages.take(history_number, at, &KeyRange::From("k".into())), None);
-        assert_eq!(pages.take(history_number, at, &behind("k")), Some(("k".into(), 5)));
-        assert_eq!(pages.take(history_number, at, &behind("k")), None);
+        assert_eq!(pages.find(2, at, &behind("k")), None);
+        assert_eq!(pages.find(history_number, Revision(8), &behind("k")), None);
+        assert_eq!(pages.find(history_number, at, &behind("j")), None);
+        assert_eq!(pages.find(history_number, at, &KeyRange::From("k".into())), None);
+        for _attempt in 0..2 {
+            assert_eq!(pages.find(history_number, at, &behind("k")), Some(("k".into(), 5)));
+        }
+        pages.forget(history_number, at, &behind("k"));
+        assert_eq!(pages.find(history_number, at, &behind("k")), None);
     }
 
     #[test]
@@ -93,7 +109,7 @@ mod tests {
         for (start, keys) in [("k", 5), ("c", 9), ("p", 2)] {
             pages.note(1, Revision(7), &behind(start), keys);
         }
-        assert_eq!(pages.take(1, Revision(7), &behind("m")), Some(("k".into(), 5)));
+        assert_eq!(pages.find(1, Revision(7), &behind("m")), Some(("k".into(), 5)));
     }
 
     #[test]
@@ -106,7 +122,7 @@ mod tests {
             pages.note(history_number, Revision(at), &behind("k"), 5);
         }
         assert_eq!(pages.left.lock().len(), LISTS_MAX);
-        assert_eq!(pages.take(history_number, Revision(999), &behind("k")), Some(("k".into(), 5)));
-        assert_eq!(pages.take(history_number, Revision(1), &behind("k")), None);
+        assert_eq!(pages.find(history_number, Revision(999), &behind("k")), Some(("k".into(), 5)));
+        assert_eq!(pages.find(history_number, Revision(1), &behind("k")), None);
     }
 }

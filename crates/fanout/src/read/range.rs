@@ -193,7 +193,7 @@ impl Plan {
         }
         let range = &self.query.range;
         let is_page = self.is_page() && self.at != self.published.revision();
-        match is_page.then(|| hub.pages.take(self.published.snapshot.history_number, self.at, range)).flatten() {
+        match is_page.then(|| hub.pages.find(self.published.snapshot.history_number, self.at, range)).flatten() {
             Some((start, keys)) => Ok(keys.saturating_sub(count_of(&KeyRange::Span(start, range.start().clone()))?)),
             None => count_of(range),
         }
@@ -277,7 +277,9 @@ impl Plan {
             events.truncate(query.limit);
             if self.is_page() {
                 let rest = rest_of(&query.range, events.last().map(|last| last.key()));
-                hub.pages.note(self.published.snapshot.history_number, self.at, &rest, count - events.len());
+                let history_number = self.published.snapshot.history_number;
+                hub.pages.forget(history_number, self.at, &query.range);
+                hub.pages.note(history_number, self.at, &rest, count - events.len());
             }
         }
         // Single-key reads are exempt from the list memory limit, however large the value.
