@@ -137,6 +137,7 @@ run_rest() {
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
     check 'test: instruction counts' 0 scripts/instructions.sh
+    check "test: the client's API" 0 tests/upgrade/client.sh
     check 'test: differential, through a gateway' 0 \
       env GATEWAY=1 cargo nextest run --profile acceptance --workspace --ignore-default-filter differential::
     check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
