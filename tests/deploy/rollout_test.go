@@ -35,10 +35,7 @@ func TestAnUpgradeRestartsNoMemberWhileAnotherIsDown(t *testing.T) {
 	const debug = "members: {logLevel: debug}"
 	asIs := func(*apps.StatefulSet) {}
 	rolling := func(set *apps.StatefulSet) { set.Status.UpdateRevision = "next" }
-	released := func(set *apps.StatefulSet) {
-		delete(set.Annotations, "tailwater/template")
-		set.Spec.Template.Spec.DNSPolicy = core.DNSClusterFirst
-	}
+	unmarked := func(set *apps.StatefulSet) { delete(set.Annotations, "tailwater/template") }
 	for i, c := range []struct {
 		live                     func(*apps.StatefulSet)
 		members, values, refusal string
@@ -54,9 +51,7 @@ func TestAnUpgradeRestartsNoMemberWhileAnotherIsDown(t *testing.T) {
 		{asIs, "down down down", debug, ""},
 		{rolling, "ready ready down", debug, ""},
 		{rolling, "down ready down", debug, "store-0"},
-		{released, "down ready ready", "{}", ""},
-		{released, "down ready ready", debug, "store-0"},
-		{released, "down ready ready", "members: {extraEnv: [{name: A, value: b}]}", "store-0"},
+		{unmarked, "down ready ready", "{}", "store-0"},
 	} {
 		objects := installed(t, valuesOf(t, "tls-secrets"))
 		for _, set := range of[*apps.StatefulSet](objects) {

@@ -98,7 +98,7 @@ const isKnown = (node) => node.state !== 'no answer';
 const leaderOf = (frame) => frame.nodes.find((node) => node.is_leader);
 const sum = (nodes, field) => nodes.reduce((total, node) => total + node[field], 0);
 
-// A term consists of the election time in seconds and 20 random bits. In earlier releases, it is a plain counter.
+// A term consists of the election time in seconds and 20 random bits. Old data may have a plain counter.
 function electedAt(term) {
   const seconds = Math.floor(term / 2 ** 20);
   return seconds > 1577836800 ? new Date(seconds * 1000).toLocaleString() : `in term ${whole.format(term)}`;

@@ -7,8 +7,7 @@
 //!
 //! Old tokens must stay invalid even if the same password hash is set again, or a deleted user is recreated with it. So
 //! a token also contains the auth revision at which it was issued, and is rejected if the user's password was set
-//! later. Tokens from the first release have random bytes in that field. Read as a number, those bytes are far above
-//! any revision, so such tokens pass this check.
+//! later.
 //!
 //! As in etcd, a token expires one TTL after this process issued it or last saw it, as measured by a monotonic clock. A
 //! token that this process hasn't seen is valid for one TTL after its issue time. All nodes write and read that time by
@@ -321,17 +320,6 @@ mod tests {
             let found = tokens.user(&at(revision, password_revision), &token, moment(5000));
             assert_eq!(found.is_some(), is_taken, "{revision}, {password_revision}");
         }
-    }
-
-    /// Tokens from the first release have random bytes in the field that now holds the auth revision.
-    #[test]
-    fn tokens_from_the_first_release_are_accepted() {
-        let rules = rules("s", &[("u", "hash")]);
-        let body = [&5000_u64.to_be_bytes()[..], &[0x5a; 8], b"u"].concat();
-        let signed = format!("{PREFIX}{}", BASE64.encode(body));
-        let signature = hmac::sign(&key(&rules, "u").expect("there"), signed.as_bytes());
-        let token = format!("{signed}.{}", BASE64.encode(signature));
-        assert_eq!(process().user(&rules, &token, moment(5000)).as_deref(), Some("u"));
     }
 
     #[test]

@@ -5,7 +5,8 @@ waits only for pods with a higher number than the one that it replaces. Takes ro
 {{- define "tailwater.checkRollout" -}}
 {{- $release := .root.Release }}
 {{- $isForced := eq (int (get .root.Values.members "forceRevision")) (int $release.Revision) }}
-{{- if and (not $isForced) (include "tailwater.isNewTemplate" .) }}
+{{- $isNew := ne (dig "metadata" "annotations" "tailwater/template" "" .live) (include "tailwater.templateHash" .pod) }}
+{{- if and $isNew (not $isForced) }}
 {{- $count := int .live.spec.replicas }}
 {{- $down := list }}
 {{- range $i := until $count }}
@@ -32,26 +33,4 @@ waits only for pods with a higher number than the one that it replaces. Takes ro
 {{/* Takes a template as text. Comments and layout don't count. */}}
 {{- define "tailwater.templateHash" -}}
 {{ fromYaml . | toJson | sha256sum | trunc 16 }}
-{{- end }}
-
-{{/* Is empty if the StatefulSet has this template already. Charts before 0.3.0 recorded no hash. Takes live and pod. */}}
-{{- define "tailwater.isNewTemplate" -}}
-{{- with dig "metadata" "annotations" "tailwater/template" "" .live }}
-{{- if ne . (include "tailwater.templateHash" $.pod) }}true{{ end }}
-{{- else }}
-{{- include "tailwater.differs" (list (fromYaml .pod) .live.spec.template) }}
-{{- end }}
-{{- end }}
-
-{{/* Is empty if a stored value has all that is wanted. The API server adds defaults and drops empty fields. Takes both. */}}
-{{- define "tailwater.differs" -}}
-{{- $wanted := index . 0 }}
-{{- $stored := index . 1 }}
-{{- if and (kindIs "map" $wanted) (kindIs "map" $stored) }}
-{{- range $key, $value := $wanted }}{{ include "tailwater.differs" (list $value (get $stored $key)) }}{{ end }}
-{{- else if and (kindIs "slice" $wanted) (kindIs "slice" $stored) (eq (len $wanted) (len $stored)) }}
-{{- range $i, $value := $wanted }}{{ include "tailwater.differs" (list $value (index $stored $i)) }}{{ end }}
-{{- else if and (or $wanted $stored) (ne (toJson $wanted | trimAll `"`) (toJson $stored | trimAll `"`)) -}}
-true
-{{- end }}
 {{- end }}

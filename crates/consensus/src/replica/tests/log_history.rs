@@ -37,7 +37,7 @@ fn a_reader_is_refused_after_all_disks_were_rolled_back() {
             assert!(follow(&mut cluster, id, shared).is_ok_and(|frames| frames > 0), "{writes} writes, member {id}");
             let other = &cluster.node(id).consensus;
             assert!(!other.compare(MemberId(9), &log_history, false) && other.diverged_peers().len() == 1);
-            // A reader from an earlier release sends no term.
+            // A reader may not know its term.
             assert!(follow(&mut cluster, id, Cursor { term: Term(0), ..undone }).is_ok());
         }
     }
