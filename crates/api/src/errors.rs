@@ -1,6 +1,6 @@
-//! Error messages that the gateway shares with fanouts or clients. Clients and released nodes match them word for word.
+//! Error messages that `rpc` shares with fanouts or clients. Clients and released nodes match them word for word.
 //!
-//! The gateway's `status` module has all of etcd's other messages, and maps each error to its gRPC code.
+//! The module `status` of `rpc` has all of etcd's other messages, and maps each error to its gRPC code.
 
 /// The requested revision is below the compacted revision.
 pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
