@@ -3,8 +3,9 @@
 //! * Messages that don't depend on durable state are sent before pending writes are durable. So followers answer
 //!   heartbeats however slow their disks are, and the leader keeps its role.
 //! * The election timer pauses while a vote is being written. A new election would abort the current one.
-//! * Responses don't pile up behind a hung disk, because the log thread's queue is bounded and a full queue would block
-//!   the replica thread. Raft repeats the requests whose responses are dropped.
+//! * Nothing piles up behind a hung disk, because the log thread's queue is bounded and a full queue would block the
+//!   replica thread. A jammed member drops the leader's appends, and responses that would have to wait. Raft repeats
+//!   those requests.
 //! * If the leader's disk lags behind a follower's for an election timeout, leadership moves to that follower. When all
 //!   disks are slow, none lags for long, so the leader stays.
 //! * If the leader applies nothing for an election timeout while a follower has applied more, leadership moves to that
@@ -18,9 +19,8 @@ use tailwater_model::MemberId;
 
 use super::ReplicaCore;
 
-/// Once this many appends are pending, further appends that carry only responses and no data are dropped. The log
-/// thread's queue holds twice as many.
-const WAITING_MAX: usize = 128;
+/// A member is jammed once this many appends are pending. The log thread's queue holds twice as many.
+pub(super) const WAITING_MAX: usize = 128;
 
 /// Tracks how well this member's disk is keeping up.
 #[derive(Debug, Default)]

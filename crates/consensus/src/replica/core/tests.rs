@@ -499,7 +499,7 @@ fn a_recovering_member_does_not_vote() {
 }
 
 #[test]
-fn late_answers_to_many_heartbeats_repeat_an_append_only_a_few_times() {
+fn late_answers_to_many_heartbeats_repeat_an_append_only_once() {
     use raft::eraftpb::MessageType::{MsgAppend, MsgHeartbeatResponse};
     let mut cell = Cell::new();
     cell.node(2).connected = false;
@@ -512,7 +512,7 @@ fn late_answers_to_many_heartbeats_repeat_an_append_only_a_few_times() {
         cell.node(1).core.step(answer.clone());
     }
     let appends = cell.node(1).work().iter().filter(|message| message.msg_type() == MsgAppend).count();
-    assert_eq!(appends, probes::REPEATS_PER_TICK_MAX);
+    assert_eq!(appends, 1);
     cell.node(2).connected = true;
     cell.ticks(2);
     assert_eq!(cell.node(2).applied, [data(b"missed")]);

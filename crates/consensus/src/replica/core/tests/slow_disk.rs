@@ -22,6 +22,10 @@ impl Slow {
     fn tick(&mut self) {
         self.now += 1;
         self.cell.nodes.iter_mut().for_each(|node| node.core.tick());
+        self.settle();
+    }
+
+    fn settle(&mut self) {
         for _ in 0..200 {
             let messages: Vec<_> = (0..3).flat_map(|at| self.work(at)).collect();
             if messages.is_empty() {
@@ -213,4 +217,50 @@ fn a_former_leader_whose_disk_hangs_lets_its_confirmed_reads_go() {
     let mut read = slow.cell.node(1).barrier();
     slow.ticks(40);
     assert!(matches!(read.try_recv(), Ok(Err(ProposeError::LeaderChanged))));
+}
+
+/// Returns how much each slow follower has in its log and in its log's queue, after many puts.
+fn backlog_beside(confirm: impl Fn(&mut Slow)) -> [(u64, usize); 2] {
+    let mut slow = Slow::new();
+    slow.delays = [0, 1000, 1000];
+    for _tick in 0..5 {
+        slow.tick();
+        for _ in 0..40 {
+            slow.cell.node(1).propose(b"x");
+            slow.settle();
+            confirm(&mut slow);
+        }
+    }
+    [1, 2].map(|at| (slow.cell.nodes[at].core.last_index(), slow.writing[at].len()))
+}
+
+#[test]
+fn reads_and_renewals_do_not_change_what_is_replicated() {
+    let alone = backlog_beside(|_| {});
+    let with_reads = backlog_beside(|slow| {
+        let mut read = slow.cell.node(1).barrier();
+        slow.settle();
+        assert!(matches!(read.try_recv(), Ok(Ok(_))));
+    });
+    let with_renewals = backlog_beside(|slow| {
+        let (waiter, mut renewal) = oneshot::channel();
+        slow.cell.node(1).core.confirm_renewal(waiter);
+        slow.settle();
+        assert!(matches!(renewal.try_recv(), Ok(Ok(_))));
+    });
+    assert_eq!([with_reads, with_renewals], [alone; 2]);
+}
+
+#[test]
+fn a_follower_with_a_hung_disk_never_fills_its_queue_and_catches_up() {
+    let mut slow = Slow::new();
+    slow.delays[2] = 1000;
+    for _ in 0..300 {
+        assert!(slow.write(2));
+    }
+    assert!(slow.writing[2].len() <= super::super::slow_disk::WAITING_MAX + 1, "{}", slow.writing[2].len());
+    slow.delays[2] = 0;
+    slow.writing[2].iter_mut().for_each(|(until, ..)| *until = 0);
+    slow.ticks(5);
+    assert_eq!(slow.cell.nodes[2].applied.len(), 300);
 }
