@@ -87,7 +87,11 @@ impl Host {
             monitor: Monitor::start(health, control.handle()),
             _trimming: AbortOnDropHandle::new(control.spawn(trim::when_idle())),
             control,
-            clients: Builder::new_multi_thread().thread_name("clients").enable_all().build()?,
+            clients: Builder::new_multi_thread()
+                .worker_threads(threads::cpus())
+                .thread_name("clients")
+                .enable_all()
+                .build()?,
         })
     }
 

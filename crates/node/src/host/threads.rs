@@ -15,9 +15,15 @@ const LIMIT_ADVISED: usize = 1024;
 /// An estimate: a leader's links take about three times the CPU of its one apply thread.
 const LINK_WORKERS_MAX: usize = 4;
 
+/// The number of CPUs that this process can use. A limit such as 1.9 is rounded up, so that all of it can be used.
+pub(crate) fn cpus() -> usize {
+    // The standard library rounds down, but only it sees the limits of enclosing cgroups.
+    num_cpus::get().min(available_parallelism().map_or(1, usize::from) + 1)
+}
+
 /// The number of threads that carry a member's or relay's links under heavy traffic.
 pub(crate) fn link_workers() -> usize {
-    available_parallelism().map_or(1, usize::from).min(LINK_WORKERS_MAX)
+    cpus().min(LINK_WORKERS_MAX)
 }
 
 /// Tries to start as many threads as this server needs.
@@ -33,7 +39,7 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
         Roles::Fanout => 8,
         Roles::Gateway => 1,
     };
-    let needed = own + available_parallelism().map_or(1, usize::from);
+    let needed = own + cpus();
     let started = start(needed);
     ensure!(
         started == needed,

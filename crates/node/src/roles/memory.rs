@@ -11,6 +11,7 @@ use tailwater_report::metrics::process::resident_bytes;
 use tailwater_report::rounds::next_round;
 use tokio::task::spawn_blocking;
 
+use crate::host::threads::cpus;
 use crate::host::trim::trim;
 
 /// `PERIOD` is the minimum interval between checks. `PERIOD_BYTES` is roughly the most that range requests can load
@@ -32,7 +33,7 @@ const LIMIT_AGE_MAX: Duration = Duration::from_secs(5);
 /// returns.
 pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
     let mut soft_limit = SoftLimit::new(limit);
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let cores = cpus() as u64;
     let mut has_warned = false;
     let mut dropping = Dropping::default();
     loop {

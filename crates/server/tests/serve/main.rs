@@ -11,6 +11,7 @@ mod cells;
 mod checks;
 mod chores;
 mod cluster;
+mod cpu_limit;
 mod data_dir;
 mod dev;
 mod discovery;
