@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tailwater_api::cells::{
-    HomeState, HomeStateRequest, LeaderRequest, LeaderResponse, Order, leader_request::Request, step::Change,
+    Cell, HomeState, HomeStateRequest, LeaderRequest, LeaderResponse, Order, leader_request::Request, step::Change,
 };
 use tailwater_model::{CellTable, Position, Slot};
 use tailwater_plane::ProposeError;
@@ -94,15 +94,20 @@ impl Coordinator {
         let Some(request) = self.read_machine(Machine::home_state_request).await? else { return Ok(position) };
         leases.sort_unstable();
         leases.dedup();
-        let (home, table) = self.home().zip(self.current_table()).ok_or(ProposeError::Timeout)?;
+        let table = self.current_table().ok_or(ProposeError::Timeout)?;
+        let home = self.home().ok_or(ProposeError::Timeout)?;
         let remembered = self.last_point(&table[Slot::HOME], request.remembered);
-        let request =
-            LeaderRequest { request: Some(Request::HomeState(HomeStateRequest { leases, remembered, ..request })) };
+        let request = HomeStateRequest { leases: leases.clone(), remembered, ..request };
+        let request = LeaderRequest { request: Some(Request::HomeState(request)) };
+        let answer = tokio::select! {
+            biased;
+            answer = home.ask_leader(tailwater_plane::Request::Cells(request.into())) => answer,
+            // All other callers wait for this request, and the former home may never answer it.
+            () = self.home_replaced(&table[Slot::HOME]) => return Box::pin(self.fetch_home_state(leases)).await,
+        };
         // Callers must not mistake the home cell's errors for local ones, or they would start looking for this cell's
         // new leader.
-        let answer = home
-            .ask_leader(tailwater_plane::Request::Cells(request.into()))
-            .await
+        let answer = answer
             .and_then(Box::<LeaderResponse>::try_from)
             .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
         let mut home_state = answer.ok().and_then(|answer| answer.home_state).ok_or(ProposeError::Timeout)?;
@@ -121,6 +126,13 @@ impl Coordinator {
         // The home state raises the revision. A cell that was rolled back would then answer reads at a revision whose
         // writes it has lost.
         self.once_confirmed(self.step(Change::Hear(home_state))).await
+    }
+
+    /// Resolves once the table names another home cell than `home`, or other addresses for it.
+    async fn home_replaced(&self, home: &Cell) {
+        let is_other = |now: &Cell| (now.cluster_id, &now.peer_urls) != (home.cluster_id, &home.peer_urls);
+        let mut tables = self.table_changes();
+        drop(tables.wait_for(|table| table.as_ref().is_none_or(|table| is_other(&table[Slot::HOME]))).await);
     }
 
     /// Whether the home state's table differs from the one that this cell was added to. Applying that state would hide
