@@ -1,7 +1,7 @@
 //! The clients of a crowd. They stand for other machines, so they run on a thread of their own.
 
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use tailwater_api::etcdserverpb as pb;
@@ -9,6 +9,7 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_tls::ClientTls;
 use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tonic::{Code, Status};
 
 use super::store;
 use crate::connection::Connection;
@@ -19,6 +20,7 @@ use crate::messages::Messages;
 pub(super) const STREAMS: u64 = 100;
 const WATCHES: u64 = 40;
 const PATIENCE: Duration = Duration::from_secs(600);
+const LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Limits the handshakes under way. One thread can't finish many more within a server's time limit.
 static HANDSHAKES: Semaphore = Semaphore::const_new(2048);
@@ -104,7 +106,7 @@ async fn run(url: String, tls: ClientTls, agent: u64, behaviour: Behaviour, repo
         Behaviour::Connects => Vec::new(),
         Behaviour::WatchesOne => vec![watch(&connection, vec![prefixed(store::SERVICES.to_owned())]).await?],
         Behaviour::Resumes { start, logs_in: true } => {
-            vec![resume(&connection.clone().log_in(&store::user(agent)).await?, agent, start).await?]
+            vec![resume(&log_in(&connection, &store::user(agent)).await?, agent, start).await?]
         }
         Behaviour::Resumes { start, logs_in: false } => vec![resume(&connection, agent, start).await?],
         Behaviour::WatchesMuch => watch_much(&connection, agent).await?,
@@ -113,6 +115,19 @@ async fn run(url: String, tls: ClientTls, agent: u64, behaviour: Behaviour, repo
         reports.send(Ok(())).await?;
         let Some(first) = streams.first_mut() else { return std::future::pending().await };
         while next(first).await?.events.is_empty() {}
+    }
+}
+
+/// Repeats a login that is unavailable, as etcd's client does. Passwords are checked at a low priority, so a busy
+/// machine can let a login time out.
+pub(super) async fn log_in(connection: &Connection, user: &str) -> anyhow::Result<Connection> {
+    let is_unavailable = |error: &anyhow::Error| error.downcast_ref().map(Status::code) == Some(Code::Unavailable);
+    let begun = Instant::now();
+    loop {
+        match connection.clone().log_in(user).await {
+            Err(error) if is_unavailable(&error) && begun.elapsed() < PATIENCE => tokio::time::sleep(LOGIN_PAUSE).await,
+            ended => return ended,
+        }
     }
 }
 
