@@ -98,7 +98,8 @@ pub struct Fanout {
 
 impl Fanout {
     /// Starts the tail thread, which transfers the state and then follows the tail. Returns immediately;
-    /// [`Fanout::ready`] resolves once reads can be served.
+    /// [`Fanout::ready`] resolves once reads can be served. Call this inside the runtime that polls the watch streams,
+    /// so that a crowd's deliveries leave room for its other tasks.
     ///
     /// # Panics
     /// Panics if the operating system can't start a thread.
@@ -107,6 +108,9 @@ impl Fanout {
         let (fanout, parts) = assemble(config, source, Box::new(Instant::now));
         let FanoutParts { hub, follower } = parts;
         metrics::register(&hub);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            hub.wakeups.sweep.run_on(runtime);
+        }
         let packer = hub.config.packs().then(|| start_packing(hub.clone()));
         spawn("fanout-tail", move || follower.run(packer));
         let shared = hub.clone();

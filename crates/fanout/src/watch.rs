@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod inbox;
 pub(crate) mod interval;
 pub(crate) mod registry;
+pub(crate) mod sweep;
 pub(crate) mod wakeups;
 
 use std::net::SocketAddr;
@@ -309,6 +310,9 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         self.shared.set_under_way(0);
         self.shared.hub.memory.streams.fetch_sub(1, Ordering::Relaxed);
+        if let Some(peer) = self.shared.peer {
+            self.shared.hub.wakeups.sweep.leave(peer);
+        }
         self.shared.close(Ended::Closed);
     }
 }
@@ -317,7 +321,7 @@ impl Drop for WatchStream {
 pub(crate) fn open(hub: &Arc<Hub>, peer: Option<SocketAddr>) -> (WatchControl, WatchStream) {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-    let inbox = Arc::new(Inbox::new(id));
+    let inbox = Arc::new(Inbox::new(id).on(peer.map(|peer| hub.wakeups.sweep.enter(peer))));
     hub.memory.streams.fetch_add(1, Ordering::Relaxed);
     let delivery = Mutex::new(Delivery::new(hub.clone(), inbox.clone()));
     let held = Held::new(Pieces { hub: hub.clone(), inbox: inbox.clone() });

@@ -217,15 +217,19 @@ impl Group {
         !self.marked.swap(true, Ordering::SeqCst)
     }
 
-    /// Marks the watchers as ready for the events up to `revision`, and wakes their streams.
-    pub(crate) fn wake(&self, revision: Revision) {
+    /// Marks the watchers as ready for the events up to `revision`, and passes their streams to `wake`.
+    pub(crate) fn wake(&self, revision: Revision, mut wake: impl FnMut(&Arc<Inbox>)) {
         // Clear the mark first, so that any later batch marks the group again.
         self.marked.store(false, Ordering::SeqCst);
+        let mut tell = |inbox: &Arc<Inbox>, watch_id| {
+            inbox.note_ready(watch_id, revision);
+            wake(inbox);
+        };
         match self.members() {
-            Members::One(inbox, watch_id) => inbox.ready(watch_id, revision),
+            Members::One(inbox, watch_id) => tell(&inbox, watch_id),
             Members::Many(members) => {
                 for ((_, watch_id), inbox) in &*members.lock() {
-                    inbox.ready(*watch_id, revision);
+                    tell(inbox, *watch_id);
                 }
             }
         }

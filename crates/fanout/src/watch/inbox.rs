@@ -1,11 +1,13 @@
 //! Notifies a stream of pending work. Uses a leaf lock that is held for a few instructions.
 
+use std::sync::Arc;
 use std::task::Waker;
 
 use parking_lot::Mutex;
 use tailwater_model::Revision;
 
 use crate::StreamEnd;
+use crate::watch::sweep::Connection;
 
 /// Maximum capacity that an empty inbox keeps in its list of watch IDs.
 const KEPT_MAX: usize = 8;
@@ -19,12 +21,15 @@ struct State {
     compacted: bool,
     end: Option<StreamEnd>,
     waker: Option<Waker>,
+    /// Whether the stream waits for the [sweep](super::sweep).
+    is_waiting: bool,
     /// The stream's approximate oldest undelivered revision, or `None` if it is up to date.
     oldest: Option<Revision>,
 }
 
 impl State {
-    fn add(&mut self, watch_id: i64) {
+    fn add(&mut self, watch_id: i64, revision: Revision) {
+        self.oldest.get_or_insert(revision);
         // A stalled stream is notified about the same few watchers repeatedly, so remove duplicates before growing the
         // list.
         if self.ready.len() == self.ready.capacity() {
@@ -60,12 +65,22 @@ pub(crate) struct Mail {
 #[derive(Debug)]
 pub(crate) struct Inbox {
     stream: u64,
+    connection: Option<Arc<Connection>>,
     state: Mutex<State>,
 }
 
 impl Inbox {
     pub(crate) fn new(stream: u64) -> Self {
-        Self { stream, state: Mutex::default() }
+        Self { stream, connection: None, state: Mutex::default() }
+    }
+
+    /// Sets the stream's connection. Without one, the stream is always woken at once.
+    pub(crate) fn on(self, connection: Option<Arc<Connection>>) -> Self {
+        Self { connection, ..self }
+    }
+
+    pub(crate) fn connection(&self) -> Option<&Arc<Connection>> {
+        self.connection.as_ref()
     }
 
     /// The stream's ID.
@@ -75,10 +90,12 @@ impl Inbox {
 
     /// Signals that a watcher may have events to send, at `revision` or later.
     pub(crate) fn ready(&self, watch_id: i64, revision: Revision) {
-        self.change(|state| {
-            state.add(watch_id);
-            state.oldest.get_or_insert(revision);
-        });
+        self.change(|state| state.add(watch_id, revision));
+    }
+
+    /// Like [`Inbox::ready`], but the caller wakes the stream.
+    pub(crate) fn note_ready(&self, watch_id: i64, revision: Revision) {
+        self.state.lock().add(watch_id, revision);
     }
 
     /// Records the stream's oldest undelivered revision after a pull. Also takes back the emptied `mail` to reuse its
@@ -99,19 +116,29 @@ impl Inbox {
         self.state.lock().oldest
     }
 
-    /// Signals that the progress interval has elapsed.
-    pub(crate) fn tick(&self) {
-        self.change(|state| state.tick = true);
+    /// Notes that the progress interval has elapsed. The caller wakes the stream.
+    pub(crate) fn note_tick(&self) {
+        self.state.lock().tick = true;
     }
 
-    /// Signals that a follow-up is due.
-    pub(crate) fn follow_up(&self) {
-        self.change(|state| state.follow_up = true);
+    /// Notes that a follow-up is due. The caller wakes the stream.
+    pub(crate) fn note_follow_up(&self) {
+        self.state.lock().follow_up = true;
     }
 
-    /// Signals that the compacted revision has advanced.
-    pub(crate) fn compacted(&self) {
-        self.change(|state| state.compacted = true);
+    /// Notes that the compacted revision has advanced. The caller wakes the stream.
+    pub(crate) fn note_compacted(&self) {
+        self.state.lock().compacted = true;
+    }
+
+    /// Notes that the stream waits for the sweep. Returns `false` if it did already.
+    pub(crate) fn begin_waiting(&self) -> bool {
+        !std::mem::replace(&mut self.state.lock().is_waiting, true)
+    }
+
+    /// Wakes a stream that has waited for the sweep.
+    pub(crate) fn end_waiting(&self) {
+        self.change(|state| state.is_waiting = false);
     }
 
     /// Ends the stream. The first reason given wins.

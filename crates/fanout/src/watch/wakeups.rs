@@ -1,5 +1,5 @@
-//! The delivery worker. It wakes the streams affected by a published batch, so that the tail thread doesn't have to. If
-//! there are only a few, the tail thread wakes them itself, because that is cheaper than waking the worker.
+//! The delivery worker. It passes the streams affected by a published batch to the [`Sweep`], so that the tail thread
+//! doesn't have to. The tail thread wakes a few watchers itself, which is cheaper, and puts them ahead of any crowd.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,6 +15,7 @@ use crate::watch::Shared;
 use crate::watch::follow_ups::FollowUps;
 use crate::watch::group::SharedGroup;
 use crate::watch::inbox::Inbox;
+use crate::watch::sweep::{Round, Sweep};
 
 /// How often the stream gauges are updated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,6 +70,7 @@ struct Stream {
 /// The delivery worker's state: work queued by the tail thread, and all open streams.
 #[derive(Default)]
 pub(crate) struct Wakeups {
+    pub(crate) sweep: Sweep,
     queued: Mutex<Queued>,
     changed: Condvar,
     streams: Mutex<BTreeMap<u64, Stream>>,
@@ -182,14 +184,13 @@ impl Wakeups {
     /// `revision`.
     pub(crate) fn published(&self, groups: impl IntoIterator<Item = SharedGroup>, revision: Revision) {
         let mut groups: Vec<_> = groups.into_iter().filter(|group| group.mark()).collect();
-        let are_few = groups
-            .iter()
-            .try_fold(FEW_WATCHERS_MAX, |left, group| left.checked_sub(group.watchers.load(Ordering::Relaxed).max(1)));
-        if are_few.is_some() {
-            for group in groups.drain(..) {
-                group.wake(revision);
-            }
-        }
+        let mut left = FEW_WATCHERS_MAX;
+        groups.retain(|group| {
+            let Some(fewer) = left.checked_sub(group.watchers.load(Ordering::Relaxed).max(1)) else { return true };
+            left = fewer;
+            group.wake(revision, |inbox| inbox.wake());
+            false
+        });
         // A watcher that starts waiting after this check already sees the published revision.
         let awaited = !self.awaiting.lock().is_empty();
         let Queued { work, follow_ups, .. } = &mut *self.queued.lock();
@@ -231,27 +232,31 @@ impl Wakeups {
     pub(crate) fn step(&self, now: Instant, interval: Duration, revision: impl Fn() -> Revision) -> bool {
         let (work, polling) = self.take(now);
         let published = revision();
+        let mut round = self.sweep.round();
         if work.published {
             let mut awaiting = self.awaiting.lock();
             while let Some(first) = awaiting.first_entry().filter(|first| first.key().0 <= published) {
                 let ((_, _, watch_id), inbox) = first.remove_entry();
-                inbox.ready(watch_id, published);
+                inbox.note_ready(watch_id, published);
+                round.wake(&inbox);
             }
         }
         for group in work.groups {
-            group.wake(published);
+            group.wake(published, |inbox| round.wake(inbox));
         }
         for inbox in polling {
-            inbox.follow_up();
+            inbox.note_follow_up();
+            round.wake(&inbox);
         }
         if work.compacted {
             for stream in self.streams.lock().values().filter(|stream| stream.follows_compactions) {
-                stream.inbox.compacted();
+                stream.inbox.note_compacted();
+                round.wake(&stream.inbox);
             }
         }
         if work.reviews || work.wakes_all {
             for stream in self.streams.lock().values().filter(|stream| work.wakes_all || stream.requires_leader) {
-                stream.inbox.wake();
+                round.wake(&stream.inbox);
             }
         }
         if let Some(end) = work.end {
@@ -259,7 +264,7 @@ impl Wakeups {
                 stream.inbox.end(end.clone());
             }
         }
-        self.tick(now, interval);
+        self.tick(now, interval, &mut round);
         work.stopped
     }
 
@@ -283,13 +288,14 @@ impl Wakeups {
         }
     }
 
-    fn tick(&self, now: Instant, interval: Duration) {
+    fn tick(&self, now: Instant, interval: Duration, round: &mut Round<'_>) {
         let mut streams = self.streams.lock();
         let mut ticks = self.ticks.lock();
         while let Some(due) = ticks.first_entry().filter(|due| due.key().0 <= now) {
             let ((at, id), ()) = due.remove_entry();
             if let Some(stream) = streams.get_mut(&id) {
-                stream.inbox.tick();
+                stream.inbox.note_tick();
+                round.wake(&stream.inbox);
                 stream.next_tick = (at + interval).max(now);
                 ticks.insert((stream.next_tick, id), ());
             }
