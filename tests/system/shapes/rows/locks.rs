@@ -21,7 +21,10 @@ pub(super) fn rows() -> Vec<Row> {
         .lasting(),
         Row::new("Lock/Lock, without a lease", async |run| {
             run.help("Lock/Lock", lock(run, run.grant(1).await?)).await?;
-            wait_in_queue(run, lock(run, 0)).await
+            wait_in_queue(run, lock(run, 0)).await?;
+            // The key would expire after a minute, and add a revision to another row.
+            let (key, range_end) = (run.key("queue/").into(), run.key("queue0").into());
+            run.help("KV/DeleteRange", pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.map(drop)
         })
         .lasting(),
         Row::new("Lock/Unlock", async |run| {
