@@ -19,7 +19,7 @@ use crate::parts::Threads;
 use crate::replica::apply::ApplyJob;
 use crate::replica::core::CatchUp;
 use crate::replica::queue::Sender;
-use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Inbox, Shared};
+use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared};
 use crate::{InstallError, PeerTransport};
 
 mod cells;
@@ -34,6 +34,7 @@ mod mirror;
 mod order;
 mod plane;
 mod propose;
+mod reads;
 mod rejected;
 mod settling;
 mod space;
@@ -226,52 +227,6 @@ impl Consensus {
             }
         }
         Err(ProposeError::Timeout)
-    }
-
-    /// Returns the position that a linearizable read must wait for, provided that the read arrived before this call.
-    /// Concurrent calls share a leadership confirmation, but a call never joins a confirmation that is already in
-    /// progress.
-    ///
-    /// # Errors
-    /// Fails with `NoLeader` if this member isn't the leader, `Timeout` if leadership isn't confirmed in time,
-    /// `LeaderChanged` if the leader changes meanwhile, `TooManyRequests` if the queue is full, or `Stopped` if this
-    /// member is stopping.
-    pub async fn barrier(&self) -> Result<Position, ProposeError> {
-        // Load `serves_alone` before `shown`. The position then covers every write that had been acknowledged, or was
-        // visible in the tail, when `serves_alone` was loaded.
-        if self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping() {
-            return Ok(Position(self.shared.shown.load(Ordering::Acquire)));
-        }
-        self.confirm(|inbox| &mut inbox.barriers).await
-    }
-
-    /// Waits in one of the inbox's lists for a leadership confirmation. Returns the same errors as
-    /// [`Consensus::barrier`].
-    async fn confirm<T>(
-        &self,
-        list: impl FnOnce(&mut Inbox) -> &mut Vec<oneshot::Sender<Result<T, ProposeError>>>,
-    ) -> Result<T, ProposeError> {
-        let (waiter, answer) = oneshot::channel();
-        let awaits_confirmation = {
-            let mut inbox = self.shared.inbox.lock();
-            if self.shared.stopping() {
-                return Err(ProposeError::Stopped);
-            }
-            let list = list(&mut inbox);
-            if list.len() >= INBOX_ITEMS_MAX {
-                return Err(ProposeError::TooManyRequests);
-            }
-            list.push(waiter);
-            inbox.awaits_confirmation
-        };
-        if !awaits_confirmation {
-            self.shared.take_turn();
-        }
-        match tokio::time::timeout(self.shared.config.request_timeout, answer).await {
-            Ok(answer) => answer.unwrap_or(Err(ProposeError::Stopped)),
-            Err(_) if self.status().leader == MemberId(0) => Err(ProposeError::NoLeader),
-            Err(_) => Err(ProposeError::Timeout),
-        }
     }
 
     /// Returns how long the last raft log sync took.

@@ -50,12 +50,16 @@ pub(crate) const APPLY_SECONDS: &str = "tailwater_apply_seconds";
 pub(crate) const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
 /// Counter: heartbeats that this member, as leader, sent more than one interval late.
 pub(crate) const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
+/// Counter: rounds of heartbeats with which this member, as leader, has confirmed reads and renewals.
+pub(crate) const READ_ROUNDS: &str = "tailwater_read_rounds_total";
+/// Counter: followers' questions that this member, as leader, has answered without such a round.
+pub(crate) const WITNESSED_READS: &str = "tailwater_read_rounds_spared_total";
 
 /// Registers these metrics and those of the raft log at startup, because a rate query misses any increase before a
 /// metric's first sample.
 pub(crate) fn register() {
     let counters = [LEADER_CHANGES, PUTS, DELETES, TXNS, LEASES_GRANTED, LEASES_REVOKED, SLOW_APPLIES, LATE_HEARTBEATS];
-    for name in counters.into_iter().chain([MEMBERS_ADMITTED, raft_log::WRITTEN_BYTES]) {
+    for name in counters.into_iter().chain([MEMBERS_ADMITTED, READ_ROUNDS, WITNESSED_READS, raft_log::WRITTEN_BYTES]) {
         metrics::counter!(name).increment(0);
     }
     let gauges = [HAS_LEADER, IS_LEADER, PROPOSALS_COMMITTED, PROPOSALS_APPLIED, PROPOSALS_PENDING, FORMAT_LEVEL];

@@ -126,6 +126,11 @@ impl Parts {
         self.applier.outcomes.bytes_max = bytes_max;
     }
 
+    /// Lets a simulation make the member forget its refusals of request IDs sooner.
+    pub fn limit_refusals(&mut self, count_max: usize) {
+        self.driver.refusals.count_max = count_max;
+    }
+
     /// Plants a bug for the simulator: leases get no allowance for a late tick.
     pub fn assume_punctual_ticks(&mut self) {
         self.driver.shared.lessor.lock().assume_punctual_ticks();

@@ -9,7 +9,7 @@
 //! * `quota`: the storage quota and its alarm. `garbage`: when disk space is freed. `merge_rate`: how fast.
 //! * `bootstrap`: the first command of a history.
 //! * `leader_report`: reports the leader's commit index to lagging members.
-//! * `outcomes`: what became of the latest writes.
+//! * `outcomes`: what became of the latest writes. `refusals`: the writes that this leader no longer takes.
 //! * `wall_clock`: wall-clock time, for hints, term numbers and the first revision after a restore.
 //! * `work`: how much work a command may cause.
 
@@ -32,6 +32,7 @@ pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod queue;
 pub(crate) mod quota;
+pub(crate) mod refusals;
 pub(crate) mod shared;
 pub(crate) mod sweep_allowance;
 mod timeline;

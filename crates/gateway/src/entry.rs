@@ -18,7 +18,7 @@ use tailwater_rpc::call::{self, Answering, Input, refusal};
 use tailwater_rpc::call_notes::{self, TAKES_NOTES};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::origin::peer_of;
-use tailwater_rpc::request_id::{self, TAKES_IDS};
+use tailwater_rpc::request_id::{self, PASSES_IDS, TAKES_IDS};
 use tailwater_rpc::sender::{Sender, name_sender};
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_rpc::verdict::UNREADY;
@@ -173,6 +173,9 @@ impl Entry {
         response.headers_mut().insert(TAKES_NOTES, HeaderValue::from_static("true"));
         if self.server().write_plane().handles_ids() {
             response.headers_mut().insert(TAKES_IDS, HeaderValue::from_static(request_id::EVERYWHERE));
+        }
+        if self.server().write_plane().passes_ids() {
+            response.headers_mut().insert(PASSES_IDS, HeaderValue::from_static("true"));
         }
         response
     }

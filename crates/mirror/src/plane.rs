@@ -62,7 +62,7 @@ impl Plane for Mirror {
         match request {
             Request::Move(request) => reply(shared.steer_move(request), Response::Move),
             request if self.is_ordinary() => shared.consensus.ask_leader(request),
-            Request::Barrier => reply(shared.barrier(), Response::Barrier),
+            Request::Barrier | Request::Witnessed(_) => reply(shared.barrier(), Response::Barrier),
             Request::KeepAlive(ids) => reply(shared.keep_alive(ids), Response::KeepAlive),
             Request::TimeToLive { id, keys } => reply(shared.time_to_live(id, keys), Response::TimeToLive),
             Request::Leases if !shared.state().takes_writes() => reply(shared.leases(), Response::Leases),

@@ -18,6 +18,9 @@ pub enum ProposeError {
     /// No leader is known, or another member is the leader.
     #[error("no leader")]
     NoLeader,
+    /// The proposal's request ID is wrong about the log, or the next node takes none. The command had no effect.
+    #[error("request ID not accepted")]
+    IdUnsupported,
     /// After the membership change, too few started members would remain to form a quorum.
     #[error("not enough started members")]
     NotEnoughStarted,

@@ -6,11 +6,13 @@
 //! request that only the leader can handle. A new feature adds a command or a [`Request`], not a method. If a
 //! command's answer is lost, [`Plane::settle`] finds out what became of it.
 //!
-//! This crate holds the interface, and in `route` the rules for retries. The consensus, transport and mirror crates
-//! implement the interface. The API server and the archive use it, so they don't depend on the raft replica.
+//! This crate holds the interface, in `route` the rules for retries, and in `reads` those for confirming reads. The
+//! consensus, transport and mirror crates implement the interface. The API server and the archive use it, so they don't
+//! depend on the raft replica.
 
 mod error;
 mod plane;
+pub mod reads;
 pub mod route;
 pub mod route_health;
 pub mod settling;

@@ -14,6 +14,7 @@ use tailwater_model::{LeaseId, MemberId, Position, Revision, Stages};
 use tailwater_state::{Applied, Right};
 
 use crate::error::ProposeError;
+use crate::reads::{Commit, Witness};
 use crate::settling::{KnownLog, Settled};
 use crate::status::{ConsensusStatus, LeaseInfo};
 
@@ -27,9 +28,8 @@ pub trait Plane: Send + Sync {
     /// A command takes effect at most once. After `LeaderChanged`, `Timeout` or `Stopped`, its outcome is
     /// unknown. Any other error means that it had no effect.
     ///
-    /// A proposal may have an [ID](Proposal::id) only if the plane [handles IDs](Plane::handles_ids). It is then never
-    /// passed on to another node. It fails with `NoLeader`, and without effect, unless this member leads and all that
-    /// the ID says of the log is true.
+    /// A proposal may have an [ID](Proposal::id) only if the plane [handles IDs](Plane::handles_ids). It is then passed
+    /// on unchanged, and never repeated. It has no effect unless all that the ID says of the log is true.
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied>;
 
     /// Sends a request to the leader. The response variant has the same name as the request variant; use `try_into` to
@@ -49,12 +49,18 @@ pub trait Plane: Send + Sync {
         false
     }
 
+    /// Whether this plane also takes a proposal's ID to another node that leads.
+    fn passes_ids(&self) -> bool {
+        false
+    }
+
     /// Returns what this node knows of the log, or `None` if its own writes get no ID.
     fn known_log(&self) -> Option<KnownLog> {
         None
     }
 
-    /// Asks the leader what became of a command. This changes nothing, and an error says nothing about the command.
+    /// Asks the leader what became of a command. From then on, the leader refuses its ID. An error says nothing about
+    /// the command.
     fn settle(&self, _id: RequestId) -> Reply<'_, Settled> {
         Box::pin(ready(Ok(Settled::Unknown)))
     }
@@ -110,6 +116,9 @@ pub enum Request {
     /// Asks for the position that must be applied before serving any linearizable read that arrived before this
     /// request.
     Barrier,
+    /// Like `Barrier`, from a follower that may spare the leader its round of heartbeats. A mirror, and a leader of
+    /// 0.6.0, respond with [`Response::Barrier`].
+    Witnessed(Witness),
     /// Renews leases.
     KeepAlive(Vec<LeaseId>),
     /// Asks for the leader's information about a lease.
@@ -166,6 +175,8 @@ macro_rules! responses {
 responses! {
     /// The confirmed position.
     Barrier(Position),
+    /// The entry at the confirmed position.
+    Witnessed(Commit),
     /// The granted TTLs in seconds, in request order. `None` for a lease that doesn't exist.
     KeepAlive(Vec<Option<i64>>),
     /// `None` if the lease doesn't exist.

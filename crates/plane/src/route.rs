@@ -3,7 +3,7 @@
 //! The router repeats [`Route::step`] and [`Route::on_outcome`] until the request is done, or its time is over.
 //!
 //! Invariant: a write is sent again only on proof that all its earlier attempts had no effect. While that proof is
-//! missing, no error of the route claims that the write had none.
+//! missing, no error of the route claims that the write had none. A write with another node's ID is never sent again.
 
 use tailwater_api::write::{RequestId, command::Command};
 use tailwater_state::Applied;
@@ -41,7 +41,7 @@ pub enum Outcome<T> {
     /// The member's error. A step that was never sent counts as `NoLeader`, and one whose answer was lost as
     /// `LeaderChanged`.
     Failed(ProposeError),
-    /// The member doesn't accept the request ID, and has done nothing. It is a mirror or a relay, or the ID is wrong.
+    /// The request ID isn't accepted, and nothing was done. The ID is wrong, or it has met a mirror or a relay of 0.6.0.
     Unsupported,
     /// The earlier attempt had no effect.
     NoEffect,
@@ -70,6 +70,8 @@ pub struct Route {
     step: Step,
     /// The leader and term of an ID that was refused. The next attempt there has none.
     refused: Option<(u64, u64)>,
+    /// Whether another node has made the write's ID, and so decides on further attempts.
+    passes_on: bool,
 }
 
 impl Repeat {
@@ -88,8 +90,7 @@ impl Step {
             Self::Send => member.propose(proposal).await.into(),
             Self::SendWithId(_) | Self::Settle(_) if !member.handles_ids() => Outcome::Unsupported,
             Self::SendWithId(ref id) => match member.propose(Proposal { id: Some(id), ..proposal }).await {
-                // The member leads, so the sender is wrong about the log.
-                Err(ProposeError::NoLeader) if member.status().leader.0 == id.leader => Outcome::Unsupported,
+                Err(ProposeError::IdUnsupported) => Outcome::Unsupported,
                 result => result.into(),
             },
             Self::Settle(id) => member.settle(id).await.map_or_else(Outcome::Failed, Outcome::from),
@@ -117,12 +118,18 @@ impl Route {
     /// Begins a request.
     #[must_use]
     pub fn new(repeat: Repeat) -> Self {
-        Self { repeat, step: Step::Send, refused: None }
+        Self { repeat, step: Step::Send, refused: None, passes_on: false }
     }
 
-    /// Returns what to send next. `new_id` makes an ID for the member that will get it, if it can.
+    /// Begins a write to which another node has given `id`. It has one attempt, which is settled if its answer is lost.
+    #[must_use]
+    pub fn passing_on(id: RequestId) -> Self {
+        Self { repeat: Repeat::OnProof, step: Step::SendWithId(id), refused: None, passes_on: true }
+    }
+
+    /// Returns what to send next. `new_id` makes an ID, if it can.
     pub fn step(&mut self, new_id: impl FnOnce() -> Option<RequestId>) -> Step {
-        if self.repeat == Repeat::OnProof && !self.is_settling() {
+        if self.repeat == Repeat::OnProof && !self.is_settling() && !self.passes_on {
             let id = new_id().filter(|id| self.refused != Some((id.leader, id.term)));
             self.step = id.map_or(Step::Send, Step::SendWithId);
         }
@@ -138,9 +145,15 @@ impl Route {
 
     /// Takes the outcome of the current step.
     pub fn on_outcome<T>(&mut self, outcome: Outcome<T>) -> Next<T> {
-        use ProposeError::{LeaderChanged, NoLeader, TooManyRequests};
+        use ProposeError::{IdUnsupported, LeaderChanged, NoLeader, TooManyRequests};
         match (self.step, outcome) {
             (_, Outcome::Answered(answer)) => Next::Done(Ok(answer)),
+            (Step::SendWithId(_), Outcome::Unsupported) if self.passes_on => Next::Done(Err(IdUnsupported)),
+            (Step::Settle(_), Outcome::NoEffect) | (Step::Send | Step::SendWithId(_), Outcome::Failed(NoLeader))
+                if self.passes_on =>
+            {
+                Next::Done(Err(NoLeader))
+            }
             (Step::Settle(_), Outcome::NoEffect) => self.go_on_with(Step::Send),
             (Step::Settle(_), Outcome::Failed(NoLeader | LeaderChanged | TooManyRequests)) => Next::Later,
             (Step::Settle(_), _) => Next::Unknown,
@@ -162,6 +175,7 @@ impl Route {
     pub fn on_late_outcome<T>(&mut self, outcome: Outcome<T>) -> Next<T> {
         self.step = Step::Send;
         match outcome {
+            Outcome::Unsupported if self.passes_on => Next::Done(Err(ProposeError::IdUnsupported)),
             Outcome::Unsupported => Next::Now,
             outcome => self.on_outcome(outcome),
         }
@@ -217,6 +231,34 @@ mod tests {
         for outcome in [Outcome::Unsupported, Outcome::Unknown, Outcome::Failed(ProposeError::TooLarge)] {
             assert!(matches!(settling().on_outcome::<()>(outcome), Next::Unknown));
         }
+    }
+
+    #[test]
+    fn a_write_with_another_nodes_id_is_settled_but_never_sent_again() {
+        let passing = || {
+            let mut route = Route::passing_on(id(1));
+            assert_eq!(route.step(|| Some(id(2))), Step::SendWithId(id(1)));
+            route
+        };
+        let lost = || {
+            let mut route = passing();
+            assert!(matches!(fail(&mut route, ProposeError::LeaderChanged), Next::Now));
+            assert!(matches!(fail(&mut route, ProposeError::NoLeader), Next::Later));
+            assert_eq!(route.step(|| Some(id(2))), Step::Settle(id(1)));
+            route
+        };
+        let no_leader = || Outcome::<()>::Failed(ProposeError::NoLeader);
+        for next in [
+            passing().on_outcome(no_leader()),
+            lost().on_outcome(Outcome::NoEffect),
+            lost().on_late_outcome(no_leader()),
+        ] {
+            assert!(matches!(next, Next::Done(Err(ProposeError::NoLeader))), "{next:?}");
+        }
+        for next in [passing().on_outcome::<()>(Outcome::Unsupported), lost().on_late_outcome(Outcome::Unsupported)] {
+            assert!(matches!(next, Next::Done(Err(ProposeError::IdUnsupported))), "{next:?}");
+        }
+        assert!(matches!(lost().on_outcome::<()>(Outcome::Unsupported), Next::Unknown));
     }
 
     #[test]

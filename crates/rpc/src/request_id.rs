@@ -23,6 +23,8 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("tailwater-req
 pub const TAKES_IDS: HeaderName = HeaderName::from_static("tailwater-takes-request-ids");
 /// The value of [`TAKES_IDS`]. With any other, gateways of 0.6.0 would send IDs only in batches.
 pub const EVERYWHERE: &str = "everywhere";
+/// On the same answer: the replica takes a write's ID to the leader. One of 0.6.0 refuses it, unless it leads.
+pub const PASSES_IDS: HeaderName = HeaderName::from_static("tailwater-passes-request-ids");
 /// On a write outside a batch, these say what to do with its ID. Their value is the proof that a node has set them,
 /// because a gateway passes on these headers of a client too.
 pub const TO_PROPOSE: HeaderName = HeaderName::from_static("tailwater-propose");

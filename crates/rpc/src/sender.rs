@@ -76,7 +76,8 @@
 //! | `tailwater-position`, `tailwater-position-term`, `tailwater-position-given-up` | the position that the response reflects |
 //! | `tailwater-revision`, `tailwater-cells` | the revision and the table of the cell that has served a routed call |
 //! | `tailwater-unready`, `tailwater-no-route` | why another replica should get the call, or the next ones |
-//! | `tailwater-node`, `tailwater-takes-request-ids`, `tailwater-takes-call-notes` | who answers, and what it supports |
+//! | `tailwater-node`, `tailwater-takes-call-notes` | who answers, and what it supports |
+//! | `tailwater-takes-request-ids`, `tailwater-passes-request-ids` | which writes may have a request ID |
 //! | `tailwater-vouched`, `tailwater-progress-on-close` | what a watch stream supports |
 
 use std::net::SocketAddr;

@@ -376,7 +376,7 @@ impl From<ProposeError> for Fault {
             ProposeError::Refused(refused) => refused.into(),
             ProposeError::TooLarge => Self::RequestTooLarge,
             ProposeError::TooManyRequests => Self::TooManyRequests,
-            ProposeError::NoLeader => Self::NoLeader,
+            ProposeError::NoLeader | ProposeError::IdUnsupported => Self::NoLeader,
             ProposeError::NotEnoughStarted => Self::NotEnoughStarted,
             ProposeError::UnhealthyCluster => Self::Unhealthy,
             ProposeError::LearnerNotReady => Self::LearnerNotReady,

@@ -1,9 +1,9 @@
 //! Worlds in which three members keep losing their leader, while other nodes route plain puts to it.
 //!
 //! Each write puts a key of its own, so a second run shows as version 2. First come single faults, during which no
-//! write may fail. In the storm that follows, faults overlap, requests arrive seconds late, members keep few outcomes,
-//! and the cell may be restored. Then writes may fail, but none may run twice, and a settled answer must equal the old
-//! leader's. `FailoverBug` lists the planted bugs.
+//! write may fail. One of them breaks streams while the leader stays. In the storm that follows, faults overlap, requests
+//! arrive seconds late, members keep few outcomes and refusals, and the cell may be restored. Then writes may fail, but
+//! none may run twice, and a settled answer must equal the old leader's. `FailoverBug` lists the planted bugs.
 //!
 //! The writes pass through fanouts, which judge their routes (`fleet`). Before the storm, the cell loses its quorum,
 //! and then one route is cut for a long time. In the storm, routes are cut at random.
@@ -48,8 +48,10 @@ const DELAY_MS_MAX: u64 = 3000;
 pub enum FailoverBug {
     /// A leader proposes a command whatever the term of its request ID.
     TermUnchecked,
-    /// A leader calls a missing write "without effect" before it has applied a later term.
+    /// A leader calls a write "without effect" while it still has that write queued or uncommitted.
     SettledEarly,
+    /// A leader takes a write that arrives after it has called that write "without effect".
+    NotRefused,
     /// A leader that has forgotten outcomes claims to know them all.
     ClaimsComplete,
     /// A leader proposes commands without their IDs.
@@ -69,6 +71,7 @@ impl FailoverBug {
     pub const OF_WRITES: &[Self] = &[
         Self::TermUnchecked,
         Self::SettledEarly,
+        Self::NotRefused,
         Self::ClaimsComplete,
         Self::DropsIds,
         Self::RestoreUnnoticed,
@@ -112,7 +115,11 @@ struct World {
     processes: Processes,
     bug: Option<FailoverBug>,
     phase: Cell<Phase>,
+    /// Whether each stream breaks if its answer is a little late.
+    breaks_streams: Cell<bool>,
     ids: RequestIds,
+    /// By the numbers of their IDs.
+    attempts: RefCell<BTreeMap<u64, router::Attempt>>,
     fanouts: RefCell<Vec<fanout::Fanout>>,
     links: links::Links,
     truth: RefCell<Truth>,
@@ -133,7 +140,9 @@ pub fn run_failover(seed: u64, bug: Option<FailoverBug>, sink: Option<Sink>) -> 
             stage,
             bug,
             phase: Cell::new(Phase::SingleFaults),
+            breaks_streams: Cell::new(false),
             ids: RequestIds::new(1),
+            attempts: RefCell::default(),
             fanouts: RefCell::default(),
             links: links::Links::default(),
             truth: RefCell::default(),

@@ -213,6 +213,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         (healed, "healed"),
         (report.stuck, "stuck"),
         (report.follow_ups, "follow-ups"),
+        (report.questions, "questions of followers"),
         (report.resumed, "quiet watches resumed"),
         (report.resumed_transfers, "transfers resumed"),
         (events, "events watched"),

@@ -8,6 +8,7 @@ use tailwater_consensus::first_start::Standing;
 use tailwater_consensus::{Claim, ClaimError};
 use tailwater_model::{KeyRange, LeaseId, MemberId, Position, Revision};
 use tailwater_plane::ProposeError;
+use tailwater_plane::reads::{Commit, Witness};
 use tailwater_plane::route::{Outcome, Step};
 use tailwater_state::Applied;
 
@@ -75,6 +76,7 @@ pub(crate) enum Ask {
     Step(u64, Step, Command),
     Quota(Box<Change>),
     Barrier,
+    Witnessed(Witness),
     KeepAlive(LeaseId),
     MoveLeader(MemberId),
     /// A replacement claim, and the result of the leader's probe of the claimed address.
@@ -87,6 +89,7 @@ pub(crate) enum Reply {
     Proposed(Result<Applied, ProposeError>),
     Step(u64, Outcome<Applied>),
     Barrier(Result<Position, ProposeError>),
+    Witnessed(Commit),
     KeepAlive(Result<Option<i64>, ProposeError>),
     MoveLeader,
     Quota(Result<(), ProposeError>),

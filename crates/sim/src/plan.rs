@@ -83,11 +83,19 @@ pub enum Bug {
     LeaderToldOnce,
     /// An update that a watcher reads from history comes with its own value as the previous one.
     WrongPrevious,
+    /// A follower adds a read to the question that is already under way.
+    ReadJoinsQuestion,
+    /// A leader takes any follower's word for a quorum, even among five members.
+    TwoOfFiveConfirm,
+    /// A leader answers a follower's question before it has committed an entry of its own term.
+    NewLeaderConfirms,
+    /// A leader answers a follower's question from a copy of its role that only ticks refresh.
+    RoleCopyConfirms,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 34] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -118,7 +126,18 @@ impl Bug {
         Self::LeaseEndsEarly,
         Self::LeaderToldOnce,
         Self::WrongPrevious,
+        Self::ReadJoinsQuestion,
+        Self::TwoOfFiveConfirm,
+        Self::NewLeaderConfirms,
+        Self::RoleCopyConfirms,
     ];
+
+    pub(crate) fn is_of_reads(self) -> bool {
+        matches!(
+            self,
+            Self::ReadJoinsQuestion | Self::TwoOfFiveConfirm | Self::NewLeaderConfirms | Self::RoleCopyConfirms
+        )
+    }
 
     fn is_of_healing(self) -> bool {
         matches!(
@@ -222,6 +241,8 @@ pub(crate) struct Plan {
     pub(crate) late_ticks: bool,
     /// Whether every third member announces a longer election timeout.
     pub(crate) has_distant_members: bool,
+    /// The maximum time between two probes of reads, in microseconds. With `None`, no read goes through a follower.
+    pub(crate) probe_gap: Option<u64>,
     /// The disk scenario to run at the end.
     pub(crate) undone: Option<Undone>,
 }
@@ -262,6 +283,8 @@ impl Plan {
                 (3, Some((60_000, 900_000)), None)
             }
             Some(Bug::Outvoted | Bug::CommitForgotten | Bug::SlowLeader) => (3, None, None),
+            Some(Bug::TwoOfFiveConfirm) => (5, Some((200_000, 900_000)), None),
+            Some(bug) if bug.is_of_reads() => (3, Some((200_000, 900_000)), None),
             // Only a five-member cell accepts a new voter while one voter is down.
             Some(bug) if bug.is_of_healing() => (5, Some((200_000, 900_000)), None),
             _ => (members, fault_gap, admin_gap),
@@ -299,6 +322,7 @@ impl Plan {
             scopes,
             busy: random.chance(500),
             termless: if random.chance(300) { 20 } else { 0 },
+            probe_gap: bug.map_or(Some(40_000), |bug| bug.is_of_reads().then_some(4_000)),
             has_distant_members: bug.is_none(),
             tells_leader: matches!(bug, None | Some(Bug::LeaderToldOnce)),
             late_ticks: matches!(bug, None | Some(Bug::LeaseEndsEarly)),

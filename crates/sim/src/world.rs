@@ -25,6 +25,8 @@
 //! Fanouts pack their windows, which are tiny in two of three worlds. Watchers check each previous value
 //! (`BUG=WrongPrevious`).
 //!
+//! Reads go through followers. `questions` checks each confirmed position, and has four planted bugs.
+//!
 //! One fanout starts again and again, and must have the true keys after each transfer (`BUG=ResumesByKey`). Its link
 //! breaks often, and the next source may have merged more or less, or be a relay. No transfer pauses merging here.
 
@@ -39,6 +41,7 @@ mod first_start;
 mod freshness;
 mod heal;
 mod nodes;
+mod questions;
 mod quiet;
 pub(crate) mod quotas;
 mod reads;
@@ -118,6 +121,10 @@ enum Event {
     },
     /// A router looks at the write with this operation ID.
     Route(u64),
+    /// A fanout's read reaches the follower that confirms it.
+    Confirm(At, u64),
+    /// Some follower gets a read that only the oracle waits for.
+    Probe,
     /// A client's think time ends.
     Client(usize),
     /// A client's operation times out.
@@ -236,6 +243,8 @@ pub struct Report {
     pub events: u64,
     /// Number of unsolicited progress notifications that polling watchers received.
     pub follow_ups: u64,
+    /// Followers' questions that a leader has answered.
+    pub questions: u64,
     /// Number of watches that resumed from a compacted revision.
     pub resumed: u64,
     /// Number of transfers that resumed after their link broke.
@@ -282,6 +291,7 @@ pub(crate) struct World {
     nodes: Vec<Node>,
     clients: Vec<Client>,
     routes: routes::Routes,
+    questions: questions::Questions,
     watchers: Vec<Watcher>,
     admin: Admin,
     oracle: Oracle,
@@ -360,6 +370,7 @@ impl World {
             nodes,
             clients,
             routes: routes::Routes::default(),
+            questions: questions::Questions::default(),
             watchers,
             admin: Admin::new(plan.members),
             oracle: Oracle::default(),
@@ -411,6 +422,9 @@ impl World {
         if self.plan.fault_gap.is_some() {
             self.schedule(2_000_000, Event::Fault);
         }
+        if self.plan.probe_gap.is_some() {
+            self.schedule(2_000_000, Event::Probe);
+        }
         if self.plan.admin_gap.is_some() {
             self.schedule(3_000_000, Event::Admin);
         }
@@ -439,6 +453,7 @@ impl World {
             revisions: u64::try_from(self.oracle.truth.revision().0 - 1).unwrap_or(0),
             events: self.watchers.iter().map(Watcher::received).sum(),
             follow_ups: self.watchers.iter().map(|watcher| watcher.follow_ups).sum(),
+            questions: self.questions.answered,
             resumed: self.watchers.iter().map(|watcher| watcher.resumed).sum(),
             resumed_transfers: self.resumed_transfers,
             expired: self.oracle.leases.expired(),
@@ -479,6 +494,8 @@ impl World {
             }
             Event::Response { gateway, operation, reply } => self.response(gateway, operation, *reply),
             Event::Route(operation) => self.look_at_route(operation),
+            Event::Confirm(at, operation) => self.confirm_read(at, Some(operation)),
+            Event::Probe => self.probe(),
             Event::Client(client) => self.client(client),
             Event::GiveUp { client, operation } => self.give_up(client, operation),
             Event::Watcher(watcher) => self.poll_watcher(watcher),

@@ -115,7 +115,7 @@ fn route_to(leader: Arc<Leader>, first_url: Option<String>) -> Router {
     let peer_urls = first_url.into_iter().chain([url]).collect();
     directory.set_members(&[Member { id: LEADER, peer_urls, ..Default::default() }]);
     let greeter = Greeter::new(LEADER, directory.clone());
-    let service = WriteService::new(leader, greeter, WriteServiceConfig::default());
+    let service = WriteService::new(leader, None, greeter, WriteServiceConfig::default());
     let port = PeerPort::new(PortInfo { directory: directory.clone(), version: Arc::new(String::new) });
     tokio::spawn(port.add_service(service.into_server()).into_server().serve(listener, Door::plain()));
     Router::new(None, Greeter::new(MemberId(0), directory), RouterConfig::new(PATIENCE), Handle::current())

@@ -3,7 +3,6 @@
 //! A node sends all requests to the leader over a single stream. Queued messages are batched in both directions.
 //! Responses may arrive in any order, and each carries its request's ID.
 
-mod barriers;
 mod codec;
 pub(crate) mod fuzzing;
 mod leader_stream;

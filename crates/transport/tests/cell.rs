@@ -55,7 +55,10 @@ impl Node {
         drop(source);
         peers.attach(Arc::new(consensus.clone()));
         let replica: Arc<dyn Plane> = Arc::new(consensus.clone());
-        let service = WriteService::new(replica.clone(), peers.greeter().clone(), WriteServiceConfig::default());
+        let (greeter, follower) = (peers.greeter(), Arc::new(consensus.clone()));
+        let router_config = RouterConfig::new(PATIENCE);
+        let router = Router::of_member(replica.clone(), follower, greeter.clone(), router_config, Handle::current());
+        let service = WriteService::new(replica, Some(router.clone()), greeter.clone(), WriteServiceConfig::default());
         let info = PortInfo { directory, version: Arc::new(|| "{}".into()) };
         let server = PeerPort::new(info)
             .add_service(peers.service().into_server())
@@ -63,8 +66,6 @@ impl Node {
             .add_service(service.clone().into_server())
             .into_server();
         tokio::spawn(server.clone().serve(listener, tailwater_tls::Door::plain()));
-        let router =
-            Router::new(Some(replica), peers.greeter().clone(), RouterConfig::new(PATIENCE), Handle::current());
         Self { id, peers, consensus, service, server, router }
     }
 

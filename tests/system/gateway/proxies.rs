@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tailwater_testkit::until;
+use tailwater_tests::metric;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 use super::support::client::{Client, LIMIT, Stream, key, range};
 use super::support::deliver;
@@ -64,9 +64,11 @@ async fn lose_the_answer_to_a_put(error_page: ErrorPage) {
     // As the gateway's first call, this put opens a stream of batches. So the error page is all that comes back on it.
     proxy.lose_answer_to("only-once");
     let answer = client.put("only-once", 1).await;
-    let versions = member.client().get("only-once").await.unwrap().kvs[0].version;
-    assert_eq!(versions, 1, "the put was applied {versions} times, and answered with {answer:?}");
-    assert_eq!(answer.map_err(|status| status.code()), Err(Code::Unavailable));
+    let stored = member.client().get("only-once").await.unwrap().kvs.remove(0);
+    assert_eq!(stored.version, 1, "the put was applied again, and answered with {answer:?}");
+    assert_eq!(answer.unwrap(), stored.mod_revision);
+    let settled = metric(&gateway.url, "tailwater_write_settled_total{outcome=\"applied\"}").await.unwrap();
+    assert!(settled > 0.0, "no answer was lost");
 
     until("puts succeed again", async || client.put("later", 1).await.is_ok()).await;
     let before = proxy.calls(PUT);
@@ -77,12 +79,12 @@ async fn lose_the_answer_to_a_put(error_page: ErrorPage) {
 }
 
 #[tokio::test]
-async fn a_put_whose_answer_envoy_loses_fails_and_is_applied_once() {
+async fn a_put_whose_answer_envoy_loses_is_settled_and_applied_once() {
     lose_the_answer_to_a_put(ErrorPage::Envoy).await;
 }
 
 #[tokio::test]
-async fn a_put_whose_answer_nginx_loses_fails_and_is_applied_once() {
+async fn a_put_whose_answer_nginx_loses_is_settled_and_applied_once() {
     lose_the_answer_to_a_put(ErrorPage::Nginx).await;
 }
 

@@ -14,7 +14,8 @@ use super::Consensus;
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         if proposal.id.is_some_and(|id| !self.accepts_id(id, &proposal.command)) {
-            return Box::pin(ready(Err(ProposeError::NoLeader)));
+            let error = if self.led_term().is_some() { ProposeError::IdUnsupported } else { ProposeError::NoLeader };
+            return Box::pin(ready(Err(error)));
         }
         if matches!(*proposal.command, Command::Cells(_)) {
             return for_cells_only();
@@ -31,13 +32,13 @@ impl Plane for Consensus {
     }
 
     fn known_log(&self) -> Option<KnownLog> {
-        // An only member has no successor that could settle its writes.
+        // No link lies between an only member's clients and its log.
         if self.shared.serves_alone.load(Ordering::Relaxed) {
             return None;
         }
         let history = HistoryId(self.shared.history.load(Ordering::Relaxed));
         let status = self.shared.status.lock();
-        Some(KnownLog { history, term: status.term, position: Position(status.committed) })
+        Some(KnownLog { history, leader: status.leader, term: status.term, position: Position(status.committed) })
     }
 
     fn settle(&self, id: RequestId) -> Reply<'_, Settled> {
@@ -50,6 +51,10 @@ impl Plane for Consensus {
                 reply(async { self.once_confirmed(self.barrier()).await }, Response::Barrier)
             }
             Request::Barrier => reply(self.barrier(), Response::Barrier),
+            Request::Witnessed(witness) if self.shared.cells.is_unconfirmed() => {
+                reply(async move { self.once_confirmed(self.witnessed_barrier(witness)).await }, Response::Witnessed)
+            }
+            Request::Witnessed(witness) => reply(self.witnessed_barrier(witness), Response::Witnessed),
             Request::KeepAlive(ids) => reply(self.lease_keep_alive_all(ids), Response::KeepAlive),
             Request::TimeToLive { id, keys } => reply(self.lease_time_to_live(id, keys), Response::TimeToLive),
             Request::CheckLease(caller, right, id) => {

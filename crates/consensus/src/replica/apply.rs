@@ -344,9 +344,9 @@ impl Applier {
     }
 
     /// See [`Outcomes::settle`].
-    pub(super) fn settle(&self, id: write::RequestId) -> Option<Settled> {
+    pub(super) fn settle(&self, id: write::RequestId, latest: Option<Position>) -> Option<Settled> {
         let now = cursor(self.machine.state());
-        self.outcomes.settle(id, now, (self.led == Some(now.term)).then_some(self.shared.config.member_id))
+        self.outcomes.settle(id, latest, now, (self.led == Some(now.term)).then_some(self.shared.config.member_id))
     }
 
     /// Records a command's cost: the time elapsed since `began`, if it was timed, and the size of its response.

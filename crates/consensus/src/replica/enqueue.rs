@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use prost::Message as _;
 use tailwater_api::write::{self, Caller, RequestId, command::Command};
 use tailwater_model::fair::Flow;
-use tailwater_model::{MemberId, Position, Revision, Term};
+use tailwater_model::{MemberId, Revision, Term};
 use tailwater_plane::ProposeError;
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, Applied, REQUEST_BYTES_MAX, check_limits, grows_auth};
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::ConsensusConfig;
 use crate::replica::core::{Change, Pending};
+use crate::replica::refusals::Attempt;
 use crate::replica::shared::{Shared, Waiter};
 use crate::replica::turns::OWN_TURN_BYTES_MAX;
 use crate::replica::work::Work;
@@ -44,7 +45,7 @@ pub(crate) fn enqueue(
     exemption: Option<Vec<MemberId>>,
 ) -> Result<AnswerReceiver, ProposeError> {
     if id.zip(floor.term).is_some_and(|(id, term)| Term(id.term) != term) {
-        return Err(ProposeError::NoLeader);
+        return Err(ProposeError::IdUnsupported);
     }
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
@@ -65,14 +66,26 @@ pub(crate) fn enqueue(
     }
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
-    let only_in = id.map(|id| (Term(id.term), Position(id.position))).or(floor.term.map(|term| (term, Position(0))));
+    let only_in = id.map(|id| Term(id.term)).or(floor.term);
+    let attempt = id.map(Attempt::of);
     let is_exempt = exemption.is_some();
     let passed_alarms = exemption.unwrap_or_default();
     let is_alone = {
         let mut waiters = shared.waiters.lock();
         waiters.insert(
             proposal_id,
-            Waiter { is_taken: false, only_in, answer, deadline, bytes, flow, work, is_exempt, _reserved: reserved },
+            Waiter {
+                is_taken: false,
+                only_in,
+                attempt,
+                answer,
+                deadline,
+                bytes,
+                flow,
+                work,
+                is_exempt,
+                _reserved: reserved,
+            },
         );
         waiters.len() == 1
     };

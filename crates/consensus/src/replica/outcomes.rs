@@ -1,4 +1,4 @@
-//! The answers of the latest writes that had a request ID, with which a leader settles the writes of earlier ones.
+//! The answers of the latest writes that had a request ID, with which a leader settles writes.
 //!
 //! Every member keeps them, only in memory. A command that has changed nothing isn't kept, because it may run again.
 //!
@@ -125,9 +125,15 @@ impl Outcomes {
         self.writes.push_back(Write { position: now.position, term: now.term, sender, number, answer });
     }
 
-    /// Tells what became of a command, for the state at `now`. `leader` is the leader of `now.term`, if that is known.
-    /// Returns `None` if the command may still be applied.
-    pub(super) fn settle(&self, id: RequestId, now: Cursor, leader: Option<MemberId>) -> Option<Settled> {
+    /// Tells what became of a command, for the state at `now`. `latest` is the last position that it can have, and
+    /// `leader` the leader of `now.term`, if those are known. Returns `None` if the command may still be applied.
+    pub(super) fn settle(
+        &self,
+        id: RequestId,
+        latest: Option<Position>,
+        now: Cursor,
+        leader: Option<MemberId>,
+    ) -> Option<Settled> {
         if id.history != now.history.0 {
             return Some(Settled::Unknown);
         }
@@ -142,7 +148,8 @@ impl Outcomes {
             return Some(Settled::NoEffect);
         }
         let is_complete = self.complete_after.0 <= id.position;
-        (now.term.0 > id.term).then_some(if is_complete { Settled::NoEffect } else { Settled::Unknown })
+        let is_over = now.term.0 > id.term || latest.is_some_and(|latest| latest <= now.position);
+        is_over.then_some(if is_complete { Settled::NoEffect } else { Settled::Unknown })
     }
 }
 
@@ -220,11 +227,17 @@ mod tests {
     #[test]
     fn a_missing_write_had_no_effect_only_once_nobody_can_propose_it() {
         let outcomes = Outcomes::new(Position(10));
-        assert!(outcomes.settle(ID, at(20, 5), Some(MemberId(1))).is_none());
-        assert!(outcomes.settle(ID, at(20, 4), Some(MemberId(2))).is_none());
-        assert!(matches!(outcomes.settle(ID, at(20, 5), Some(MemberId(2))), Some(Settled::NoEffect)));
-        assert!(matches!(outcomes.settle(ID, at(20, 6), None), Some(Settled::NoEffect)));
-        assert!(matches!(outcomes.settle(RequestId { history: 8, ..ID }, at(20, 6), None), Some(Settled::Unknown)));
+        assert!(outcomes.settle(ID, None, at(20, 5), Some(MemberId(1))).is_none());
+        let refused_at = |position| outcomes.settle(ID, Some(Position(position)), at(20, 5), Some(MemberId(1)));
+        assert!(refused_at(21).is_none());
+        assert!(matches!(refused_at(20), Some(Settled::NoEffect)));
+        assert!(outcomes.settle(ID, None, at(20, 4), Some(MemberId(2))).is_none());
+        assert!(matches!(outcomes.settle(ID, None, at(20, 5), Some(MemberId(2))), Some(Settled::NoEffect)));
+        assert!(matches!(outcomes.settle(ID, None, at(20, 6), None), Some(Settled::NoEffect)));
+        assert!(matches!(
+            outcomes.settle(RequestId { history: 8, ..ID }, None, at(20, 6), None),
+            Some(Settled::Unknown)
+        ));
     }
 
     #[test]
@@ -233,12 +246,12 @@ mod tests {
         copied.skip_to(Position(11));
         let mut evicted = Outcomes { bytes_max: size_of::<Write>(), ..Outcomes::new(Position(0)) };
         put(&mut evicted, 1, false);
-        assert!(matches!(evicted.settle(ID, at(20, 6), None), Some(Settled::Applied(_))));
+        assert!(matches!(evicted.settle(ID, None, at(20, 6), None), Some(Settled::Applied(_))));
         put(&mut evicted, 2, false);
         let mut read = Outcomes::new(Position(0));
         put(&mut read, 1, true);
         for outcomes in [Outcomes::new(Position(11)), copied, evicted, read] {
-            assert!(matches!(outcomes.settle(ID, at(20, 6), None), Some(Settled::Unknown)));
+            assert!(matches!(outcomes.settle(ID, None, at(20, 6), None), Some(Settled::Unknown)));
         }
     }
 
@@ -257,7 +270,7 @@ mod tests {
             let answer = Answer::Txn(pb::TxnResponse { header: None, succeeded: true, responses });
             let mut outcomes = Outcomes::new(Position(10));
             outcomes.add(&Applying::new(ID, &command, Revision(2)), &answer, at(11, 5));
-            assert_eq!(matches!(outcomes.settle(ID, at(20, 6), None), Some(Settled::Applied(_))), succeeded);
+            assert_eq!(matches!(outcomes.settle(ID, None, at(20, 6), None), Some(Settled::Applied(_))), succeeded);
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tailwater_api::mirror::Lease;
 use tailwater_api::write::{Caller, RequestId};
-use tailwater_model::{LeaseId, Revision};
+use tailwater_model::{LeaseId, Position, Revision};
 use tailwater_plane::settling::Settled;
 use tailwater_state::machine::Machine;
 use tailwater_state::{ApplyError, Right};
@@ -19,8 +19,9 @@ pub(crate) enum Question {
     LeaseTable(oneshot::Sender<(Revision, Vec<Lease>)>),
     /// Whether a client may access the keys of all leases.
     CheckLeases(Caller, Right, oneshot::Sender<Result<(), ApplyError>>),
-    /// What became of a command. `None` if it may still be applied.
-    Settle(RequestId, oneshot::Sender<Option<Settled>>),
+    /// What became of a command, which is known not to be in the log after some position. `None` if it may still be
+    /// applied.
+    Settle(RequestId, Option<Position>, oneshot::Sender<Option<Settled>>),
     /// Any other query. The function sends the result itself.
     Read(Box<dyn FnOnce(&Machine) + Send>),
 }
@@ -30,7 +31,7 @@ impl Question {
     pub(super) fn answer(self, applier: &Applier) {
         let machine = &applier.machine;
         match self {
-            Self::Settle(id, reply) => drop(reply.send(applier.settle(id))),
+            Self::Settle(id, latest, reply) => drop(reply.send(applier.settle(id, latest))),
             Self::Read(read) => read(machine),
             // While a range is frozen, its keys may already have another owner, so the client must ask again.
             Self::LeaseKeys(_, reply) if machine.table().is_some_and(|table| table.frozen().is_some()) => {

@@ -389,6 +389,7 @@ mod lost;
 mod members;
 mod quota;
 mod rejected_members;
+mod settling;
 mod trim;
 mod unreadable;
 mod witnesses;

@@ -14,12 +14,13 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use tailwater_api::health::HealthCheckResponse;
 use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
+use tailwater_plane::settling::Unaccepted;
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::call::{Answering, timeout};
 use tailwater_rpc::forwarded::NameKey;
 use tailwater_rpc::identity::PROXIED;
 use tailwater_rpc::methods::Method;
-use tailwater_rpc::request_id::TAKES_IDS;
+use tailwater_rpc::request_id::{PASSES_IDS, TAKES_IDS};
 use tailwater_rpc::verdict::{NO_ROUTE, Verdict};
 use tailwater_rpc::{headers, node_header};
 use tailwater_service::server::ApiServer;
@@ -95,6 +96,9 @@ pub(super) struct Replica {
     silent: Notify,
     /// Whether the replica has announced that it handles request IDs. A mirror's members don't.
     takes_ids: AtomicBool,
+    /// Whether it has announced that it passes them on to the leader.
+    passes_ids: AtomicBool,
+    pub(super) unaccepted: parking_lot::Mutex<Option<Unaccepted>>,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -198,6 +202,8 @@ impl Replica {
             renewals_moved: Arc::default(),
             silent: Notify::new(),
             takes_ids: AtomicBool::new(false),
+            passes_ids: AtomicBool::new(false),
+            unaccepted: parking_lot::Mutex::default(),
             is_member: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             active: Arc::default(),
@@ -310,6 +316,10 @@ impl Replica {
         self.takes_ids.load(Ordering::Relaxed)
     }
 
+    pub(super) fn passes_ids(&self) -> bool {
+        self.takes_ids() && self.passes_ids.load(Ordering::Relaxed)
+    }
+
     pub(super) fn scope(&self) -> &Scope {
         &self.scope
     }
@@ -383,8 +393,10 @@ impl Replica {
         }
         self.note_route(headers::has(response.headers(), &NO_ROUTE));
         let takes_ids = headers::has(response.headers(), &TAKES_IDS);
+        let passes_ids = headers::has(response.headers(), &PASSES_IDS);
         let health = async { Answers::of(response)?.only::<HealthCheckResponse>().await }.await;
         let health = health.map_err(|fault| format!("a health check failed with {:?}", fault.status().1))?;
+        self.passes_ids.store(passes_ids, Ordering::Relaxed);
         self.takes_ids.store(takes_ids, Ordering::Relaxed);
         if let Some(probe) = &self.probe {
             probe.on_answer();

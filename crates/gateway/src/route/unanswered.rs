@@ -108,6 +108,8 @@ pub(super) fn outcome_of(step: Step, answer: &Answer, is_repeatable: bool) -> Ou
         {
             Outcome::Failed(ProposeError::LeaderChanged)
         }
+        // The ID may name a former leader. Without it, the replica makes its own, and waits for the next leader.
+        (Step::SendWithId(_), Verdict::NoEffect) => Outcome::Unsupported,
         // The error is that of the question, and says nothing about the write.
         (Step::Settle(_), Verdict::Final) if error().is_some() => Outcome::Unknown,
         (_, verdict) => proven_by(step, Ok(verdict), is_repeatable),

@@ -96,10 +96,11 @@ impl Forwarder {
             // The last attempt waits, in case all replicas are behind.
             let has_next = attempts.has_next();
             call.may_refuse = has_next && method.waits_only_before_effects() && self.shared.replicas.read().len() > 1;
-            let with_id = match route.step(|| is_leader.then(|| call.new_id(&replica)).flatten()) {
+            let with_id = match route.step(|| call.new_id(&replica, is_leader)) {
                 Step::SendWithId(id) => call.write_with_id(&replica, id, &mut route).await,
                 Step::Send | Step::Settle(_) => None,
             };
+            let has_passed_id = with_id.is_some() && !is_leader;
             let (answer, next) = if let Some(ended) = with_id {
                 ended
             } else {
@@ -123,6 +124,8 @@ impl Forwarder {
             let answer = last.insert(answer);
             match next {
                 Next::Done(_) | Next::Unknown => break,
+                // It is proved that the ID had no effect, and it may only have been out of date.
+                Next::Now if has_passed_id => attempts.on_failure(replica, Retry::NotTaken),
                 Next::Now | Next::Later => attempts.on_failure(replica, Retry::of(answer)),
             }
         }

@@ -62,7 +62,7 @@ pub(crate) async fn keep(
         }
         if let Some(mut seen) = discovery.round().await {
             let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
-            let log = seen.newest.as_ref().and_then(|(_, described)| known_log(described));
+            let log = seen.newest.as_ref().map(|(_, described)| known_log(described));
             let mut expected = seen.expected();
             on_answer(seen.newest.take().map(|(_, described)| described));
             let replicas = seen.replicas(&mut stale_rounds);
@@ -247,11 +247,9 @@ fn leave_out_old(described: &mut ClusterReport, old_peers: &OldPeers) -> Result<
     Ok(())
 }
 
-/// Returns `None` for a cell of one member, which has no successor that could settle its writes.
-fn known_log(described: &ClusterReport) -> Option<KnownLog> {
-    let reached = described.node.reached;
-    let log = KnownLog { history: reached.history, term: described.term, position: reached.position };
-    (described.members.len() > 1).then_some(log)
+fn known_log(described: &ClusterReport) -> KnownLog {
+    let (reached, leader) = (described.node.reached, described.leader.unwrap_or_default());
+    KnownLog { history: reached.history, leader, term: described.term, position: reached.position }
 }
 
 fn replica(node: NodeReport) -> Option<(ReplicaInfo, ForwardingSecret)> {

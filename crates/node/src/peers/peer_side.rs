@@ -147,12 +147,14 @@ impl PeerSide {
         config: &Config,
         consensus: &Consensus,
         plane: &Arc<MemberPlane>,
+        router: Router,
         listeners: Vec<Bound>,
     ) -> anyhow::Result<(Arc<OwnMember>, TailService)> {
         self.peers.attach(Arc::new(consensus.clone()));
         // Writes arrive as soon as the port is served, and until the drain has ended.
         self.runtime.spawn(plane.coordinator.keep_order());
-        let write = WriteService::new(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
+        let greeter = self.peers.greeter().clone();
+        let write = WriteService::new(plane.clone(), Some(router), greeter, WriteServiceConfig::default());
         let own = Arc::new(self.own_member(consensus, plane));
         let tail_config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
         let tail = TailService::new(tail_config, own.clone(), Some(consensus.event_log()));
@@ -257,14 +259,17 @@ impl PeerSide {
         self.directory().members().len() > 1 || self.served.lock().as_ref().is_some_and(has_readers)
     }
 
-    /// Creates a router that sends this process's proposals and barriers to the leader, over a stream on `runtime`.
-    pub(crate) fn router(&self, plane: &Arc<MemberPlane>, config: &Config, runtime: &Handle) -> Router {
-        Router::new(
-            Some(plane.clone()),
+    /// Creates a router that sends this process's proposals and barriers to the leader.
+    pub(crate) fn router(&self, plane: &Arc<MemberPlane>, consensus: &Consensus, config: &Config) -> Router {
+        let router = Router::of_member(
+            plane.clone(),
+            Arc::new(consensus.clone()),
             self.peers.greeter().clone(),
             RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },
-            runtime.clone(),
-        )
+            self.handle().clone(),
+        );
+        router.look_after(consensus.leader_changes());
+        router
     }
 
     /// Returns the runtime for streams to other nodes.

@@ -40,6 +40,10 @@ impl Plane for TierPlane {
         self.router.handles_ids()
     }
 
+    fn passes_ids(&self) -> bool {
+        self.router.passes_ids()
+    }
+
     fn known_log(&self) -> Option<KnownLog> {
         self.router.known_log()
     }
@@ -72,11 +76,13 @@ impl Plane for TierPlane {
 
 pub(crate) fn known_log(fanout: &Fanout) -> KnownLog {
     let snapshot = fanout.peek();
-    KnownLog { history: snapshot.cursor.history, term: snapshot.term, position: snapshot.cursor.position }
+    let leader = snapshot.leader.unwrap_or(MemberId(0));
+    KnownLog { history: snapshot.cursor.history, leader, term: snapshot.term, position: snapshot.cursor.position }
 }
 
 /// Keeps the routers' target up to date. While this node follows a member, the target is the leader. While it follows a
-/// relay, the target is that relay, because the members may be on an unreachable network. Runs until dropped.
+/// relay, the target is that relay, because the members may be on an unreachable network. Reads may go through a
+/// member that this node follows. Runs until dropped.
 pub(crate) struct RouteKeeper {
     pub(crate) router: Router,
     pub(crate) clients_router: Router,
@@ -94,6 +100,8 @@ struct Route {
     members: Vec<Member>,
     /// The relay that this node follows, with its URL from `--upstream`.
     relay: Option<Member>,
+    /// The member that this node follows.
+    member: Option<MemberId>,
     /// The relay or the leader; 0 if unknown.
     target: MemberId,
     term: Term,
@@ -131,7 +139,8 @@ impl RouteKeeper {
             ..Default::default()
         });
         let target = relay.as_ref().map(|relay| relay.id).or(snapshot.leader).unwrap_or(MemberId(0));
-        Route { members, relay, target, term: snapshot.term }
+        let member = source.filter(|_| relay.is_none()).map(|source| source.id);
+        Route { members, relay, member, target, term: snapshot.term }
     }
 
     /// `old_route_works` says that the calls under way can finish where they are.
@@ -139,7 +148,12 @@ impl RouteKeeper {
         self.directory.set_members(&route.members.iter().chain(&route.relay).cloned().collect::<Vec<_>>());
         self.remote.set_fallbacks(route.members.iter().flat_map(|member| member.peer_urls.clone()).collect());
         for router in [&self.router, &self.clients_router] {
-            if old_route_works { router.redirect(route.target) } else { router.set_leader(route.target) }
+            if old_route_works {
+                router.redirect(route.target)
+            } else {
+                router.set_leader(route.target)
+            }
+            router.read_through(route.member, route.target);
         }
     }
 }

@@ -281,7 +281,7 @@ conditions! {
         kind: "no-route",
         effect: Unready("tailwater: this fanout's calls don't reach the leader"),
         logged: Warning,
-        summary: "this fanout's calls don't reach the leader, so its writes, renewals and linearizable reads fail",
+        summary: "this fanout's calls don't reach the leader, so its writes and renewals fail",
         remedy: "let it, or the relay that it follows, connect to the peer URL of every member. Its watches go on",
         section: "A fanout can't reach the leader",
     }

@@ -159,6 +159,8 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_raft_log_entries_per_sync", "Entries made durable by one sync"),
     ("tailwater_raft_log_recent_bytes", "Bytes of raft entries in memory"),
     ("tailwater_raft_log_written_bytes_total", "Bytes written to the raft log"),
+    ("tailwater_read_rounds_spared_total", "Questions of followers that this leader has answered without a round"),
+    ("tailwater_read_rounds_total", "Rounds of heartbeats with which this leader has confirmed reads and renewals"),
     ("tailwater_ready", "Whether /readyz would succeed, as far as is known without a read, 0 or 1"),
     ("tailwater_rebalanced_connections_total", "Connections that this fanout has closed to even out its tier"),
     ("tailwater_soft_memory_bytes", "The memory use that this node should stay below"),
@@ -174,7 +176,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_write_routed_batches_total", "Batches of requests forwarded to a remote leader"),
     ("tailwater_write_routed_pending", "Forwarded requests waiting for the leader's response"),
     ("tailwater_write_routed_requests_total", "Requests forwarded to a remote leader"),
-    ("tailwater_write_settled_total", "Writes whose answer was lost with the leader, by what became of them"),
+    ("tailwater_write_settled_total", "Writes whose answer was lost, by what became of them"),
     ("tailwater_write_stream_breaks_total", "Streams to the leader that broke with requests in flight"),
     ("tailwater_writes_throttled", "Whether garbage on disk makes this member slow writes down while it leads, 0 or 1"),
 ];

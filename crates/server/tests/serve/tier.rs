@@ -18,7 +18,9 @@ mod copying;
 mod like_a_member;
 mod logins;
 mod loss;
+mod lost_nodes;
 mod maintenance;
+mod reads;
 mod serving;
 mod settings;
 mod snapshots;
@@ -39,11 +41,15 @@ struct Members {
 
 impl Members {
     fn start(count: usize) -> Self {
+        Self::start_with(count, &[])
+    }
+
+    fn start_with(count: usize, flags: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let peer_ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
         let mut members = Self { home, peer_ports, servers: Vec::new() };
         for at in 0..count {
-            let server = members.spawn(at, &[]);
+            let server = members.spawn(at, flags);
             members.servers.push(server);
         }
         members.servers.iter_mut().for_each(Server::wait_ready);

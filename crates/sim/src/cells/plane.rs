@@ -74,7 +74,8 @@ impl SimPlane {
                 let world = self.world();
                 world.delay().await;
                 if let Some((leader, consensus, coordinator)) = self.any_leader() {
-                    let step = route.step(|| Some(world.request_ids.next(consensus.member_id(), self.known_log()?)));
+                    let log = self.known_log().map(|log| KnownLog { leader: consensus.member_id(), ..log });
+                    let step = route.step(|| world.request_ids.next(log?));
                     let term = consensus.status().term;
                     // This task outlives a crash of the leader, and must not keep its database open.
                     drop(consensus);

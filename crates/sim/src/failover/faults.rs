@@ -36,6 +36,10 @@ impl World {
     }
 
     pub(super) async fn single_faults(&self) -> Checked {
+        self.breaks_streams.set(true);
+        sleep(10 * TICK).await;
+        self.breaks_streams.set(false);
+
         let crashed = self.steady_leader().await?;
         self.crash(crashed, Duration::from_secs(1)).await?;
         let noticed = Instant::now();
@@ -78,6 +82,7 @@ impl World {
             if keeps_few {
                 for running in self.processes.members.borrow_mut().iter_mut().filter_map(|it| it.running.as_mut()) {
                     running.parts.limit_outcomes(FEW_OUTCOMES_BYTES);
+                    running.parts.limit_refusals(1);
                 }
             }
             let leads = |member: &usize| self.replica(*member).is_some_and(|it| it.status().leader == id_of(*member));

@@ -22,6 +22,15 @@ const TIMEOUT: Duration = Duration::from_secs(7);
 const LOOK: Duration = Duration::from_millis(50);
 const FAREWELL: Duration = Duration::from_millis(300);
 
+/// What a leader has done with a request ID.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// It has the write, and hasn't answered yet.
+    Taken,
+    /// It has said that the write had no effect.
+    Settled,
+}
+
 impl World {
     pub(super) async fn route(
         self: &Rc<Self>,
@@ -37,7 +46,7 @@ impl World {
                 sleep(LOOK).await;
                 continue;
             };
-            let step = route.step(|| Some(self.ids.next(leader, log)));
+            let step = route.step(|| self.ids.next(KnownLog { leader, ..log }));
             let hops = self.hops(client, leader);
             self.links.set_awaited(client, &hops);
             let mut answer = self.send(leader, hops, step, key.clone(), command.clone());
@@ -90,7 +99,8 @@ impl World {
     async fn lose(&self, leader: MemberId) {
         loop {
             sleep(LOOK).await;
-            if self.in_storm(100) || self.any_view().is_some_and(|(other, _)| other != leader) {
+            let breaks = self.in_storm(100) || self.breaks_streams.get();
+            if breaks || self.any_view().is_some_and(|(other, _)| other != leader) {
                 return;
             }
         }
@@ -151,7 +161,12 @@ impl World {
 
     /// A connection delivers what it holds once a cut has ended.
     async fn travel(&self, member: usize) {
-        sleep(self.stage.millis(0, if self.in_storm(80) { DELAY_MS_MAX } else { 10 })).await;
+        let delay_ms_max = match self.breaks_streams.get() && self.stage.chance(200) {
+            true => 150,
+            false if self.in_storm(80) => DELAY_MS_MAX,
+            false => 10,
+        };
+        sleep(self.stage.millis(0, delay_ms_max)).await;
         while self.processes.is_cut(member) {
             sleep(LOOK).await;
         }
@@ -159,6 +174,7 @@ impl World {
 
     async fn take(&self, replica: &Consensus, step: Step, command: Command) -> Outcome<Applied> {
         let log = replica.known_log().unwrap_or_default();
+        let stage_of = |id: RequestId| self.attempts.borrow().get(&id.number).copied();
         let step = match (self.bug, step) {
             (Some(FailoverBug::TermUnchecked), Step::SendWithId(id)) if id.term < log.term.0 => {
                 Step::SendWithId(RequestId { term: log.term.0, ..id })
@@ -167,15 +183,32 @@ impl World {
             (Some(FailoverBug::RestoreUnnoticed), Step::Settle(id)) => {
                 Step::Settle(RequestId { history: log.history.0, ..id })
             }
+            (Some(FailoverBug::NotRefused), Step::SendWithId(id)) if stage_of(id) == Some(Attempt::Settled) => {
+                Step::SendWithId(RequestId { sender: !id.sender, ..id })
+            }
+            (Some(FailoverBug::SettledEarly), Step::Settle(id)) if stage_of(id) == Some(Attempt::Taken) => {
+                return Outcome::NoEffect;
+            }
             _ => step,
         };
+        if let Step::SendWithId(id) = step {
+            self.attempts.borrow_mut().insert(id.number, Attempt::Taken);
+        }
         let outcome = step.take_at(replica, Proposal::internal(command)).await;
-        let (Step::Settle(id), Outcome::Unknown) = (step, &outcome) else { return outcome };
-        let lies = match self.bug {
-            Some(FailoverBug::SettledEarly) => id.term == log.term.0,
-            Some(FailoverBug::ClaimsComplete) => id.term < log.term.0 && id.history == log.history.0,
-            _ => false,
-        };
-        if lies { Outcome::NoEffect } else { outcome }
+        match (step, &outcome) {
+            (Step::SendWithId(id), _) => _ = self.attempts.borrow_mut().remove(&id.number),
+            (Step::Settle(id), Outcome::NoEffect) => {
+                _ = self.attempts.borrow_mut().insert(id.number, Attempt::Settled);
+            }
+            (Step::Settle(id), Outcome::Unknown)
+                if self.bug == Some(FailoverBug::ClaimsComplete)
+                    && id.term < log.term.0
+                    && id.history == log.history.0 =>
+            {
+                return Outcome::NoEffect;
+            }
+            _ => {}
+        }
+        outcome
     }
 }

@@ -10,7 +10,8 @@ use std::task::{Context, Poll, Waker};
 use protobuf::Message as _;
 use tailwater_consensus::Consensus;
 use tailwater_model::MemberId;
-use tailwater_plane::Plane;
+use tailwater_plane::reads::Commit;
+use tailwater_plane::{Plane, Request};
 
 use super::{Event, World, quotas};
 use crate::member::{At, Served, Thread};
@@ -29,6 +30,10 @@ async fn serve(consensus: Consensus, operation: u64, ask: Ask) -> Reply {
         }
         Ask::Quota(change) => Reply::Quota(quotas::change(&consensus, *change).await),
         Ask::Barrier => Reply::Barrier(consensus.barrier().await),
+        Ask::Witnessed(witness) => {
+            let answer = consensus.ask_leader(Request::Witnessed(witness)).await.and_then(Commit::try_from);
+            answer.map_or_else(|error| Reply::Barrier(Err(error)), Reply::Witnessed)
+        }
         Ask::KeepAlive(lease) => Reply::KeepAlive(consensus.lease_keep_alive(lease).await),
         Ask::Claim(asked) => {
             let (claim, answer) = *asked;
@@ -74,6 +79,10 @@ impl World {
     pub(super) fn request(&mut self, gateway: At, to: usize, operation: u64, ask: Ask) {
         self.trace.step(self.now, "request", &[to as u64, operation]);
         self.advance();
+        if let Some(reply) = self.planted_answer(to, &ask) {
+            let at = At { member: to, run: self.members[to].run };
+            return self.schedule_replies(at, vec![(operation, gateway, reply)]);
+        }
         let member = &mut self.members[to];
         let Some(running) = &mut member.running else { return };
         let reply = Box::pin(serve(running.consensus.clone(), operation, ask));

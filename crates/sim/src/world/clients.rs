@@ -9,6 +9,7 @@ use tailwater_state::ApplyError;
 
 use super::admin::ADMIN;
 use super::nodes::NODE_READS;
+use super::questions::QUESTIONS;
 use super::{Event, World};
 use crate::member::At;
 use crate::operation::{Ask, Kind, Operation, Reply};
@@ -146,6 +147,7 @@ impl World {
                 match ask {
                     // Worlds with planted bugs send each write once, so that their seeds still expose those bugs.
                     Ask::Propose(command) if self.config.bug.is_none() => self.route(gateway, id, command),
+                    Ask::Barrier if self.witness_at(gateway).is_some() => self.confirm_read(gateway, Some(id)),
                     ask => self.send_request(gateway, id, ask),
                 }
             }
@@ -269,6 +271,9 @@ impl World {
         if let Reply::Step(number, outcome) = reply {
             return self.step_ended(operation, number, outcome);
         }
+        if operation >= QUESTIONS {
+            return self.question_ended(gateway, operation, &reply);
+        }
         if operation >= NODE_READS {
             return self.node_barrier(operation, &reply);
         }
@@ -316,6 +321,7 @@ impl World {
             Reply::Barrier(Err(_))
             | Reply::KeepAlive(Err(_))
             | Reply::MoveLeader
+            | Reply::Witnessed(_)
             | Reply::Step(..)
             | Reply::Quota(Ok(()) | Err(_))
             | Reply::Claim(..) => self.finish(index, false),
@@ -399,6 +405,7 @@ pub(crate) fn has_no_effect(error: &ProposeError) -> bool {
         | ProposeError::UnhealthyCluster
         | ProposeError::LearnerNotReady
         | ProposeError::BadTransferee
+        | ProposeError::IdUnsupported
         | ProposeError::NoLeader => true,
         ProposeError::LeaderChanged
         | ProposeError::Timeout

@@ -45,6 +45,8 @@ impl World {
             return self.swap_disks(member);
         }
         match self.random.index(20) {
+            _ if self.config.bug == Some(Bug::RoleCopyConfirms) => self.move_leader_unnoticed(member),
+            _ if self.config.bug.is_some_and(Bug::is_of_reads) => self.cut_some(),
             0..5 => self.cut_some(),
             5..10 => self.crash_some(member),
             10 if self.random.chance(300) => {
@@ -72,6 +74,7 @@ impl World {
             }
             16 => self.move_leader(member),
             17 if self.config.bug.is_none() => self.end_streams_of(self.leading().unwrap_or(member)),
+            18 if self.config.bug.is_none() && self.random.chance(500) => self.move_leader_unnoticed(member),
             _ => self.flush(member),
         }
     }
@@ -132,7 +135,7 @@ impl World {
         })
     }
 
-    fn move_leader(&mut self, to: usize) {
+    pub(super) fn move_leader(&mut self, to: usize) {
         let Some(leader) = self.leading().filter(|leader| *leader != to) else { return };
         self.trace.step(self.now, "move leader", &[leader as u64, to as u64]);
         let at = At { member: leader, run: self.members[leader].run };

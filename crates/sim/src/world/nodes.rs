@@ -409,9 +409,14 @@ impl World {
         }
     }
 
-    /// Sends a read barrier to the leader reported in the node's tail. The response takes the same path as responses to
-    /// the leader's own clients.
+    /// Sends a read barrier to the follower that feeds the node, or else to the leader reported in its tail. The
+    /// response takes the same path as responses to that member's own clients.
     fn ask_leader(&mut self, node: usize, leader: Option<MemberId>, id: u64) -> bool {
+        if let Some(source) = self.confirming_source(node) {
+            let delay = self.network.delay(&mut self.random);
+            self.schedule(delay, Event::Confirm(source, id));
+            return true;
+        }
         let to = leader.and_then(|leader| self.index_of(leader)).filter(|_| self.nodes[node].cut_until <= self.now);
         let Some(to) = to else { return false };
         let gateway = At { member: to, run: self.members[to].run };

@@ -80,9 +80,9 @@ impl World {
     fn take_step(&mut self, operation: u64, own: &Consensus) -> Checked {
         let Routes { ids, by_operation } = &mut self.routes;
         let routed = by_operation.get_mut(&operation).expect("it is under way");
-        let leader = *routed.asked.insert(own.status().leader);
+        routed.asked = Some(own.status().leader);
         routed.steps += 1;
-        let step = routed.route.step(|| Some(ids.next(leader, own.known_log()?)));
+        let step = routed.route.step(|| ids.next(own.known_log()?));
         let (gateway, ask) = (routed.gateway, Ask::Step(routed.steps, step, routed.command.clone()));
         self.send_request(gateway, operation, ask)
     }

@@ -68,6 +68,7 @@ impl World {
             Ok(true)
         })?;
         self.step_replica(at, true)?;
+        self.copy_role(at);
         let late = if self.plan.late_ticks && self.random.chance(300) { self.between(1, tick) } else { 0 };
         self.schedule(until_due + late, Event::Tick(at));
         self.judge_member(at.member)?;
@@ -177,6 +178,7 @@ impl World {
         }
         self.wake_soon(at, Thread::Log);
         self.wake_soon(at, Thread::Apply);
+        self.probe_new_leader(at)?;
         self.poll_served(at)
     }
 

@@ -28,7 +28,7 @@ fn stored_seed(bug: FailoverBug) -> u64 {
         FailoverBug::TermUnchecked => 3,
         FailoverBug::SettledEarly => 3,
         FailoverBug::RestoreUnnoticed => 7,
-        FailoverBug::SilenceIgnored => 3,
+        FailoverBug::SilenceIgnored => 5,
         _ => 1,
     }
 }

@@ -32,9 +32,9 @@ fn stored_seed(bug: MirrorBug) -> u64 {
     match bug {
         MirrorBug::NoFence => 1,
         MirrorBug::PartialFence => 1,
-        MirrorBug::EarlyRevision => 29,
+        MirrorBug::EarlyRevision => 31,
         MirrorBug::RepeatedWrite => 3,
-        MirrorBug::StuckFence => 10,
+        MirrorBug::StuckFence => 4,
         MirrorBug::LostRenewal => 2,
     }
 }

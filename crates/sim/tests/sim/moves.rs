@@ -25,22 +25,32 @@ fn moves_keep_all_guarantees() {
     }
     assert!(reports.iter().map(|it| it.switches).sum::<u64>() > 20, "the moves no longer get through");
     assert!(reports.iter().map(|it| it.cells.ordered).sum::<u64>() > 100, "the order across cells isn't checked");
-    assert!(reports.iter().any(|it| it.thaws > 0), "no move was thawed");
     assert!(reports.iter().any(|it| it.cancels > 0), "no move was cancelled");
     assert!(reports.iter().any(|it| it.repairs != [0; 4]), "no cell was repaired during a move");
     assert!(reports.iter().any(|it| it.partial_frames > 0), "no replica caught up from the log");
 }
 
+/// Only about one world in twelve has a thaw.
+#[test]
+fn a_thawed_move_keeps_all_guarantees() {
+    let found = search("a thaw", 16, 1..=SEEDS_OF_A_BUG, |seed| {
+        let report = run_cell_moves(seed, None, None).unwrap();
+        assert_eq!(report.cells.violation, None, "make sim CELLS=moves SEED={seed}");
+        (report.thaws > 0).then_some(())
+    });
+    assert!(found.is_some(), "no move was thawed");
+}
+
 /// A cell that hadn't heard of a switch gave its table to the emptied target, which was then refused for its ranges.
 #[test]
 fn an_emptied_cell_is_accepted_after_a_contact_with_an_old_table() {
-    assert_passes_case("an outdated table", 147, |report| report.outdated_tables);
+    assert_passes_case("an outdated table", 120, |report| report.outdated_tables);
 }
 
 /// The home state raised a rolled-back cell to the revision of a list that was under way, before the cell detached.
 #[test]
 fn a_rolled_back_cell_serves_no_part_of_a_list() {
-    assert_passes_case("an early home state", 27, |report| report.early_home_states);
+    assert_passes_case("an early home state", 132, |report| report.early_home_states);
 }
 
 /// Runs a world with a repair, which must reach the case that `count` counts and keep all guarantees.
@@ -58,14 +68,14 @@ fn assert_passes_case(case: &str, stored: u64, count: fn(&MovesReport) -> u64) {
 fn stored_seed(bug: MovesBug) -> u64 {
     match bug {
         MovesBug::NoFloor => 62,
-        MovesBug::CountOnly => 196,
+        MovesBug::CountOnly => 13,
         MovesBug::LowSeal => 2,
         MovesBug::LowBoundary => 2,
         MovesBug::EarlyDigest => 2,
         MovesBug::NoSince => 2,
         MovesBug::EarlyEnd => 1,
-        MovesBug::LateTable => 11,
-        MovesBug::CountOfCells => 43,
+        MovesBug::LateTable => 136,
+        MovesBug::CountOfCells => 14,
         MovesBug::LostSwitch => 312,
         MovesBug::NoAllowance => 8,
     }

@@ -26,14 +26,16 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn all_guarantees_hold() {
-    let (mut follow_ups, mut resumed) = (0, 0);
+    let (mut follow_ups, mut resumed, mut questions) = (0, 0, 0);
     for seed in (1..=10).chain(fresh_seeds(3, 200)) {
         let report = run(config(seed), None).unwrap();
         assert_eq!(report.violation, None, "make sim SEED={seed} OPERATIONS={OPERATIONS}");
         assert!(report.answered > 0 && report.revisions > 0, "seed {seed}: {report:?}");
         follow_ups += report.follow_ups;
         resumed += report.resumed;
+        questions += report.questions;
     }
+    assert!(questions > 0, "no read has gone through a follower");
     assert!(follow_ups > 0 && resumed > 0, "{follow_ups} follow-ups, and {resumed} quiet watches resumed");
 }
 
@@ -41,35 +43,39 @@ fn all_guarantees_hold() {
 fn stored_seed(bug: Bug) -> u64 {
     match bug {
         Bug::AnswerBeforeQuorum => 37,
-        Bug::VoteAfterCutLog => 13,
+        Bug::VoteAfterCutLog => 4,
         Bug::StaleRead => 2,
-        Bug::ProgressTooEarly => 3,
+        Bug::ProgressTooEarly => 8,
         Bug::ProgressTooLow => 1,
         Bug::ProposedTwice => 3,
         Bug::ResumesBehind => 1,
-        Bug::StateBeforeNumbers => 3,
+        Bug::StateBeforeNumbers => 1,
         Bug::FrameLost => 1,
         Bug::TermUsedTwice => 1,
         Bug::CursorWithoutTerm => 1,
-        Bug::LossUntold => 13,
+        Bug::LossUntold => 4,
         Bug::EmptiedVotes => 8,
         Bug::NotCompared => 1,
         Bug::Outvoted => 1,
         Bug::CommitForgotten => 1,
         Bug::SlowLeader => 4,
-        Bug::AddVoterFirst => 2,
-        Bug::PromoteEarly => 2,
+        Bug::AddVoterFirst => 6,
+        Bug::PromoteEarly => 8,
         Bug::FoundWhenSilent => 1,
         Bug::StateStaysNew => 1,
-        Bug::NoProof => 11,
-        Bug::LeaderMeansFresh => 8,
+        Bug::NoProof => 8,
+        Bug::LeaderMeansFresh => 5,
         Bug::HeartbeatMeansFresh => 9,
         Bug::FollowUpAhead => 28,
-        Bug::DeletesForgotten => 44,
-        Bug::ResumesByKey => 21,
+        Bug::DeletesForgotten => 4,
+        Bug::ResumesByKey => 5,
         Bug::LeaseEndsEarly => 4,
-        Bug::LeaderToldOnce => 5,
+        Bug::LeaderToldOnce => 1,
         Bug::WrongPrevious => 2,
+        Bug::ReadJoinsQuestion => 1,
+        Bug::TwoOfFiveConfirm => 15,
+        Bug::NewLeaderConfirms => 1,
+        Bug::RoleCopyConfirms => 9,
     }
 }
 

@@ -57,6 +57,7 @@ pub(super) fn encode_error(error: &ProposeError) -> pb::Failure {
         ProposeError::TooLarge => FailureCode::TooLarge,
         ProposeError::TooManyRequests => FailureCode::TooManyRequests,
         ProposeError::NoLeader => FailureCode::NoLeader,
+        ProposeError::IdUnsupported => FailureCode::UnknownRequest,
         ProposeError::NotEnoughStarted => FailureCode::NotEnoughStarted,
         ProposeError::UnhealthyCluster => FailureCode::UnhealthyCluster,
         ProposeError::LearnerNotReady => FailureCode::LearnerNotReady,

@@ -56,7 +56,8 @@ pub(super) struct StreamConfig {
     pub(super) greeter: Greeter,
     pub(super) link: LinkConfig,
     pub(super) batch_bytes_max: usize,
-    pub(super) reach: Arc<ReachLog>,
+    /// `None` for a stream that carries only a fanout's barriers to a follower.
+    pub(super) reach: Option<Arc<ReachLog>>,
 }
 
 /// The stream to one leader. Closed on drop.
@@ -225,7 +226,9 @@ impl Shared {
     }
 
     fn answered(&self, responses: Vec<WriteResponse>) {
-        self.config.reach.on_answer(self.leader);
+        if let Some(reach) = &self.config.reach {
+            reach.on_answer(self.leader);
+        }
         let mut state = self.state.lock();
         for WriteResponse { request_id, response } in responses {
             let Some(sent) = state.sent.remove(&request_id) else { continue };
@@ -332,8 +335,8 @@ async fn run(shared: Arc<Shared>) {
             report(&shared, &broken, was_up);
             if was_up { backoff.reset() } else { attempt = attempt.wrapping_add(1) }
         }
-        shared.config.reach.on_failure(shared.leader);
-        if shared.end_session() {
+        let reach = shared.config.reach.as_ref().inspect(|reach| reach.on_failure(shared.leader));
+        if shared.end_session() && reach.is_some() {
             counter!(ROUTED_BREAKS).increment(1);
         }
         backoff.wait().await;
@@ -347,6 +350,7 @@ fn report(shared: &Shared, broken: &Broken, was_up: bool) {
         _ => None,
     };
     match refusal {
+        _ if shared.config.reach.is_none() => tracing::debug!(follower = leader, %broken, "no stream for reads"),
         Some(reason) => tracing::error!(leader, %reason, "the leader rejected this node's requests"),
         None if was_up => tracing::warn!(leader, %broken, "lost the connection to the leader"),
         None => tracing::debug!(leader, %broken, "no stream to the leader"),

@@ -3,7 +3,8 @@
 use tailwater_api::write as pb;
 use tailwater_api::write::write_request::Request as WireRequest;
 use tailwater_api::write::write_response::Response as WireResponse;
-use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position, Term};
+use tailwater_plane::reads::{Commit, Witness};
 use tailwater_plane::{Request, Response};
 use tailwater_state::Right;
 
@@ -13,7 +14,10 @@ use super::codec::{decode_lease, encode_lease};
 /// If a renewal doesn't specify exactly one lease.
 pub(super) fn encode_request(request: Request) -> WireRequest {
     match request {
-        Request::Barrier => WireRequest::Barrier(pb::Barrier {}),
+        Request::Barrier => WireRequest::Barrier(pb::Barrier::default()),
+        Request::Witnessed(witness) => {
+            WireRequest::Barrier(pb::Barrier { witness_term: witness.term.0, may_pass_on: false })
+        }
         Request::KeepAlive(ids) => {
             let [LeaseId(id)] = ids[..] else { unreachable!("the router sends one request for each lease") };
             WireRequest::KeepAlive(pb::LeaseKeepAlive { id })
@@ -33,11 +37,12 @@ pub(super) fn encode_request(request: Request) -> WireRequest {
     }
 }
 
-/// Returns `None` for a step of a write.
-pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
+/// Decodes a request on the stream of the node `from`. Returns `None` for a step of a write.
+pub(super) fn decode_request(request: WireRequest, from: MemberId) -> Option<Request> {
     Some(match request {
         WireRequest::Propose(_) | WireRequest::ProposeWithId(_) | WireRequest::Settle(_) => return None,
-        WireRequest::Barrier(_) => Request::Barrier,
+        WireRequest::Barrier(pb::Barrier { witness_term: 0, .. }) => Request::Barrier,
+        WireRequest::Barrier(barrier) => Request::Witnessed(Witness { member: from, term: Term(barrier.witness_term) }),
         WireRequest::KeepAlive(pb::LeaseKeepAlive { id }) => Request::KeepAlive(vec![LeaseId(id)]),
         WireRequest::TimeToLive(pb::LeaseTimeToLive { id, keys }) => Request::TimeToLive { id: LeaseId(id), keys },
         WireRequest::CheckLease(pb::CheckLease { caller, id, write }) => {
@@ -55,7 +60,10 @@ pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
 
 pub(super) fn encode_response(response: Response) -> WireResponse {
     match response {
-        Response::Barrier(position) => WireResponse::Barrier(pb::BarrierPassed { position: position.0 }),
+        Response::Barrier(position) => WireResponse::Barrier(pb::BarrierPassed { position: position.0, term: 0 }),
+        Response::Witnessed(Commit { position, term }) => {
+            WireResponse::Barrier(pb::BarrierPassed { position: position.0, term: term.0 })
+        }
         Response::KeepAlive(mut ttls) => {
             WireResponse::KeepAlive(pb::LeaseRenewed { granted_ttl_seconds: ttls.pop().flatten() })
         }
@@ -74,7 +82,10 @@ pub(super) fn encode_response(response: Response) -> WireResponse {
 pub(super) fn decode_response(response: WireResponse) -> Option<Response> {
     Some(match response {
         WireResponse::Applied(_) | WireResponse::Unanswered(_) | WireResponse::Failure(_) => return None,
-        WireResponse::Barrier(passed) => Response::Barrier(Position(passed.position)),
+        WireResponse::Barrier(pb::BarrierPassed { position, term: 0 }) => Response::Barrier(Position(position)),
+        WireResponse::Barrier(pb::BarrierPassed { position, term }) => {
+            Response::Witnessed(Commit { position: Position(position), term: Term(term) })
+        }
         WireResponse::KeepAlive(renewed) => Response::KeepAlive(vec![renewed.granted_ttl_seconds]),
         WireResponse::TimeToLive(remaining) => Response::TimeToLive(remaining.lease.map(decode_lease)),
         WireResponse::Checked(_) => Response::CheckLease,

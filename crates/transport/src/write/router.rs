@@ -1,10 +1,10 @@
 //! Routes a node's write plane requests to the current leader.
 
 mod attempts;
+mod barriers;
 mod questions;
 
 use std::collections::HashMap;
-use std::future::ready;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,14 +12,16 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tailwater_api::write::{RequestId, command::Command};
-use tailwater_model::{LeaseId, MemberId, Position};
-use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled};
+use tailwater_model::{LeaseId, MemberId};
+use tailwater_plane::reads::Follower;
+use tailwater_plane::route::Route;
+use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES, Settled, Unaccepted};
 use tailwater_plane::{ConsensusStatus, Plane, Proposal, ProposeError, Reply, Request, Response, reply};
 use tailwater_state::{Applied, ApplyError};
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
-use super::barriers::{Barriers, answer_all};
+use self::barriers::Barriers;
+use self::questions::Question as _;
 use super::leader_stream::{self, LeaderStream, StreamConfig};
 use super::leader_watch::LeaderWatch;
 use super::permit::Permits;
@@ -65,8 +67,8 @@ impl RouterConfig {
 /// state.
 ///
 /// A command takes effect at most once. If it was never sent, or was rejected by a non-leader, it is routed again. If
-/// its leader is lost, the next leader is asked what became of it, and it fails with `LeaderChanged` only if that one
-/// can't tell. Barriers and lease reads are safe to repeat, so they are retried until they time out.
+/// its answer is lost, the leader is asked what became of it, and it fails with `LeaderChanged` only if that one can't
+/// tell. Barriers and lease reads are safe to repeat, so they are retried until they time out.
 #[derive(Clone)]
 pub struct Router {
     inner: Arc<Inner>,
@@ -82,14 +84,13 @@ struct Inner {
     permits: Permits,
     streams: Mutex<HashMap<MemberId, Arc<LeaderStream>>>,
     reach: Arc<ReachLog>,
-    barriers: Barriers,
+    barriers: Arc<Barriers>,
     /// Round-robin counter that picks a member when no leader is known. Only used without a replica.
     turn: AtomicUsize,
     ids: RequestIds,
     /// Only used without a replica.
     log: OnceLock<Box<dyn Fn() -> KnownLog + Send + Sync>>,
-    /// The last request ID that a member or relay didn't accept.
-    refused_id: Mutex<Option<(RequestId, Instant)>>,
+    unaccepted: Mutex<Option<Unaccepted>>,
     handle: Handle,
 }
 
@@ -99,6 +100,35 @@ impl Router {
     /// turn until it finds one that knows the leader.
     #[must_use]
     pub fn new(replica: Option<Arc<dyn Plane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
+        Self::start(replica, greeter, config, Arc::default(), handle)
+    }
+
+    /// Creates a member's router, whose barriers `follower` confirms while another member leads.
+    #[must_use]
+    pub fn of_member(
+        replica: Arc<dyn Plane>,
+        follower: Arc<dyn Follower>,
+        greeter: Greeter,
+        config: RouterConfig,
+        handle: Handle,
+    ) -> Self {
+        Self::start(Some(replica), greeter, config, Arc::new(Barriers::of_member(follower)), handle)
+    }
+
+    /// Creates a member's second router, with its own streams on `handle`. The barriers of both share their questions.
+    #[must_use]
+    pub fn twin(&self, handle: Handle) -> Self {
+        let Inner { replica, greeter, config, barriers, .. } = &*self.inner;
+        Self::start(replica.clone(), greeter.clone(), config.clone(), barriers.clone(), handle)
+    }
+
+    fn start(
+        replica: Option<Arc<dyn Plane>>,
+        greeter: Greeter,
+        config: RouterConfig,
+        barriers: Arc<Barriers>,
+        handle: Handle,
+    ) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
             metrics::counter!(name).increment(0);
         }
@@ -114,11 +144,11 @@ impl Router {
             config,
             streams: Mutex::default(),
             reach: Arc::default(),
-            barriers: Barriers::default(),
+            barriers,
             turn: AtomicUsize::new(0),
             ids: RequestIds::new(rand::random()),
             log: OnceLock::new(),
-            refused_id: Mutex::default(),
+            unaccepted: Mutex::default(),
             handle,
         };
         Self { inner: Arc::new(inner) }
@@ -179,14 +209,7 @@ impl Router {
 
 impl Plane for Router {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        if proposal.id.is_none() {
-            return Box::pin(self.inner.route_command(proposal));
-        }
-        // A gateway has made the ID for this member, and decides itself whether to try again.
-        match self.inner.replica.as_ref().filter(|replica| replica.handles_ids()) {
-            Some(replica) => replica.propose(proposal),
-            None => Box::pin(ready(Err(ProposeError::NoLeader))),
-        }
+        Box::pin(self.inner.route_command(proposal))
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
@@ -200,6 +223,10 @@ impl Plane for Router {
 
     fn handles_ids(&self) -> bool {
         self.inner.replica.as_ref().is_none_or(|replica| replica.handles_ids())
+    }
+
+    fn passes_ids(&self) -> bool {
+        self.handles_ids()
     }
 
     fn known_log(&self) -> Option<KnownLog> {
@@ -238,11 +265,24 @@ impl Inner {
             .as_ref()
             .and_then(|replica| replica.alarm_instead_of(&proposal.command))
             .map(|alarm| Box::new(Proposal::internal(alarm)));
-        let Some(alarm) = alarm else { return self.ask(&proposal).await };
+        let Some(alarm) = alarm else {
+            let route = proposal.id.map_or_else(|| Ok(Route::new(proposal.repeat())), |id| self.route_for(*id))?;
+            return self.follow(route, &proposal).await;
+        };
         if let Err(error) = self.ask(&*alarm).await {
             tracing::warn!(%error, "failed to raise the NOSPACE alarm");
         }
         Err(ApplyError::NoSpace.into())
+    }
+
+    /// Begins to pass on another node's write. A fanout of 0.6.0 names its relay in the ID, and a leader of 0.6.0 would
+    /// tell it to try again forever. So the ID must name the leader that this node knows.
+    fn route_for(&self, id: RequestId) -> Result<Route, ProposeError> {
+        match self.log.get().map_or_else(|| self.leader.now(), |log| log().leader) {
+            MemberId(0) => Err(ProposeError::NoLeader),
+            MemberId(leader) if leader == id.leader => Ok(Route::passing_on(id)),
+            MemberId(_) => Err(ProposeError::IdUnsupported),
+        }
     }
 
     async fn ask_leader(&self, request: Request) -> Result<Response, ProposeError> {
@@ -277,25 +317,6 @@ impl Inner {
         self.ask_leader(Request::Leases).await
     }
 
-    async fn barrier(self: &Arc<Self>) -> Result<Position, ProposeError> {
-        if let Some(replica) = self.leading_replica() {
-            // The local replica batches barriers in the same way, so ask it directly.
-            match replica.ask_leader(Request::Barrier).await.and_then(Position::try_from) {
-                Err(ProposeError::NoLeader | ProposeError::LeaderChanged) => {}
-                answered => return answered,
-            }
-        }
-        let (answer, must_ask) = self.barriers.join()?;
-        if must_ask {
-            self.handle.spawn(ask_barriers(self.clone()));
-        }
-        match tokio::time::timeout(self.request_timeout(), answer).await {
-            Ok(answer) => answer.unwrap_or(Err(ProposeError::Stopped)),
-            Err(_) if self.leader.now() == MemberId(0) => Err(ProposeError::NoLeader),
-            Err(_) => Err(ProposeError::Timeout),
-        }
-    }
-
     fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.request_timeout_ms.load(Ordering::Relaxed))
     }
@@ -320,18 +341,11 @@ impl Inner {
             greeter: self.greeter.clone(),
             link: self.config.link.clone(),
             batch_bytes_max: self.config.batch_bytes_max,
-            reach: self.reach.clone(),
+            reach: Some(self.reach.clone()),
         }
     }
 }
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Sends one request per batch of waiting barriers, until none are left.
-async fn ask_barriers(inner: Arc<Inner>) {
-    while let Some(waiters) = inner.barriers.next() {
-        answer_all(waiters, inner.ask_leader(Request::Barrier).await.and_then(Position::try_from));
-    }
 }

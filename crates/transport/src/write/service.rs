@@ -14,7 +14,7 @@ use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
 use tailwater_model::fair::Flow;
-use tailwater_model::{Revision, Stages};
+use tailwater_model::{MemberId, Revision, Stages};
 use tailwater_plane::route::{Outcome, Step};
 use tailwater_plane::{Plane, Proposal};
 use tokio::sync::watch;
@@ -51,7 +51,7 @@ impl Default for WriteServiceConfig {
 }
 
 /// Serves `tailwater.write.v1.WritePlane` on members and relays. A member that is not the leader rejects each request
-/// with "not leader". A relay forwards all requests.
+/// with "not leader", except for the barriers that it can confirm. A relay forwards all requests.
 #[derive(Clone)]
 pub struct WriteService {
     shared: Arc<Shared>,
@@ -61,26 +61,31 @@ struct Shared {
     replica: Arc<dyn Plane>,
     greeter: Greeter,
     config: WriteServiceConfig,
-    /// Whether requests are forwarded to the leader.
-    forwards: bool,
+    role: Role,
     stopping: watch::Sender<bool>,
 }
 
+enum Role {
+    /// The router takes barriers to the leader.
+    Member(Option<Router>),
+    Relay,
+}
+
 impl WriteService {
-    /// Creates a service backed by this member's replica.
+    /// Creates a service backed by this member's replica. With the member's `router`, a follower confirms reads.
     #[must_use]
-    pub fn new(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
-        Self::serving(replica, greeter, config, false)
+    pub fn new(replica: Arc<dyn Plane>, router: Option<Router>, greeter: Greeter, config: WriteServiceConfig) -> Self {
+        Self::serving(replica, greeter, config, Role::Member(router))
     }
 
     /// Creates a service that forwards requests to the leader through `router`. Forwarding is transparent to callers.
     #[must_use]
     pub fn forwarding(router: Router, greeter: Greeter, config: WriteServiceConfig) -> Self {
-        Self::serving(Arc::new(router), greeter, config, true)
+        Self::serving(Arc::new(router), greeter, config, Role::Relay)
     }
 
-    fn serving(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig, forwards: bool) -> Self {
-        Self { shared: Arc::new(Shared { replica, greeter, config, forwards, stopping: watch::channel(false).0 }) }
+    fn serving(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig, role: Role) -> Self {
+        Self { shared: Arc::new(Shared { replica, greeter, config, role, stopping: watch::channel(false).0 }) }
     }
 
     /// Returns the service for the peer port.
@@ -111,6 +116,7 @@ impl WritePlaneRpc for WriteService {
         tracing::debug!(from = format!("{:x}", from.0), "a node opened a write stream");
         let mut exchange = Exchange {
             shared: self.shared.clone(),
+            from,
             requests,
             is_closed: false,
             answers: FuturesUnordered::new(),
@@ -129,6 +135,7 @@ type Answering = Pin<Box<dyn Future<Output = (usize, WriteResponse)> + Send>>;
 /// One stream, polled by HTTP/2. If a node stops reading responses, the service stops reading its requests.
 struct Exchange {
     shared: Arc<Shared>,
+    from: MemberId,
     requests: Streaming<WriteRequests>,
     is_closed: bool,
     answers: FuturesUnordered<Answering>,
@@ -141,8 +148,8 @@ impl Exchange {
         for request in requests {
             let bytes = request.encoded_len();
             self.bytes += bytes;
-            let shared = self.shared.clone();
-            self.answers.push(Box::pin(async move { (bytes, answer(&shared, request).await) }));
+            let (shared, from) = (self.shared.clone(), self.from);
+            self.answers.push(Box::pin(async move { (bytes, answer(&shared, from, request).await) }));
         }
     }
 
@@ -201,24 +208,35 @@ impl Stream for Exchange {
     }
 }
 
-/// Handles one request. Responds with "not leader" unless this node is the leader or is set up to forward requests.
-async fn answer(shared: &Shared, request: WriteRequest) -> WriteResponse {
-    let leader = shared.replica.status().leader;
-    let response = if shared.forwards || leader == shared.greeter.member_id() {
-        ask(shared, Flow(request.flow), request.request).await
-    } else {
-        codec::not_leader(leader)
+/// Handles one request of the node `from`.
+async fn answer(shared: &Shared, from: MemberId, request: WriteRequest) -> WriteResponse {
+    let WriteRequest { request_id, request, flow } = request;
+    let may_pass_on = matches!(request, Some(write_request::Request::Barrier(pb::Barrier { may_pass_on: true, .. })));
+    let plane: Result<&dyn Plane, MemberId> = match &shared.role {
+        Role::Relay => Ok(&*shared.replica),
+        Role::Member(Some(router)) if may_pass_on && router.confirms_reads() => Ok(router),
+        Role::Member(_) => match shared.replica.status().leader {
+            leader if leader == shared.greeter.member_id() => Ok(&*shared.replica),
+            leader => Err(leader),
+        },
     };
-    WriteResponse { request_id: request.request_id, response: Some(response) }
+    let response = match plane {
+        Ok(plane) => ask(plane, from, Flow(flow), request).await,
+        Err(leader) => codec::not_leader(leader),
+    };
+    WriteResponse { request_id, response: Some(response) }
 }
 
-async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request>) -> write_response::Response {
+async fn ask(
+    replica: &dyn Plane,
+    from: MemberId,
+    flow: Flow,
+    request: Option<write_request::Request>,
+) -> write_response::Response {
     use write_request::Request;
-    let replica = &*shared.replica;
     let (step, command) = match request {
         Some(Request::Propose(command)) => (Step::Send, command),
-        // A relay's own router makes the request IDs.
-        Some(Request::ProposeWithId(command @ pb::Command { request_id: Some(id), .. })) if !shared.forwards => {
+        Some(Request::ProposeWithId(command @ pb::Command { request_id: Some(id), .. })) => {
             (Step::SendWithId(id), command)
         }
         Some(Request::Settle(_)) if !replica.handles_ids() => return codec::unknown_request(),
@@ -227,7 +245,9 @@ async fn ask(shared: &Shared, flow: Flow, request: Option<write_request::Request
             return codec::encode_outcome(outcome, &Stages::default());
         }
         request => {
-            let Some(request) = request.and_then(requests::decode_request) else { return codec::unknown_request() };
+            let Some(request) = request.and_then(|it| requests::decode_request(it, from)) else {
+                return codec::unknown_request();
+            };
             let answered = replica.ask_leader(request).await;
             return answered.map_or_else(|error| codec::failure(&error), requests::encode_response);
         }

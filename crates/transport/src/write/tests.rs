@@ -1,6 +1,7 @@
 //! Tests routers against leaders, with real sockets on loopback.
 
 mod codec;
+mod passing_on;
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -123,7 +124,7 @@ impl Served {
     }
 
     fn start_in(cluster_id: u64, id: u64, replica: Arc<dyn Plane>) -> Self {
-        Self::serve(cluster_id, id, |greeter| WriteService::new(replica, greeter, WriteServiceConfig::default()))
+        Self::serve(cluster_id, id, |greeter| WriteService::new(replica, None, greeter, WriteServiceConfig::default()))
     }
 
     fn serve(cluster_id: u64, id: u64, service: impl FnOnce(Greeter) -> WriteService) -> Self {

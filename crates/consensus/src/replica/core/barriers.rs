@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::BarrierWaiter;
 use super::costs::Costs;
 use super::store::RaftStore;
+use crate::metrics::READ_ROUNDS;
 
 /// Receives the leases whose revocation may have been committed but hasn't been applied yet. Other nodes may already
 /// show them as revoked.
@@ -44,6 +45,12 @@ impl Barriers {
         self.waiting.reads.push(waiter);
     }
 
+    /// Adds a read that needs no confirmation, and is answered once `index` is applied.
+    pub(super) fn add_confirmed(&mut self, index: u64, waiter: BarrierWaiter, applied: Position) {
+        self.confirmed.push_back((index, vec![waiter]));
+        self.answer(applied);
+    }
+
     pub(super) fn add_renewal(&mut self, waiter: RenewalWaiter) {
         self.waiting.renewals.push(waiter);
     }
@@ -70,6 +77,7 @@ impl Barriers {
 
     /// Starts a confirmation for all waiting requests. This member must be the leader.
     pub(super) fn confirm(&mut self, node: &mut RawNode<RaftStore>, ticks: u64) {
+        metrics::counter!(READ_ROUNDS).increment(1);
         self.sequence += 1;
         self.in_flight = Some((std::mem::take(&mut self.waiting), ticks));
         node.read_index(self.sequence.to_be_bytes().to_vec());

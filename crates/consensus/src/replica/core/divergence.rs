@@ -48,6 +48,11 @@ impl Divergence {
         self.is_quarantined
     }
 
+    /// Whether this leader ignores the peer's responses.
+    pub(super) fn has_peer(&self, member: u64) -> bool {
+        self.peers.contains_key(&member)
+    }
+
     /// Whether to reject a message because it is from a leader or candidate that lacks entries known to be committed.
     pub(super) fn refuses(&mut self, raft: &mut Raft<RaftStore>, message: &Message) -> bool {
         let own_term = raft.term;

@@ -15,6 +15,7 @@ use super::*;
 mod grace;
 mod handover;
 mod log_history;
+mod reads;
 mod rivals;
 mod slow_disk;
 mod steady;

@@ -159,6 +159,10 @@ impl Node {
         self.parts.as_mut().unwrap().step_apply().unwrap();
     }
 
+    pub(super) fn limit_refusals(&mut self, count_max: usize) {
+        self.parts.as_mut().unwrap().limit_refusals(count_max);
+    }
+
     pub(super) fn upkeep(&mut self) {
         if let Some(parts) = &mut self.parts {
             parts.step_upkeep().unwrap();

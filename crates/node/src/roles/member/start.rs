@@ -18,7 +18,6 @@ use tailwater_report::telemetry;
 use tailwater_service::auth::AuthDelegate;
 use tailwater_service::server::ServerParts;
 use tailwater_transport::ClusterReport;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -91,7 +90,8 @@ impl MemberNode {
         }
         let mirror = mirroring::write_plane(config, identity, &consensus);
         let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
-        let (own, tail) = peer.serve(config, &consensus, &own_plane, peer_listeners)?;
+        let router = peer.router(&own_plane, &consensus, config);
+        let (own, tail) = peer.serve(config, &consensus, &own_plane, router.clone(), peer_listeners)?;
         checks::store::check(health, &consensus);
         checks::disk_space::check(health, config);
         checks::member::observe_replica(health, consensus.clone(), peer.peers().clone(), mirror.clone());
@@ -111,12 +111,7 @@ impl MemberNode {
             own_plane.bypass_mirror();
         }
         peer.serve_tail(source.clone());
-        let router_on = |runtime: &Handle| -> Arc<dyn Plane> {
-            let router = peer.router(&own_plane, config, runtime);
-            router.look_after(consensus.leader_changes());
-            Arc::new(router)
-        };
-        let write_plane = router_on(peer.handle());
+        let write_plane: Arc<dyn Plane> = Arc::new(router.clone());
         let reporting = consensus.clone();
         host.control.spawn(async move { reporting.report_tenants().await });
 
@@ -126,8 +121,11 @@ impl MemberNode {
         let (described, readers) = (own.clone(), tail.topology().clone());
         front.describe_with(move || ClusterReport { readers: readers.reports(), ..described.describe() });
         // A separate stream on the clients' runtime saves their writes two thread switches.
-        let read =
-            config.roles.serves_clients().then(|| parts.start_read_plane(&front, router_on(host.clients.handle())));
+        let read = config.roles.serves_clients().then(|| {
+            let router = router.twin(host.clients.handle().clone());
+            router.look_after(consensus.leader_changes());
+            parts.start_read_plane(&front, Arc::new(router))
+        });
         if let Some((_, entry)) = &read {
             front.show(entry.cells().clone());
             checks::observe_addresses(health, entry.cells().clone(), None);

@@ -8,7 +8,7 @@ use tailwater_api::write::{RequestId, write_response};
 use tailwater_model::MemberId;
 use tailwater_plane::ProposeError;
 use tailwater_plane::route::{Next, Outcome, Route, Step};
-use tailwater_plane::settling::{SETTLED_WRITES, label_of};
+use tailwater_plane::settling::{SETTLED_WRITES, Unaccepted, label_of};
 use tailwater_state::ApplyError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -23,8 +23,6 @@ use crate::write::permit::Permit;
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// How long a former leader has for its response once a successor is known, if the successor can't tell the outcome.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// A member that has refused a request ID gets none for this long, or until the next term.
-const WITHOUT_IDS_FOR: Duration = Duration::from_secs(60);
 
 /// One request, across its attempts.
 struct Attempts {
@@ -44,9 +42,14 @@ struct Former {
 
 impl Inner {
     /// Sends a request to the leader, retrying until it gets a response or times out.
-    pub(super) async fn ask<Q: Question>(&self, question: &Q) -> Result<Q::Answer, ProposeError> {
+    pub(super) fn ask<Q: Question>(&self, question: &Q) -> impl Future<Output = Result<Q::Answer, ProposeError>> {
+        self.follow(Route::new(question.repeat()), question)
+    }
+
+    /// Takes the steps of `route`.
+    pub(super) async fn follow<Q: Question>(&self, route: Route, question: &Q) -> Result<Q::Answer, ProposeError> {
         let deadline = Instant::now() + self.request_timeout();
-        let mut attempts = Attempts { route: Route::new(question.repeat()), deadline, permit: None, former: None };
+        let mut attempts = Attempts { route, deadline, permit: None, former: None };
         loop {
             let known = self.leader.now();
             let leader = self.choose(known);
@@ -80,12 +83,11 @@ impl Inner {
         }
     }
 
-    fn new_id(&self, leader: MemberId) -> Option<RequestId> {
-        let id = self.ids.next(leader, self.known_log()?);
-        let is_like = |(refused, at): (RequestId, Instant)| {
-            (refused.leader, refused.term) == (id.leader, id.term) && at.elapsed() < WITHOUT_IDS_FOR
-        };
-        (!self.refused_id.lock().is_some_and(is_like)).then_some(id)
+    /// The ID names the leader, even if the write goes `to` a relay.
+    fn new_id(&self, to: MemberId) -> Option<RequestId> {
+        let log = self.known_log()?;
+        let is_in_vain = self.unaccepted.lock().is_some_and(|last| last.covers(to, log, Instant::now().into_std()));
+        self.ids.next(log).filter(|_| !is_in_vain)
     }
 
     /// Waits until the known leader changes or it is time to retry.
@@ -188,7 +190,7 @@ impl Inner {
             (Failed::NotLeader(_), _) => Outcome::Failed(ProposeError::NoLeader),
             (Failed::UnknownRequest, Step::Send) => Outcome::Failed(self.too_old(leader)),
             (Failed::UnknownRequest, Step::SendWithId(id)) => {
-                *self.refused_id.lock() = Some((id, Instant::now()));
+                *self.unaccepted.lock() = Some(Unaccepted { node: leader, id, at: Instant::now().into_std() });
                 Outcome::Unsupported
             }
             (Failed::UnknownRequest, Step::Settle(_)) => Outcome::Unsupported,

@@ -104,6 +104,7 @@ impl Question for Request {
             // Safe to repeat: a job has an ID, and a repair plans its steps from the current state.
             Self::Move(_) | Self::Cells(_) => Repeat::Harmless,
             Self::Barrier
+            | Self::Witnessed(_)
             | Self::KeepAlive(_)
             | Self::TimeToLive { .. }
             | Self::CheckLease(..)

@@ -248,7 +248,35 @@ fn reads_and_renewals_do_not_change_what_is_replicated() {
         slow.settle();
         assert!(matches!(renewal.try_recv(), Ok(Ok(_))));
     });
-    assert_eq!([with_reads, with_renewals], [alone; 2]);
+    let with_questions = backlog_beside(|slow| {
+        let term = slow.cell.node(1).core.standing().term;
+        assert!(matches!(slow.cell.node(1).witnessed(2, term).try_recv(), Ok(Ok(_))));
+        slow.settle();
+    });
+    assert_eq!([with_reads, with_renewals, with_questions], [alone; 3]);
+}
+
+#[test]
+fn a_read_at_a_follower_does_not_wait_for_the_leaders_next_sync() {
+    let mut slow = Slow::new();
+    slow.delays = [0, 1, 1];
+    slow.cell.node(1).propose(b"a");
+    slow.settle();
+    slow.delays[0] = 1000;
+    slow.cell.node(1).propose(b"b");
+    slow.settle();
+    slow.cell.node(1).propose(b"queued");
+    slow.cell.node(1).core.spare_commit_messages();
+    // The followers' syncs end without a tick, whose heartbeat would carry the commit index.
+    slow.now += 1;
+    slow.settle();
+    let term = slow.cell.node(1).core.standing().term;
+    let position = slow.cell.node(1).witnessed(2, term).try_recv().unwrap().unwrap();
+    slow.settle();
+    assert!(slow.cell.node(2).applied.is_empty());
+    slow.cell.node(2).core.learn_commit(Commit { position, term });
+    slow.settle();
+    assert_eq!(slow.cell.node(2).applied, [data(b"a")]);
 }
 
 #[test]
