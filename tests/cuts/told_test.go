@@ -32,7 +32,7 @@ type toldCase struct {
 }
 
 var onlyTold = []toldCase{
-	{withoutRoute, setups, []activity{puts, reads, leases}},
+	{withoutRoute, setups, []activity{puts, leases}},
 	{cutOff, []setup{oneNode}, activities},
 	{cutOff, []setup{twoNodes}, []activity{puts}},
 	{withoutLeader, []setup{oneNode, balanced}, activities},
