@@ -61,8 +61,8 @@ const EXCEPTIONS: &[Exception] = &[
         applies: |_| true,
     },
     Exception {
-        text: "It is a write, and the lost node is a relay or fanout that carries it. A gateway writes through a \
-               fanout if the leader has no client port.",
+        text: "It is a write, and a node on its way runs 0.6.0. Or a relay or fanout that carries it is lost within \
+               seconds of another fault, such as a change of the leader.",
         calls: &[
             "KV/Put",
             "KV/DeleteRange",
@@ -98,7 +98,6 @@ const EXCEPTIONS: &[Exception] = &[
         applies: |it| it.shape != Shape::Follower,
     },
     untried("The client's own node is lost."),
-    untried("It is a write, its connection to the leader breaks before it arrives, and the leader stays."),
     untried(
         "No leader is elected within 5 s plus two election timeouts, or the next one has just started or was restored.",
     ),
