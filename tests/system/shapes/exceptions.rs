@@ -6,7 +6,6 @@ use tonic::Code;
 use super::losses::Victim;
 use super::nodes::Shape;
 use super::rows::{Row, rows};
-use super::run::Stage;
 
 struct Exception {
     /// The manual's words.
@@ -16,12 +15,11 @@ struct Exception {
     applies: fn(Situation) -> bool,
 }
 
-/// Where and when a call is made.
+/// Where a call is made, and which node is lost.
 #[derive(Clone, Copy)]
 pub(super) struct Situation {
     pub(super) shape: Shape,
     pub(super) victim: Victim,
-    pub(super) begins: Stage,
 }
 
 const EXCEPTIONS: &[Exception] = &[
@@ -60,27 +58,10 @@ const EXCEPTIONS: &[Exception] = &[
         calls: &["KV/Put, previous value", "KV/DeleteRange, previous values", "KV/Txn, writes and reads"],
         applies: |_| true,
     },
-    Exception {
-        text: "It is a write, and a node on its way runs 0.6.0. Or a relay or fanout that carries it is lost within \
-               seconds of another fault, such as a change of the leader.",
-        calls: &[
-            "KV/Put",
-            "KV/DeleteRange",
-            "KV/Txn, large",
-            "KV/Txn, writes or else reads",
-            "KV/Txn, comparison fails",
-            "KV/Txn, most operations",
-            "Lease/LeaseGrant",
-            "Lease/LeaseRevoke",
-            "Lock/Lock",
-            "Lock/Unlock",
-            "Election/Campaign",
-            "Election/Proclaim",
-            "Election/Resign",
-        ],
-        // A lock that already waits has made its writes.
-        applies: |it| it.shape == Shape::BelowRelay && it.victim == Victim::Relay && it.begins != Stage::Well,
-    },
+    untried(
+        "It is a write, and a node on its way runs 0.6.0. Or a relay or fanout that carries it is lost within seconds \
+         of another fault, such as a change of the leader.",
+    ),
     Exception {
         text: "It is a write through a gateway that the lost leader would have refused anyway.",
         calls: &["KV/Txn, too many operations"],

@@ -90,7 +90,7 @@ impl Round {
                 for &shape in self.victim.shapes() {
                     let clients = runner.clients(shape.slot(self.members), row.user).await;
                     let run = Run::new(row, clients, begins, self.stage.subscribe());
-                    let may_fail = may_fail(row, Situation { shape, victim: self.victim, begins });
+                    let may_fail = may_fail(row, Situation { shape, victim: self.victim });
                     cases.push(Case { row, leaders, shape, may_fail, run });
                 }
             }
