@@ -31,6 +31,9 @@ const READ_BYTES: usize = 64 << 10;
 const OUT_BYTES_MAX: usize = 4 * GATHER_BYTES;
 /// Maximum rounds of reading, polling and writing before yielding to other connections.
 const ROUNDS_MAX: usize = 16;
+/// The same for rounds that fill a write, as when an event goes to many streams. A call on another connection waits for
+/// these.
+const FULL_ROUNDS_MAX: usize = 2;
 /// Maximum number of early resets to remember. A reset is early if we send it before the client has closed the stream.
 /// Frames still in flight for these streams are ignored.
 const EARLY_MAX: usize = 256;
@@ -230,6 +233,7 @@ where
     }
 
     fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
+        let mut full_rounds = 0;
         for _ in 0..ROUNDS_MAX {
             if let State::Closing(closing) = &mut self.state {
                 // A slot that stayed among the woken ones would have the task polled again and again.
@@ -258,6 +262,7 @@ where
                     Due::End => return Poll::Ready(Err(ConnectionError::Silent)),
                 }
             }
+            full_rounds += usize::from(self.sending.out.len() >= GATHER_BYTES);
             let written = self.sending.out.poll_write(&mut self.io, cx)?;
             if self.sending.out.len() < GATHER_BYTES {
                 let mut waiting = std::mem::take(&mut self.waiting_for_room);
@@ -274,9 +279,12 @@ where
             if !has_moved && self.queue.is_empty() {
                 return Poll::Pending;
             }
+            if full_rounds == FULL_ROUNDS_MAX {
+                break;
+            }
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        // A task that woke itself would run again before the runtime has looked for new requests.
+        pin!(tokio::task::yield_now()).poll(cx).map(|()| unreachable!("the first poll yields"))
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, ConnectionError>> {

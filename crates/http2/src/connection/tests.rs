@@ -63,6 +63,27 @@ async fn stalled(streams: u32, window: u32, socket: usize) -> (DuplexStream, Tes
 }
 
 #[tokio::test]
+async fn a_busy_connection_lets_new_requests_in_after_little_output() {
+    let (client, connection) = stalled(200, 1 << 30, 1 << 30).await;
+    let (mut caller, callee) = tokio::net::UnixStream::pair().unwrap();
+    let window = connection.sending.window;
+    let mut connection = Box::pin(connection);
+    // The runtime learns of this byte only when it looks at its sockets.
+    caller.writable().await.unwrap();
+    let called = tokio::spawn(async move { callee.readable().await });
+    caller.write_all(b"x").await.unwrap();
+    let busy = tokio::spawn(poll_fn(move |cx| {
+        if called.is_finished() {
+            return Poll::Ready(window - connection.sending.window);
+        }
+        connection.as_mut().poll(cx).map(|end| panic!("{end:?}"))
+    }));
+    let sent = usize::try_from(busy.await.unwrap()).unwrap();
+    assert!(sent <= 8 * GATHER_BYTES, "{sent} bytes went first");
+    drop(client);
+}
+
+#[tokio::test]
 async fn a_blocked_stream_joins_the_wait_list_only_once() {
     let mut cx = Context::from_waker(Waker::noop());
     // Either the connection's window is exhausted or the socket is full.

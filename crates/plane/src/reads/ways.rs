@@ -15,6 +15,8 @@ const NEAR: Duration = Duration::from_millis(2);
 const PERIOD: Duration = Duration::from_secs(30);
 /// The questions of a period that go both ways, unless the follower is near. The first may have to connect.
 const COMPARISONS: u32 = 2;
+/// A follower that seems to be a detour is measured again this often, because it may only have been busy.
+const DETOUR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where a question goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +36,10 @@ pub struct Ways {
     leader: Fastest,
     period_ends: Instant,
     comparisons_left: u32,
+    compared_at: Instant,
     paused_until: Instant,
+    /// Whether the follower has failed a question since its last answer.
+    has_failed: bool,
 }
 
 /// The shortest time of an answer in this period, and in the one before.
@@ -50,7 +55,9 @@ impl Ways {
             leader: Fastest::default(),
             period_ends: now + PERIOD,
             comparisons_left: COMPARISONS,
+            compared_at: now,
             paused_until: now,
+            has_failed: false,
         }
     }
 
@@ -65,22 +72,24 @@ impl Ways {
             self.follower.begin_period();
             self.leader.begin_period();
         }
-        // A follower that hasn't answered yet may refuse, and that must delay no read.
-        let Some(follower) = self.follower.get() else { return Way::Both };
+        // A follower that hasn't answered yet, or has failed since, may refuse. That must delay no read.
+        let Some(follower) = self.follower.get().filter(|_| !self.has_failed) else { return Way::Both };
         if follower <= NEAR {
             return Way::Follower;
         }
-        if self.comparisons_left > 0 {
-            self.comparisons_left -= 1;
+        let is_detour = self.leader.get().is_some_and(|leader| follower > leader + leader / 4 + NEAR);
+        if self.comparisons_left > 0 || (is_detour && now >= self.compared_at + DETOUR_INTERVAL) {
+            self.comparisons_left = self.comparisons_left.saturating_sub(1);
+            self.compared_at = now;
             return Way::Both;
         }
-        let is_detour = self.leader.get().is_some_and(|leader| follower > leader + leader / 4 + NEAR);
         if is_detour { Way::Leader } else { Way::Follower }
     }
 
     /// Records how long an answer through the follower has taken.
     pub fn on_followers_answer(&mut self, time: Duration) {
         self.follower.add(time);
+        self.has_failed = false;
     }
 
     /// Records how long an answer from the leader has taken.
@@ -88,9 +97,15 @@ impl Ways {
         self.leader.add(time);
     }
 
-    /// Records that the follower has refused or failed a question, or was silent until the leader had answered it.
+    /// Records that the follower was silent until the leader had answered. It may only be busy, so both get the next
+    /// question.
+    pub fn on_followers_silence(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// Records that the follower has refused or failed a question, or was silent although both were asked at once.
     pub fn on_followers_failure(&mut self, now: Instant) {
-        self.follower = Fastest::default();
+        self.has_failed = true;
         self.paused_until = now + PAUSE;
     }
 }
@@ -149,6 +164,18 @@ mod tests {
         let mut ways = Ways::new(now);
         assert_eq!(ask(&mut ways, now, 20, 10)[4], Way::Leader);
         assert_eq!(ask(&mut ways, now + PERIOD, 10, 10)[1..3], [Way::Both, Way::Follower]);
+    }
+
+    #[test]
+    fn a_follower_that_was_only_busy_soon_gets_the_questions_again() {
+        let now = Instant::now();
+        let mut ways = Ways::new(now);
+        assert_eq!(ask(&mut ways, now, 20, 1)[4], Way::Leader);
+        let now = now + DETOUR_INTERVAL;
+        assert_eq!(ask(&mut ways, now, 1, 1)[..2], [Way::Both, Way::Follower]);
+        // One slow answer after a silence says nothing about the distance.
+        ways.on_followers_silence();
+        assert_eq!(ask(&mut ways, now, 20, 1)[..2], [Way::Both, Way::Follower]);
     }
 
     #[test]

@@ -7,13 +7,12 @@ use raft::StateRole;
 use tailwater_plane::reads::{Commit, Witness};
 
 use super::{BarrierWaiter, ReplicaCore};
-use crate::metrics::WITNESSED_READS;
 
 impl ReplicaCore {
     /// Like [`ReplicaCore::barrier`], but without a round of heartbeats if `witness` proves this member's leadership.
     pub(crate) fn witnessed_barrier(&mut self, witness: Witness, waiter: BarrierWaiter) {
         if self.is_proved_by(witness) {
-            metrics::counter!(WITNESSED_READS).increment(1);
+            self.spared_rounds.increment(1);
             self.barriers.add_confirmed(self.committed(), waiter, self.applied);
         } else {
             self.barrier(waiter);

@@ -136,8 +136,11 @@ impl Inner {
                 Ok(position)
             }
             confirmed = &mut leader => {
+                if way == Way::Follower {
+                    source.ways.lock().on_followers_silence();
+                }
                 self.handle.spawn(async move {
-                    if way == Way::Follower || timeout(SILENCE_MAX, follower).await.is_err() {
+                    if way != Way::Follower && timeout(SILENCE_MAX, follower).await.is_err() {
                         source.ways.lock().on_followers_failure(Instant::now().into_std());
                     }
                 });
