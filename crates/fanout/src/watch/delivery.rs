@@ -31,14 +31,17 @@ use crate::{CreateWatch, StreamEnd, WatchFilter};
 
 mod cells;
 mod diverged;
+mod fetch;
 mod progress;
 pub(crate) mod quiet;
 mod replay;
+mod turns;
 mod watchers;
 
 use progress::Progress;
 use quiet::Since;
-use replay::{Job, Message};
+use replay::Message;
+use turns::Turns;
 use watchers::Watchers;
 
 /// Error messages sent to clients. Most match etcd's.
@@ -85,7 +88,7 @@ struct Watcher {
     fragment: bool,
     /// Whether any event was sent since the last tick.
     sent: bool,
-    /// Whether the watcher is queued in `Delivery::ready`.
+    /// Whether the watcher is queued in `Delivery::ready`, or returns there after progress or for its turn.
     queued: bool,
     /// Whether to send the watcher a progress notification with its own ID as soon as it is up to date.
     is_owed_progress: bool,
@@ -120,6 +123,8 @@ enum Step {
     Scanned,
     /// The watcher is waiting for a history read.
     Waits,
+    /// The watcher is waiting for its turn to read history.
+    InLine,
     /// The current piece has no room and must be sent first.
     Full,
     /// The watcher was cancelled.
@@ -139,7 +144,7 @@ pub(crate) struct Delivery {
     /// Pieces of output that must be sent next, in order.
     under_way: VecDeque<Bytes>,
     message: Option<Message>,
-    job: Option<Job>,
+    turns: Turns,
     progress: Progress,
     slices: Vec<Bytes>,
     /// The value of [`crate::ReadSnapshot::history_number`] when the stream was opened.
@@ -169,7 +174,7 @@ impl Delivery {
             ready: VecDeque::new(),
             under_way: VecDeque::new(),
             message: None,
-            job: None,
+            turns: Turns::default(),
             progress: Progress::default(),
             slices: Vec::new(),
             history_number: snapshot.history_number,
@@ -379,17 +384,12 @@ impl Delivery {
     fn remove(&mut self, watch_id: i64) -> bool {
         let Some(watcher) = self.watchers.remove(watch_id) else { return false };
         self.release(watch_id, &watcher);
-        let mut finishes = false;
+        self.turns.end(watch_id);
         if let Some(message) = self.message.as_mut().filter(|message| message.watch_id == watch_id) {
             message.orphaned = true;
-            finishes = message.has_begun();
-            if !finishes {
+            if !message.has_begun() {
                 self.message = None;
             }
-        }
-        // The ID may be reused for another range, so drop its history read unless a partly sent message needs it.
-        if !finishes && self.job.as_ref().is_some_and(|job| job.watch_id == watch_id) {
-            self.job = None;
         }
         true
     }
@@ -415,7 +415,7 @@ impl Delivery {
             self.release(watch_id, &watcher);
         }
         self.message = None;
-        self.job = None;
+        self.turns = Turns::default();
         self.answers = VecDeque::new();
         self.ended.clear();
         self.ready = VecDeque::new();
@@ -517,6 +517,7 @@ impl Delivery {
         if self.slices.capacity() > IDLE_MAX {
             self.slices = Vec::new();
         }
+        self.turns.trim();
     }
 
     fn enqueue(&mut self, watch_id: i64) {
@@ -538,10 +539,13 @@ impl Delivery {
         if !self.answers.is_empty() {
             return Ok(Step::Full);
         }
+        self.turns.pass_on(&mut self.ready);
         for _ in 0..self.ready.len() {
             let Some(watch_id) = self.ready.pop_front() else { break };
-            let Some(next) = self.watchers.get(watch_id).map(|watcher| watcher.next) else { continue };
-            if self.progress.hold(watch_id, next) {
+            let next = self.watchers.get(watch_id).map(|watcher| watcher.next);
+            if next.is_none_or(|next| self.progress.hold(watch_id, next)) {
+                // A held watcher gives up its turn, because the progress request may be waiting for those in line.
+                self.turns.end(watch_id);
                 continue;
             }
             let step = self.step(watch_id, published, chunk, out)?;
@@ -556,6 +560,7 @@ impl Delivery {
                     }
                 }
                 Step::Waits => self.ready.push_back(watch_id),
+                Step::InLine => {}
                 Step::Full => {
                     self.ready.push_front(watch_id);
                     return Ok(step);
@@ -566,6 +571,9 @@ impl Delivery {
                 }
                 Step::Gone => return Ok(step),
             }
+        }
+        if self.turns.can_pass_on() {
+            return Ok(Step::Scanned);
         }
         Ok(if self.ready.is_empty() { Step::Drained } else { Step::Waits })
     }
@@ -644,6 +652,9 @@ impl Delivery {
         let Some(watcher) = self.watchers.get_mut(watch_id) else { return };
         let before = std::mem::replace(&mut watcher.state, state);
         self.hub.memory.watcher_moved(before, state);
+        if !state.is_behind() {
+            self.turns.end(watch_id);
+        }
     }
 
     /// Cancels a watcher whose next revision has been compacted.
@@ -669,6 +680,11 @@ fn answer_at(published: &Published, watch_id: i64, revision: Revision) -> Head {
 /// turns it into ErrCompacted.
 fn compacted_cancel(published: &Published, watch_id: i64, compacted: Revision) -> Head {
     Head { revision: Revision(0), canceled: true, compact_revision: compacted, ..answer(published, watch_id) }
+}
+
+/// Ends a stream whose events can't be read.
+fn unavailable() -> StreamEnd {
+    StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.to_owned())
 }
 
 /// The first event of `revision`.

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tailwater_model::{HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision};
+use tailwater_model::{HistoryError, HistoryPoint, KeyRange, Revision};
 
 use crate::WatchFilter;
 use crate::hub::Hub;
-use crate::store::window::{Piece, WindowQuery};
+use crate::store::window::WindowQuery;
 use crate::watch::inbox::Inbox;
 
 pub(crate) mod shared;
 
-use shared::{ReadKey, ReadSpan};
+use shared::{ReadKey, ReadSpan, Slice};
 
 /// Minimum queue length at which cancelled reads are purged.
 const PURGE_MIN: usize = 64;
@@ -39,7 +39,7 @@ impl HistoryRequest {
     /// a history thread would take milliseconds to get to each.
     ///
     /// A member leaves even these to its history threads, so that late watchers get only the CPU that writes leave.
-    pub(crate) fn answer_at_once(&self, hub: &Hub) -> Option<Result<HistoryChunk, HistoryError>> {
+    pub(crate) fn answer_at_once(&self, hub: &Hub) -> Option<Result<Slice, HistoryError>> {
         if hub.config.is_beside_writes {
             return None;
         }
@@ -56,11 +56,11 @@ impl HistoryRequest {
 /// Receives the result of a history read.
 #[derive(Debug, Default)]
 pub(crate) struct HistorySlot {
-    answer: Mutex<Option<Result<HistoryChunk, HistoryError>>>,
+    answer: Mutex<Option<Result<Slice, HistoryError>>>,
 }
 
 impl HistorySlot {
-    pub(crate) fn take(&self) -> Option<Result<HistoryChunk, HistoryError>> {
+    pub(crate) fn take(&self) -> Option<Result<Slice, HistoryError>> {
         self.answer.lock().take()
     }
 }
@@ -76,7 +76,7 @@ impl Job {
         Arc::strong_count(&self.slot) > 1
     }
 
-    fn answer(self, answer: Result<HistoryChunk, HistoryError>) {
+    fn answer(self, answer: Result<Slice, HistoryError>) {
         *self.slot.answer.lock() = Some(answer);
         self.inbox.wake();
     }
@@ -84,7 +84,7 @@ impl Job {
 
 #[derive(Default)]
 struct Queue {
-    /// Jobs, keyed by the read that they can share. Each stream has at most one uncancelled job. A key stays in the map
+    /// Jobs, keyed by the read that they can share. A stream has only a few uncancelled jobs. A key stays in the map
     /// while its read is running, even with no jobs.
     jobs: BTreeMap<Arc<ReadKey>, VecDeque<Job>>,
     /// Keys that have jobs and are waiting for a thread. No duplicates.
@@ -136,7 +136,7 @@ pub(crate) struct HistoryQueue {
 
 impl HistoryQueue {
     /// Queues a read. The inbox is woken when the result is in the slot. Dropping the slot cancels a read that has not
-    /// started. A stream has at most one read at a time.
+    /// started.
     pub(crate) fn submit(&self, request: HistoryRequest, inbox: &Arc<Inbox>) -> Arc<HistorySlot> {
         let slot = Arc::new(HistorySlot::default());
         let (key, span) = request.into_parts();
@@ -226,8 +226,8 @@ fn answer_from_memory(hub: &Hub, key: &ReadKey, jobs: VecDeque<Job>) -> VecDeque
     answer_each(jobs, |ReadSpan { from, to, bytes_max }| {
         let filter = WatchFilter::default();
         let query = WindowQuery { ranges: &key.ranges, filter, from, to, with_prev: key.with_prev, bytes_max };
-        let Piece { events, next } = hub.read_memory(&query)?;
-        Some(Ok(HistoryChunk { events, next, compacted: hub.published.load().snapshot.compacted }))
+        let piece = hub.read_memory(&query)?;
+        Some(Ok(Slice { piece, compacted: hub.published.load().snapshot.compacted, kept_until: from }))
     })
 }
 
@@ -235,7 +235,7 @@ fn answer_from_memory(hub: &Hub, key: &ReadKey, jobs: VecDeque<Job>) -> VecDeque
 fn answer_from_source(hub: &Hub, key: &Arc<ReadKey>, mut jobs: VecDeque<Job>) -> VecDeque<Job> {
     let compacted = || hub.published.load().snapshot.compacted;
     let Some(first) = jobs.pop_front() else { return jobs };
-    let answer = hub.reads.read(&*hub.source, key, first.span, compacted);
+    let answer = hub.reads.read_slice(&*hub.source, key, first.span, compacted);
     let left = match &answer {
         Err(HistoryError::Unavailable(reason)) => fail(jobs, reason),
         _ => answer_each(jobs, |span| hub.reads.kept(key, span, compacted())),
@@ -251,7 +251,7 @@ fn fail(jobs: VecDeque<Job>, reason: &str) -> VecDeque<Job> {
 /// Returns the jobs for which `answer` has nothing.
 fn answer_each(
     jobs: VecDeque<Job>,
-    answer: impl Fn(ReadSpan) -> Option<Result<HistoryChunk, HistoryError>>,
+    answer: impl Fn(ReadSpan) -> Option<Result<Slice, HistoryError>>,
 ) -> VecDeque<Job> {
     let mut left = VecDeque::new();
     for job in jobs {

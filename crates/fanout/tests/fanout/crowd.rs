@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, assemble};
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig};
 use tailwater_model::KeyRange;
 
-use crate::support::{Client, World, config, start, watch};
+use crate::support::{Client, World, config, start, start_by_hand, watch};
 
 const AGENTS: usize = 1000;
 
@@ -100,10 +99,7 @@ fn a_late_watcher_waits_for_a_history_thread_once_for_each_read() {
             world.put(&format!("pods/{key}"), &[1; 1000]);
         }
         let config = FanoutConfig { is_beside_writes, ..config() };
-        let (fanout, mut parts) = assemble(config, world.clone(), Box::new(Instant::now));
-        while !fanout.is_ready() {
-            parts.step_tail(Duration::ZERO);
-        }
+        let (fanout, parts) = start_by_hand(&world, config);
         let mut client = Client::new(&world, &fanout);
         client.create(watch(KeyRange::prefixed("pods/".into()), 2));
         let mut turns = 0;

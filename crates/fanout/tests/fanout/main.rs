@@ -5,6 +5,7 @@
 mod catch_up;
 mod crowd;
 mod etcd_bugs;
+mod late;
 mod lists;
 mod memory;
 mod old_lists;

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, FanoutParts, RangeQuery, ReadError, SortBy, assemble};
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, FanoutParts, RangeQuery, ReadError, SortBy};
 use tailwater_model::{History, HistoryEvent, HistoryPoint, KeyRange, Revision};
 
 use crate::ranges::{check, page_of};
-use crate::support::{Change, Client, World, config, watch};
+use crate::support::{Change, Client, World, config, start_by_hand, watch};
 
 const WINDOW_BYTES: usize = 1 << 20;
 
@@ -24,10 +24,7 @@ struct Node {
 
 impl Node {
     fn start(world: &Arc<World>, config: FanoutConfig) -> Self {
-        let (fanout, mut parts) = assemble(config, world.clone(), Box::new(Instant::now));
-        while !fanout.is_ready() {
-            assert!(parts.step_tail(Duration::ZERO));
-        }
+        let (fanout, parts) = start_by_hand(world, config);
         Self { world: world.clone(), fanout, parts }
     }
 

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use tailwater_api::etcdserverpb::WatchResponse;
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchControl, WatchFilter, WatchStream};
+use tailwater_fanout::{
+    CreateWatch, Fanout, FanoutConfig, FanoutParts, WatchControl, WatchFilter, WatchStream, assemble,
+};
 use tailwater_model::{
     Cursor, DeleteSummary, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent,
     HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk,
@@ -95,6 +97,8 @@ pub struct World {
     pub has_summary: AtomicBool,
     /// Number of history reads served.
     pub reads: AtomicUsize,
+    /// Total size of the events that those reads have returned, without previous versions.
+    pub bytes_read: AtomicUsize,
     /// Number of state reads served at older revisions, and how many of them requested a key count.
     pub states: [AtomicUsize; 2],
     /// Number of keys that those reads have returned, and that they have counted.
@@ -120,6 +124,7 @@ impl World {
             behind: AtomicBool::new(false),
             has_summary: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
+            bytes_read: AtomicUsize::new(0),
             states: Default::default(),
             keys_sent: AtomicUsize::new(0),
             keys_counted: AtomicUsize::new(0),
@@ -244,6 +249,7 @@ impl History for World {
                 chunk.events.push(HistoryEvent { event: event.clone(), prev });
             }
         }
+        self.bytes_read.fetch_add(bytes, Ordering::SeqCst);
         Ok(chunk)
     }
 
@@ -361,6 +367,15 @@ pub fn start(world: &Arc<World>, config: FanoutConfig) -> Fanout {
     let fanout = Fanout::start(config, world.clone());
     world.settle(&fanout);
     fanout
+}
+
+/// Builds a fanout without threads, and steps it until it is ready.
+pub fn start_by_hand(world: &Arc<World>, config: FanoutConfig) -> (Fanout, FanoutParts) {
+    let (fanout, mut parts) = assemble(config, world.clone(), Box::new(Instant::now));
+    while !fanout.is_ready() {
+        assert!(parts.step_tail(Duration::ZERO));
+    }
+    (fanout, parts)
 }
 
 pub fn watch(range: KeyRange, start: i64) -> CreateWatch {

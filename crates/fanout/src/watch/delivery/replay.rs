@@ -1,28 +1,19 @@
 //! Catch-up: reads past events for one watcher, from the window or from older history. Also sends messages that don't
 //! fit in one piece of stream output.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
+use tailwater_model::{HistoryEvent, HistoryPoint, Revision};
 
-use super::{Delivery, Step, UNAVAILABLE, Watcher, answer_at, before, first_of, quiet, text};
+use super::fetch::{Fetch, Reading, Wanted};
+use super::{Delivery, Step, answer_at, before, first_of, unavailable};
 use crate::StreamEnd;
 use crate::store::Published;
-use crate::store::window::{Piece, WindowQuery};
+use crate::store::window::Piece;
 use crate::watch::encode::{HEAD_BYTES_MAX, Head, event_field_len, event_field_parts, put_event_field};
 use crate::watch::group::{Measured, SharedGroup};
-use crate::watch::history::{HistoryRequest, HistorySlot};
 use crate::watch::registry::prev_is_visible;
-
-/// A history read in progress.
-pub(super) struct Job {
-    pub(super) watch_id: i64,
-    from: HistoryPoint,
-    to: Revision,
-    slot: Arc<HistorySlot>,
-}
 
 /// The response for a single revision that is too large for one piece of stream output.
 pub(super) struct Message {
@@ -33,6 +24,7 @@ pub(super) struct Message {
     with_prev: bool,
     at: HistoryPoint,
     phase: Phase,
+    reading: Reading,
     /// Whether the watcher was removed. A partially sent message is still sent in full.
     pub(super) orphaned: bool,
 }
@@ -61,25 +53,6 @@ impl Message {
     }
 }
 
-/// The outcome of reading past events.
-enum Fetch {
-    /// The events, and the last revision that the read asked for.
-    Read(Piece, Revision),
-    Waits,
-    Compacted(Revision),
-}
-
-/// A history read for one watcher.
-struct Wanted {
-    watch_id: i64,
-    group: SharedGroup,
-    from: HistoryPoint,
-    to: Revision,
-    with_prev: bool,
-    bytes_max: usize,
-    for_message: bool,
-}
-
 impl Delivery {
     /// Produces one response from the past events at the watcher's cursor.
     pub(super) fn replay(
@@ -103,8 +76,9 @@ impl Delivery {
         let bytes_max = chunk.min(self.hub.config.response_bytes_max);
         let from = first_of(next);
         let to = self.progress.limit(published.revision());
-        let wanted = Wanted { watch_id, group: group.clone(), from, to, with_prev, bytes_max, for_message: false };
-        let (mut piece, to) = match self.fetch(&wanted)? {
+        let wanted = Wanted { watch_id, group: group.clone(), from, to, with_prev, bytes_max };
+        let Some(fetched) = self.fetch_in_turn(&wanted)? else { return Ok(Step::InLine) };
+        let (mut piece, to) = match fetched {
             Fetch::Read(piece, to) => (piece, to),
             Fetch::Waits => return Ok(Step::Waits),
             Fetch::Compacted(at) => return Ok(self.end_compacted(watch_id, published, at)),
@@ -142,7 +116,8 @@ impl Delivery {
     ) {
         let phase = if fragment { Phase::Fragment(false) } else { Phase::Measure(0) };
         let at = first_of(revision);
-        self.message = Some(Message { watch_id, group, revision, with_prev, at, phase, orphaned: false });
+        let reading = Reading::default();
+        self.message = Some(Message { watch_id, group, revision, with_prev, at, phase, reading, orphaned: false });
     }
 
     /// Advances the current oversized message by one step.
@@ -164,9 +139,8 @@ impl Delivery {
             to: message.revision,
             with_prev: message.with_prev,
             bytes_max: chunk.min(most),
-            for_message: true,
         };
-        let mut piece = match self.fetch(&wanted)? {
+        let mut piece = match self.fetch(&wanted, &mut message.reading)? {
             Fetch::Read(piece, _) => piece,
             Fetch::Waits => {
                 self.message = Some(message);
@@ -278,84 +252,6 @@ impl Delivery {
             self.under_way.push_back(out.freeze());
         }
     }
-
-    /// Reads past events from memory if possible, otherwise from history on another thread.
-    fn fetch(&mut self, wanted: &Wanted) -> Result<Fetch, StreamEnd> {
-        let Wanted { watch_id, from, to, with_prev, bytes_max, .. } = *wanted;
-        let range = wanted.group.key().range();
-        let filter = wanted.group.key().filter();
-        let query = WindowQuery { ranges: std::slice::from_ref(&range), filter, from, to, with_prev, bytes_max };
-        if let Some(piece) = quiet::skip(&self.hub, &range, from, to).or_else(|| self.hub.read_memory(&query)) {
-            self.job.take_if(|job| job.watch_id == watch_id);
-            return Ok(Fetch::Read(piece, to));
-        }
-        if let Some(job) = self.job.take() {
-            let mine = job.watch_id == watch_id && job.from == from && job.to <= to;
-            if mine {
-                let Some(answer) = job.slot.take() else {
-                    self.job = Some(job);
-                    return Ok(Fetch::Waits);
-                };
-                return history_answer(answer, wanted, job.to);
-            }
-            // If another watcher has a read in progress, wait for it, or the two would keep cancelling each other's
-            // reads. While an oversized message is being sent, however, the other watcher can't collect its result, so
-            // its read is dropped and retried later.
-            if !wanted.for_message && job.watch_id != watch_id && self.is_waiting(&job) {
-                self.job = Some(job);
-                return Ok(Fetch::Waits);
-            }
-        }
-        self.count_miss(watch_id, from.revision);
-        // If all values stay in memory, a miss can only mean that the events are older than the window.
-        let leaves_values = self.hub.config.unread_value_bytes_min.is_some();
-        let is_recent = leaves_values && self.hub.window.floor() < from.revision;
-        let request = HistoryRequest { range, from, to, with_prev, bytes_max, is_recent };
-        if let Some(answer) = request.answer_at_once(&self.hub) {
-            return history_answer(answer, wanted, to);
-        }
-        let slot = self.hub.read_history(request, &self.inbox);
-        self.job = Some(Job { watch_id, from, to, slot });
-        Ok(Fetch::Waits)
-    }
-
-    /// Counts a watcher only once, so that a single late one can't make the window look too short.
-    fn count_miss(&mut self, watch_id: i64, revision: Revision) {
-        if let Some(watcher) = self.watchers.get_mut(watch_id).filter(|watcher| !watcher.has_missed_window) {
-            watcher.has_missed_window = self.hub.count_window_miss(revision);
-        }
-    }
-
-    /// Whether the job's watcher still needs its result.
-    fn is_waiting(&self, job: &Job) -> bool {
-        let wants = |w: &Watcher| w.queued && w.state.is_behind() && w.next == job.from.revision;
-        self.watchers.get(job.watch_id).is_some_and(wants) && !self.progress.is_held(job.from.revision)
-    }
-}
-
-fn history_answer(
-    answer: Result<tailwater_model::HistoryChunk, HistoryError>,
-    wanted: &Wanted,
-    to: Revision,
-) -> Result<Fetch, StreamEnd> {
-    match answer {
-        Ok(chunk) if wanted.from.revision < chunk.compacted => Ok(Fetch::Compacted(chunk.compacted)),
-        Ok(chunk) => {
-            let filter = wanted.group.key().filter();
-            let mut events = chunk.events;
-            events.retain(|event| filter.wants(&event.event));
-            Ok(Fetch::Read(Piece { events, next: chunk.next }, to))
-        }
-        Err(HistoryError::Compacted(at)) => Ok(Fetch::Compacted(at)),
-        Err(error) => {
-            tracing::warn!(%error, "closing a watch stream because the event history could not be read");
-            Err(unavailable())
-        }
-    }
-}
-
-fn unavailable() -> StreamEnd {
-    StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.to_owned())
 }
 
 fn hide_compacted(events: &mut [HistoryEvent], compacted: Revision) {
