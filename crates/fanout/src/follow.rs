@@ -311,6 +311,7 @@ impl Follower {
         drop(registry);
         if !hub.published.load().serves {
             hub.reads.forget();
+            hub.memory.large.begin_history();
             hub.times.clear();
         }
         self.publish();

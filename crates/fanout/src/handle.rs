@@ -384,9 +384,9 @@ impl Fanout {
         self.hub.window_reach()
     }
 
-    /// Bytes that watch streams hold for their clients, including shared chunks. Exported as [`metrics::STREAM_BYTES`].
-    /// Stays within [`FanoutConfig::watch_memory_bytes_max`], except that each stream may hold a reference to one event
-    /// that is larger than a chunk.
+    /// Bytes that watch streams hold for their clients, including shared chunks and large events. Exported as
+    /// [`metrics::STREAM_BYTES`]. Stays within [`FanoutConfig::watch_memory_bytes_max`], except that there is always
+    /// room for five large events.
     #[must_use]
     pub fn stream_bytes(&self) -> usize {
         self.hub.memory.bytes()

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tailwater_model::{REUSE_PERIOD, Revision, Scope, Source, Tail};
 
 use crate::load::census::Census;
+use crate::load::large_events::LargeEvents;
 use crate::metrics::Flow;
 use crate::read::admission::ListMemory;
 use crate::read::pages::Pages;
@@ -163,7 +164,8 @@ impl Hub {
 
     /// Reads past events from the window or the backfill. Returns `None` if only the source has them.
     pub(crate) fn read_memory(&self, query: &WindowQuery<'_>) -> Option<Piece> {
-        self.window.read(&self.published.load().keys, query).or_else(|| self.backfill.load().as_ref()?.read(query))
+        let in_window = self.window.read(&self.published.load().keys, query, self.large_events());
+        in_window.or_else(|| self.backfill.load().as_ref()?.read(query))
     }
 
     /// Queues a history read; see [`HistoryQueue::submit`].
@@ -195,7 +197,7 @@ impl Hub {
     pub(crate) fn chunk_bytes(&self) -> usize {
         let most = self.config.stream_chunk_bytes.max(CHUNK_BYTES_MIN);
         let quarter = self.ample_bytes();
-        let held = self.memory.held.load(Ordering::Relaxed);
+        let held = self.memory.held.load(Ordering::Relaxed) + self.memory.large.bytes();
         if held <= quarter {
             return most;
         }
@@ -217,8 +219,10 @@ pub(crate) struct StreamMemory {
     pub(crate) lists: AtomicUsize,
     /// Number of responses being converted to text; see [`crate::TextMemory`].
     pub(crate) texts: AtomicUsize,
-    /// Bytes that streams have passed to the transport or queued to send next.
-    pub(crate) held: AtomicUsize,
+    /// Bytes that streams have passed to the transport, have queued to send next, or have yet to take from a history
+    /// thread.
+    pub(crate) held: Arc<AtomicUsize>,
+    pub(crate) large: LargeEvents,
     /// Total size of the chunks that groups share. Written by the tail thread.
     pub(crate) shared: AtomicUsize,
     /// Memory that the operating system may hold for clients' connections.
@@ -260,9 +264,9 @@ impl WatcherState {
 }
 
 impl StreamMemory {
-    /// Total bytes held by streams and shared chunks.
+    /// Total bytes held by streams, their large events, and shared chunks.
     pub(crate) fn bytes(&self) -> usize {
-        self.held.load(Ordering::Relaxed) + self.shared.load(Ordering::Relaxed)
+        self.held.load(Ordering::Relaxed) + self.large.bytes() + self.shared.load(Ordering::Relaxed)
     }
 
     /// Number of watchers in `state`.

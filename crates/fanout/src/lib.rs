@@ -11,7 +11,8 @@
 //!
 //! Invariants:
 //!
-//! * A slow client never delays the tail or another watcher. It holds only a cursor and one chunk.
+//! * A slow client never delays the tail or another watcher. It holds only a cursor, one chunk, and a
+//!   claim for a larger event, which gives way when others need the memory.
 //! * A revision becomes visible all at once, after all of its events are stored.
 //! * Progress for revision R is sent after every matching event up to R, and before any later event.
 //! * A watch that starts below the compacted revision is accepted only if it provably hasn't missed any events.

@@ -1,7 +1,9 @@
 //! Measures a fanout's load for status pages and metrics.
 
 pub(crate) mod census;
+pub(crate) mod charge;
 pub(crate) mod held;
+pub(crate) mod large_events;
 pub(crate) mod sockets;
 pub(crate) mod text_memory;
 

@@ -57,7 +57,7 @@ const WINDOW_OLDEST_REVISION: &str = "tailwater_fanout_window_oldest_revision";
 const WINDOW_MISSES_TOTAL: &str = "tailwater_fanout_window_misses_total";
 /// Gauge: size in bytes of the recent frames kept for other fanouts and for the archive writer.
 const RECENT_FRAMES_BYTES: &str = "tailwater_fanout_recent_frames_bytes";
-/// Gauge: bytes that streams hold for their clients.
+/// Gauge: bytes that streams hold for their clients. An event that is larger than a chunk counts once for all streams.
 pub const STREAM_BYTES: &str = "tailwater_fanout_stream_bytes";
 /// Gauge: the limit for [`STREAM_BYTES`] (`--watch-memory-bytes`).
 pub const STREAM_BYTES_MAX: &str = "tailwater_fanout_stream_bytes_max";

@@ -60,6 +60,11 @@ impl Packed {
         self.0.slice.len() + HEAD_BYTES
     }
 
+    /// The length of the unpacked [`Event::bytes`].
+    pub(super) fn unpacked_len(&self) -> usize {
+        self.0.header.header.len
+    }
+
     /// Rebuilds the event at `point`.
     ///
     /// # Panics

@@ -10,7 +10,6 @@
 //! Each link has its own lock, which is held only to copy or swap one pointer. `ArcSwap` would need no lock, but it
 //! visits every thread in the process on each write and drop, which would be the tail thread's largest cost.
 
-use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -68,8 +67,14 @@ impl Version {
         self.event_with(|base| base.upgrade()?.event())
     }
 
+    /// Like [`Version::event`], for a caller that has `event` of a `later` version. That one isn't unpacked again.
+    pub(crate) fn event_beside(&self, later: &Self, event: &Arc<Event>) -> Option<Arc<Event>> {
+        let is_later = |base: &Weak<Self>| std::ptr::eq(base.as_ptr(), later);
+        self.event_with(|base| if is_later(base) { Some(event.clone()) } else { base.upgrade()?.event() })
+    }
+
     /// Like [`Version::event`], where `next` returns the event of the next version.
-    fn event_with<E: Deref<Target = Event>>(&self, next: impl FnOnce(&Weak<Self>) -> Option<E>) -> Option<Arc<Event>> {
+    fn event_with(&self, next: impl FnOnce(&Weak<Self>) -> Option<Arc<Event>>) -> Option<Arc<Event>> {
         let content = self.state.lock().content.clone();
         let packed = match content {
             Content::Plain(event) => return Some(event),
@@ -90,6 +95,14 @@ impl Version {
         }
     }
 
+    /// Returns the size of the copy that [`Version::event`] would make, or `None` if the event isn't packed.
+    pub(crate) fn unpacked_len(&self) -> Option<usize> {
+        match &self.state.lock().content {
+            Content::Plain(_) => None,
+            Content::Packed(packed) => Some(packed.unpacked_len()),
+        }
+    }
+
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
@@ -105,15 +118,16 @@ impl Version {
     /// Returns the put that was visible just before this version's revision, never an earlier event of the same
     /// revision. Its value may be omitted. As in etcd, returns `None` for a put that creates the key, even if the same
     /// revision deleted the key first. `own` is this version's event.
-    pub(crate) fn before(&self, own: &Event) -> Option<Arc<Event>> {
+    pub(crate) fn previous(&self, own: &Event) -> Option<Arc<Self>> {
         if self.is_put && own.envelope().create_revision == self.revision {
             return None;
         }
-        let older = self.older()?;
-        if older.revision < self.revision {
-            return older.is_put.then(|| older.event_with(|_| Some(own)))?;
-        }
-        older.put_at(Revision(self.revision.0 - 1))?.event()
+        self.older()?.put_at(Revision(self.revision.0 - 1))
+    }
+
+    /// Returns the event of [`Version::previous`].
+    pub(crate) fn before(&self, own: &Arc<Event>) -> Option<Arc<Event>> {
+        self.previous(own)?.event_beside(self, own)
     }
 
     /// Returns the put that is visible at revision `at`, from this version back.
@@ -398,7 +412,7 @@ mod tests {
     }
 
     fn before(version: &Version) -> Option<Arc<Event>> {
-        version.before(&*version.event()?)
+        version.before(&version.event()?)
     }
 
     #[test]

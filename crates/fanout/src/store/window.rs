@@ -16,6 +16,7 @@ use parking_lot::RwLock;
 use tailwater_model::{Event, HistoryEvent, HistoryPoint, KeyRange, Revision};
 
 use crate::WatchFilter;
+use crate::load::large_events::{Claim, EventId, Room};
 use crate::store::keys::KeyTree;
 use crate::store::version::{KeyNode, Version};
 use crate::watch::encode::event_field_len;
@@ -83,9 +84,32 @@ impl Segment {
 pub(crate) struct Piece {
     pub(crate) events: Vec<HistoryEvent>,
     pub(crate) next: Option<HistoryPoint>,
+    /// Lets other readers share the copies of large events, for as long as this piece exists.
+    pub(crate) claims: Vec<Claim>,
 }
 
 impl Piece {
+    pub(crate) fn new(events: Vec<HistoryEvent>, next: Option<HistoryPoint>) -> Self {
+        Self { events, next, claims: Vec::new() }
+    }
+
+    /// Returns a version's event, and the previous one if `query` asks for it. Returns `None` if it has been evicted.
+    fn read(&mut self, version: &Version, query: &WindowQuery<'_>, room: Room<'_>) -> Option<HistoryEvent> {
+        // A copy that is larger than the piece is charged first, and isn't made if another reader has it.
+        let mut unpack = |version: &Version, id: EventId, make: &dyn Fn() -> Option<Arc<Event>>| {
+            let Some(len) = version.unpacked_len().filter(|len| *len > query.bytes_max) else { return make() };
+            let (event, claim) = room.claim(id, len, make)?;
+            self.claims.push(claim);
+            Some(event)
+        };
+        let at = version.point();
+        let event = unpack(version, EventId::At(at), &|| version.event())?;
+        let older = if query.with_prev { version.previous(&event) } else { None };
+        let prev =
+            older.and_then(|older| unpack(&older, EventId::ReplacedAt(at), &|| older.event_beside(version, &event)));
+        Some(HistoryEvent { event, prev })
+    }
+
     /// Ends the chunk before the event at `at`, whose previous value isn't in memory. Returns `None` if the read made
     /// no progress.
     fn up_to(self, at: HistoryPoint, query: &WindowQuery<'_>) -> Option<Self> {
@@ -208,13 +232,13 @@ impl Window {
 
     /// Returns the matching events from `query.from` on. Returns `None` if the window doesn't go back that far, or if
     /// the first event's previous value is not in memory. `keys` must be a tree published at or after `query.to`.
-    pub(crate) fn read(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Piece> {
+    pub(crate) fn read(&self, keys: &KeyTree, query: &WindowQuery<'_>, room: Room<'_>) -> Option<Piece> {
         if self.floor() >= query.from.revision {
             return None;
         }
         let piece = match self.collect(keys, query) {
-            Some(versions) => pick(keys, versions, query),
-            None => self.scan(query),
+            Some(versions) => pick(keys, versions, query, room),
+            None => self.scan(query, room),
         };
         // Check the floor last: the result is complete only if none of it was evicted during the read.
         piece.filter(|_| self.floor() < query.from.revision)
@@ -255,8 +279,8 @@ impl Window {
         events.take(PROBED_EVENTS).any(|event| event.is_matched_by(query))
     }
 
-    fn scan(&self, query: &WindowQuery<'_>) -> Option<Piece> {
-        let mut piece = Piece { events: Vec::new(), next: None };
+    fn scan(&self, query: &WindowQuery<'_>, room: Room<'_>) -> Option<Piece> {
+        let mut piece = Piece::new(Vec::new(), None);
         let mut bytes = 0;
         let mut scanned = 0;
         let mut from = query.from;
@@ -274,7 +298,7 @@ impl Window {
                 if !event.is_matched_by(query) {
                     continue;
                 }
-                let found = history_event(&event.version, query)?;
+                let found = piece.read(&event.version, query, room)?;
                 if found.prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
                     event.node.ask();
                     return piece.up_to(at, query);
@@ -294,8 +318,8 @@ impl Window {
 }
 
 /// Selects the events that match the query.
-fn pick(keys: &KeyTree, versions: Vec<Arc<Version>>, query: &WindowQuery<'_>) -> Option<Piece> {
-    let mut piece = Piece { events: Vec::new(), next: None };
+fn pick(keys: &KeyTree, versions: Vec<Arc<Version>>, query: &WindowQuery<'_>, room: Room<'_>) -> Option<Piece> {
+    let mut piece = Piece::new(Vec::new(), None);
     let mut bytes = 0;
     let is_wanted = |version: &Version| !if version.is_put() { query.filter.no_put } else { query.filter.no_delete };
     for version in versions.iter().filter(|version| is_wanted(version)) {
@@ -303,7 +327,7 @@ fn pick(keys: &KeyTree, versions: Vec<Arc<Version>>, query: &WindowQuery<'_>) ->
             piece.next = Some(version.point());
             return Some(piece);
         }
-        let found = history_event(version, query)?;
+        let found = piece.read(version, query, room)?;
         if found.prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
             if let Some(node) = keys.get(found.event.key()) {
                 node.ask();
@@ -316,18 +340,12 @@ fn pick(keys: &KeyTree, versions: Vec<Arc<Version>>, query: &WindowQuery<'_>) ->
     Some(piece)
 }
 
-/// Returns a version's event, and the previous one if `query` asks for it. Returns `None` if it has been evicted.
-fn history_event(version: &Version, query: &WindowQuery<'_>) -> Option<HistoryEvent> {
-    let event = version.event()?;
-    let prev = if query.with_prev { version.before(&event) } else { None };
-    Some(HistoryEvent { event, prev })
-}
-
 #[cfg(test)]
 mod tests {
     use tailwater_model::{Cursor, Envelope, EventKind, LeaseId};
 
     use super::*;
+    use crate::load::large_events::LargeEvents;
     use crate::store::Store;
     use crate::store::version::UnreadValues;
 
@@ -372,6 +390,8 @@ mod tests {
     fn lookup_of_a_few_keys_matches_a_scan() {
         let (store, window) = written(6000, 150, 800_000);
         let keys = store.keys;
+        let large = LargeEvents::default();
+        let room = large.within(0);
         assert!(window.floor() > Revision(100), "some was evicted");
         let few = [KeyRange::Span("rare/001".into(), "rare/004".into()), KeyRange::Key("rare/002".into())];
         let begin = window.floor().next().0;
@@ -393,13 +413,13 @@ mod tests {
                     }
                     let (mut expected, mut next) = (Vec::new(), Some(from));
                     while let Some(from) = next {
-                        let piece = window.scan(&query(&few, from, usize::MAX)).expect("all is in memory");
+                        let piece = window.scan(&query(&few, from, usize::MAX), room).expect("all is in memory");
                         expected.extend(piece.events);
                         next = piece.next;
                     }
                     let (mut found, mut next) = (Vec::new(), Some(from));
                     while let Some(from) = next {
-                        let piece = window.read(&keys, &query(&few, from, 100)).expect("memory reaches back");
+                        let piece = window.read(&keys, &query(&few, from, 100), room).expect("memory reaches back");
                         found.extend(piece.events);
                         next = piece.next;
                     }
@@ -443,6 +463,8 @@ mod tests {
     fn key_with_many_versions_falls_back_to_a_scan() {
         let (store, window) = written(10_000, 8, usize::MAX);
         let keys = store.keys;
+        let large = LargeEvents::default();
+        let room = large.within(0);
         let ranges = [KeyRange::Key("busy/000".into())];
         let query = |from| WindowQuery {
             ranges: &ranges,
@@ -458,7 +480,7 @@ mod tests {
             let few = window.collect(&keys, &query(from)).is_some();
             assert!(few || from.revision.0 < 5000, "625 of 5000 are few: {from:?}");
             assert!(!few || from.revision.0 > 1800, "1025 are not, of however many: {from:?}");
-            let piece = window.read(&keys, &query(from)).expect("all is in memory");
+            let piece = window.read(&keys, &query(from), room).expect("all is in memory");
             (found, next) = (found + piece.events.len(), piece.next);
         }
         assert_eq!(found, 1249);

@@ -4,7 +4,8 @@
 //!
 //! Flow control lives here: output is produced only when the transport pulls a size-limited *piece* of it with
 //! [`Delivery::next`]. `WatchStream::poll_next` stops pulling while the transport is full. Between pulls, a stream
-//! holds only cursors, a bounded number of responses to requests, and at most one pending piece.
+//! holds only cursors, a bounded number of responses to requests, at most one pending piece, and a claim for
+//! an event that is larger than a piece.
 //!
 //! The size of a piece is set by `Hub::chunk_bytes` in `hub.rs`. It is `--stream-chunk-bytes`, or less when streams are
 //! short of memory (`--watch-memory-bytes`).
@@ -32,12 +33,14 @@ use crate::{CreateWatch, StreamEnd, WatchFilter};
 mod cells;
 mod diverged;
 mod fetch;
+mod large;
 mod progress;
 pub(crate) mod quiet;
 mod replay;
 mod turns;
 mod watchers;
 
+use large::Large;
 use progress::Progress;
 use quiet::Since;
 use replay::Message;
@@ -143,6 +146,7 @@ pub(crate) struct Delivery {
     ready: VecDeque<i64>,
     /// Pieces of output that must be sent next, in order.
     under_way: VecDeque<Bytes>,
+    large: Option<Box<Large>>,
     message: Option<Message>,
     turns: Turns,
     progress: Progress,
@@ -173,6 +177,7 @@ impl Delivery {
             answers: VecDeque::new(),
             ready: VecDeque::new(),
             under_way: VecDeque::new(),
+            large: None,
             message: None,
             turns: Turns::default(),
             progress: Progress::default(),
@@ -414,6 +419,7 @@ impl Delivery {
         for (watch_id, watcher) in watchers {
             self.release(watch_id, &watcher);
         }
+        self.large = None;
         self.message = None;
         self.turns = Turns::default();
         self.answers = VecDeque::new();
@@ -441,7 +447,7 @@ impl Delivery {
         // been sent.
         let published = self.hub.published.load_full();
         let has_lost_keys = self.has_lost_keys(&published.snapshot);
-        if has_lost_keys && self.under_way.is_empty() && self.message.is_none() {
+        if has_lost_keys && self.under_way.is_empty() && !self.is_within_response() {
             // Some of the watched keys may now belong to another cell, so this stream must stop serving them.
             let end = StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into());
             self.close(Ended::by(&end));
@@ -462,7 +468,9 @@ impl Delivery {
             if let Some(piece) = self.under_way.pop_front() {
                 return Next::Piece(piece);
             }
-            let step = if let Some(message) = &self.message {
+            let step = if self.large.is_some() {
+                self.continue_large(chunk)
+            } else if let Some(message) = &self.message {
                 if !message.has_begun() {
                     self.put_answers(&mut out, chunk);
                     if !out.is_empty() {
@@ -485,7 +493,7 @@ impl Delivery {
                 }
                 Ok(Step::Full) => break,
                 Ok(Step::Drained | Step::Waits)
-                    if self.under_way.is_empty() && (self.answers.is_empty() || self.message.is_some()) =>
+                    if self.under_way.is_empty() && (self.answers.is_empty() || self.is_within_response()) =>
                 {
                     if out.is_empty() {
                         self.trim();
@@ -495,7 +503,7 @@ impl Delivery {
                 }
                 Ok(_) => {}
             }
-            if !out.is_empty() && (out.len() >= chunk || !self.under_way.is_empty() || self.message.is_some()) {
+            if !out.is_empty() && (out.len() >= chunk || !self.under_way.is_empty() || self.is_within_response()) {
                 break;
             }
         }
@@ -504,6 +512,11 @@ impl Delivery {
         } else {
             self.under_way.pop_front().map_or(Next::Again, Next::Piece)
         }
+    }
+
+    /// Whether the stream is working on a response that takes several pieces.
+    fn is_within_response(&self) -> bool {
+        self.large.is_some() || self.message.is_some()
     }
 
     /// Frees the queue capacity left over from a burst of requests or events.

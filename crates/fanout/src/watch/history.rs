@@ -13,8 +13,10 @@ use crate::hub::Hub;
 use crate::store::window::WindowQuery;
 use crate::watch::inbox::Inbox;
 
+pub(crate) mod answer;
 pub(crate) mod shared;
 
+use answer::Answer;
 use shared::{ReadKey, ReadSpan, Slice};
 
 /// Minimum queue length at which cancelled reads are purged.
@@ -56,11 +58,11 @@ impl HistoryRequest {
 /// Receives the result of a history read.
 #[derive(Debug, Default)]
 pub(crate) struct HistorySlot {
-    answer: Mutex<Option<Result<Slice, HistoryError>>>,
+    answer: Mutex<Option<Result<Answer, HistoryError>>>,
 }
 
 impl HistorySlot {
-    pub(crate) fn take(&self) -> Option<Result<Slice, HistoryError>> {
+    pub(crate) fn take(&self) -> Option<Result<Answer, HistoryError>> {
         self.answer.lock().take()
     }
 }
@@ -76,7 +78,14 @@ impl Job {
         Arc::strong_count(&self.slot) > 1
     }
 
-    fn answer(self, answer: Result<Slice, HistoryError>) {
+    /// Returns what to read. Chunks may have shrunk since the job was queued, and the answer takes a chunk's memory.
+    fn span(&self, hub: &Hub) -> ReadSpan {
+        ReadSpan { bytes_max: self.span.bytes_max.min(hub.chunk_bytes()), ..self.span }
+    }
+
+    /// Passes the result of reading `span` to the stream.
+    fn answer(self, hub: &Hub, span: ReadSpan, result: Result<Slice, HistoryError>) {
+        let answer = result.map(|slice| Answer::new(hub, slice, span.bytes_max));
         *self.slot.answer.lock() = Some(answer);
         self.inbox.wake();
     }
@@ -194,7 +203,7 @@ impl HistoryQueue {
         jobs.retain(Job::is_wanted);
         let left = match jobs.front().map(|first| fill_towards(hub, &key, first.span.from)) {
             Some(Ok(true)) => answer_from_memory(hub, &key, jobs),
-            Some(Err(HistoryError::Unavailable(reason))) => fail(jobs, &reason),
+            Some(Err(HistoryError::Unavailable(reason))) => fail(hub, jobs, &reason),
             _ => answer_from_source(hub, &key, jobs),
         };
         let mut queue = self.queue.lock();
@@ -223,7 +232,7 @@ fn fill_towards(hub: &Hub, key: &Arc<ReadKey>, from: HistoryPoint) -> Result<boo
 
 /// Answers the jobs that the backfill covers, and returns the others.
 fn answer_from_memory(hub: &Hub, key: &ReadKey, jobs: VecDeque<Job>) -> VecDeque<Job> {
-    answer_each(jobs, |ReadSpan { from, to, bytes_max }| {
+    answer_each(hub, jobs, |ReadSpan { from, to, bytes_max }| {
         let filter = WatchFilter::default();
         let query = WindowQuery { ranges: &key.ranges, filter, from, to, with_prev: key.with_prev, bytes_max };
         let piece = hub.read_memory(&query)?;
@@ -235,28 +244,31 @@ fn answer_from_memory(hub: &Hub, key: &ReadKey, jobs: VecDeque<Job>) -> VecDeque
 fn answer_from_source(hub: &Hub, key: &Arc<ReadKey>, mut jobs: VecDeque<Job>) -> VecDeque<Job> {
     let compacted = || hub.published.load().snapshot.compacted;
     let Some(first) = jobs.pop_front() else { return jobs };
-    let answer = hub.reads.read_slice(&*hub.source, key, first.span, compacted);
+    let first_span = first.span(hub);
+    let answer = hub.reads.read_slice(&*hub.source, key, first_span, compacted);
     let left = match &answer {
-        Err(HistoryError::Unavailable(reason)) => fail(jobs, reason),
-        _ => answer_each(jobs, |span| hub.reads.kept(key, span, compacted())),
+        Err(HistoryError::Unavailable(reason)) => fail(hub, jobs, reason),
+        _ => answer_each(hub, jobs, |span| hub.reads.kept(key, span, compacted())),
     };
-    first.answer(answer);
+    first.answer(hub, first_span, answer);
     left
 }
 
-fn fail(jobs: VecDeque<Job>, reason: &str) -> VecDeque<Job> {
-    answer_each(jobs, |_| Some(Err(HistoryError::Unavailable(reason.to_owned()))))
+fn fail(hub: &Hub, jobs: VecDeque<Job>, reason: &str) -> VecDeque<Job> {
+    answer_each(hub, jobs, |_| Some(Err(HistoryError::Unavailable(reason.to_owned()))))
 }
 
 /// Returns the jobs for which `answer` has nothing.
 fn answer_each(
+    hub: &Hub,
     jobs: VecDeque<Job>,
     answer: impl Fn(ReadSpan) -> Option<Result<Slice, HistoryError>>,
 ) -> VecDeque<Job> {
     let mut left = VecDeque::new();
     for job in jobs {
-        match answer(job.span) {
-            Some(answer) => job.answer(answer),
+        let span = job.span(hub);
+        match answer(span) {
+            Some(answer) => job.answer(hub, span, answer),
             None => left.push_back(job),
         }
     }

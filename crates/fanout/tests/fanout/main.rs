@@ -5,6 +5,7 @@
 mod catch_up;
 mod crowd;
 mod etcd_bugs;
+mod large_events;
 mod late;
 mod lists;
 mod memory;

@@ -85,7 +85,7 @@ impl Block {
         let candidates = places.map(|at| &self.events[at]).take_while(|found| found.event.revision() <= query.to);
         for (scanned, found) in candidates.enumerate() {
             if (bytes >= query.bytes_max && !events.is_empty()) || scanned >= SCAN_EVENTS_MAX {
-                return Piece { events, next: Some(point(found)) };
+                return Piece::new(events, Some(point(found)));
             }
             if query.matches(&found.event) {
                 bytes += bytes_of(found);
@@ -93,6 +93,6 @@ impl Block {
             }
         }
         let end = HistoryPoint { revision: self.revisions.end().next(), sub: 0 };
-        Piece { events, next: (end.revision <= query.to).then_some(end) }
+        Piece::new(events, (end.revision <= query.to).then_some(end))
     }
 }

@@ -41,6 +41,9 @@ impl Delivery {
         if let Some(piece) = self.under_way.pop_front() {
             return Some(piece);
         }
+        if self.large.is_some() {
+            return self.next_kept_piece();
+        }
         if self.message.take().is_some_and(|message: Message| message.has_begun()) {
             // The rest of the message was discarded along with the state, and nothing can be sent after an incomplete
             // message.

@@ -10,6 +10,7 @@ use crate::StreamEnd;
 use crate::hub::{Hub, WatcherState};
 use crate::store::window::{Piece, WindowQuery};
 use crate::watch::group::SharedGroup;
+use crate::watch::history::answer::Answer;
 use crate::watch::history::shared::Slice;
 use crate::watch::history::{HistoryRequest, HistorySlot};
 use crate::watch::inbox::Inbox;
@@ -121,7 +122,9 @@ impl Reading {
                 self.job = Some(job);
                 return Ok(Fetch::Waits);
             };
-            return self.accept(answer, wanted, job.to);
+            if let Some(answer) = answer.map(Answer::into_slice).transpose() {
+                return self.accept(answer, wanted, job.to);
+            }
         }
         if let Some(answer) = request.answer_at_once(hub) {
             return self.accept(answer, wanted, wanted.to);

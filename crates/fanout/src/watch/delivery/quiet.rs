@@ -78,7 +78,7 @@ pub(super) fn skip(hub: &Hub, range: &KeyRange, from: HistoryPoint, to: Revision
         Since::Changed if is_quiet_until(&published, range, start, floor) && hub.window.floor() == floor => floor,
         Since::Changed | Since::Unknown => return None,
     };
-    Some(Piece { events: Vec::new(), next: (quiet_until < to).then(|| first_of(quiet_until.next())) })
+    Some(Piece::new(Vec::new(), (quiet_until < to).then(|| first_of(quiet_until.next()))))
 }
 
 /// Whether `range` has had no events from `start` up to the window's `floor`.

@@ -11,7 +11,7 @@ use super::{Delivery, Step, answer_at, before, first_of, unavailable};
 use crate::StreamEnd;
 use crate::store::Published;
 use crate::store::window::Piece;
-use crate::watch::encode::{HEAD_BYTES_MAX, Head, event_field_len, event_field_parts, put_event_field};
+use crate::watch::encode::{HEAD_BYTES_MAX, Head, event_field_len, put_event_field};
 use crate::watch::group::{Measured, SharedGroup};
 use crate::watch::registry::prev_is_visible;
 
@@ -84,11 +84,16 @@ impl Delivery {
             Fetch::Compacted(at) => return Ok(self.end_compacted(watch_id, published, at)),
         };
         hide_compacted(&mut piece.events, published.snapshot.compacted);
-        let (fitting, bytes, next) = fit(&piece, to, bytes_max.saturating_sub(HEAD_BYTES_MAX));
-        if next == from.revision {
-            let with_prev = with_prev && next > published.snapshot.compacted;
-            self.begin_message(watch_id, group, next, with_prev, fragment);
-            return Ok(Step::Scanned);
+        let (mut fitting, mut bytes, mut next) = fit(&piece, to, bytes_max.saturating_sub(HEAD_BYTES_MAX));
+        let is_oversized = next == from.revision;
+        if is_oversized {
+            // If the piece has all of the revision, its length is known, and it needn't be read again.
+            let Some(events) = whole_revision(&piece, next).filter(|events| !fragment || events.len() == 1) else {
+                let with_prev = with_prev && next > published.snapshot.compacted;
+                self.begin_message(watch_id, group, next, with_prev, fragment);
+                return Ok(Step::Scanned);
+            };
+            (fitting, bytes, next) = (events.len(), fields_len(events), next.next());
         }
         let watcher = self.watchers.get_mut(watch_id).expect("it was there above");
         watcher.next = next;
@@ -100,8 +105,13 @@ impl Delivery {
         self.progress.tell(before(next));
         self.hub.flow.caught_up(fitting, bytes);
         answer_at(published, watch_id, before(next)).put(out, self.ids, bytes);
-        for event in &piece.events[..fitting] {
-            put_event_field(out, &event.event, event.prev.as_deref());
+        let events = &piece.events[..fitting];
+        if is_oversized {
+            self.push_events(&wanted, events, out.split(), chunk);
+        } else {
+            for event in events {
+                put_event_field(out, &event.event, event.prev.as_deref());
+            }
         }
         Ok(Step::Sent)
     }
@@ -154,7 +164,7 @@ impl Delivery {
                 event.prev = None;
             }
         }
-        let bytes: usize = piece.events.iter().map(|e| event_field_len(&e.event, e.prev.as_deref())).sum();
+        let bytes = fields_len(&piece.events);
         let done = piece.next.is_none();
         match &mut message.phase {
             Phase::Measure(total) => {
@@ -178,7 +188,7 @@ impl Delivery {
                     return Err(unavailable());
                 }
                 self.hub.flow.caught_up(piece.events.len(), bytes);
-                self.push_events(&piece.events, BytesMut::new(), chunk);
+                self.push_events(&wanted, &piece.events, BytesMut::new(), chunk);
             }
             Phase::Fragment(begun) if bytes > 0 || (*begun && done) => {
                 *begun = true;
@@ -186,7 +196,7 @@ impl Delivery {
                 let mut out = BytesMut::new();
                 head.put(&mut out, self.ids, bytes);
                 self.hub.flow.caught_up(piece.events.len(), bytes);
-                self.push_events(&piece.events, out, chunk);
+                self.push_events(&wanted, &piece.events, out, chunk);
             }
             Phase::Fragment(_) => {}
         }
@@ -231,27 +241,36 @@ impl Delivery {
         }
     }
 
-    /// Queues events as pieces of at most `chunk` bytes. Large events are referenced instead of copied.
-    fn push_events(&mut self, events: &[HistoryEvent], mut out: BytesMut, chunk: usize) {
+    /// Queues the events that were fetched for `wanted`, as pieces of about `chunk` bytes. A fetch ends with the event
+    /// that fills its chunk, so only the last event can be large.
+    fn push_events(&mut self, wanted: &Wanted, mut events: &[HistoryEvent], mut out: BytesMut, chunk: usize) {
+        if let Some((last, others)) = events.split_last()
+            && event_field_len(&last.event, last.prev.as_deref()) > chunk
+        {
+            self.begin_large(wanted, last);
+            events = others;
+        }
         for HistoryEvent { event, prev } in events {
-            let len = event_field_len(event, prev.as_deref());
-            if out.len() + len > chunk && !out.is_empty() {
+            if out.len() + event_field_len(event, prev.as_deref()) > chunk && !out.is_empty() {
                 self.under_way.push_back(out.split().freeze());
             }
-            if len <= chunk {
-                put_event_field(&mut out, event, prev.as_deref());
-                continue;
-            }
-            for mut part in event_field_parts(event, prev.as_deref()) {
-                while !part.is_empty() {
-                    self.under_way.push_back(part.split_to(part.len().min(chunk)));
-                }
-            }
+            put_event_field(&mut out, event, prev.as_deref());
         }
         if !out.is_empty() {
             self.under_way.push_back(out.freeze());
         }
     }
+}
+
+/// Returns the events of the revision at which `piece` begins, unless that revision goes on in the next piece.
+fn whole_revision(piece: &Piece, revision: Revision) -> Option<&[HistoryEvent]> {
+    let count = piece.events.partition_point(|found| found.event.revision() == revision);
+    piece.next.is_none_or(|next| next.revision > revision).then(|| &piece.events[..count])
+}
+
+/// Returns the encoded size of `events` in a response.
+fn fields_len(events: &[HistoryEvent]) -> usize {
+    events.iter().map(|found| event_field_len(&found.event, found.prev.as_deref())).sum()
 }
 
 fn hide_compacted(events: &mut [HistoryEvent], compacted: Revision) {

@@ -26,7 +26,7 @@ const OPEN_SHARE: usize = 4;
 /// Maximum number of cached read results, regardless of their size.
 const PIECES_MAX: usize = 512;
 /// Approximate memory overhead per event.
-const EVENT_OVERHEAD_BYTES: usize = 192;
+pub(super) const EVENT_OVERHEAD_BYTES: usize = 192;
 
 /// Identifies a read. Reads with equal `ReadKey`s share their results.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,16 +95,16 @@ impl Kept {
         for found in &self.events[begin..] {
             let at = point(found);
             if at.revision > span.to {
-                return Piece { events, next: None };
+                return Piece::new(events, None);
             }
             if bytes >= span.bytes_max && !events.is_empty() {
-                return Piece { events, next: Some(at) };
+                return Piece::new(events, Some(at));
             }
             bytes += bytes_of(found);
             events.push(found.clone());
         }
         self.is_open.store(false, Ordering::Relaxed);
-        Piece { events, next: (self.end.revision <= span.to).then_some(self.end) }
+        Piece::new(events, (self.end.revision <= span.to).then_some(self.end))
     }
 }
 
