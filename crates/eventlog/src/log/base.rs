@@ -18,10 +18,27 @@ const BATCH_BYTES: usize = 4 << 20;
 const CHECK_THREADS_MAX: usize = 8;
 const KEYS_PER_THREAD_MIN: usize = 1000;
 
-/// Adds a put to the `base` and `heads` column families. `row` is the event's stored form.
-pub(super) fn put(engine: &Engine, batch: &mut WriteBatch, event: &Event, row: &[u8]) {
-    batch.put_cf(engine.family(Family::Base), event.key(), row);
-    batch.put_cf(engine.family(Family::Heads), event.key(), format::encode_head(event, event.value().len()));
+/// Returns each key of `events` with its last event, in key order.
+pub(super) fn last_changes(events: &[Event]) -> Vec<(&[u8], &Event)> {
+    let mut changes: Vec<_> = events.iter().rev().map(|event| (event.key(), event)).collect();
+    // The sort is stable, so each key's last change comes first and is kept.
+    changes.sort_by_key(|(key, _)| *key);
+    changes.dedup_by_key(|(key, _)| *key);
+    changes
+}
+
+/// Adds puts to the `base` and `heads` column families. The batch is cheapest to write if they are in key order.
+pub(super) fn put_all(engine: &Engine, batch: &mut WriteBatch, puts: &[&Event]) {
+    let base = engine.family(Family::Base);
+    let mut row = Vec::new();
+    for put in puts {
+        put.write_row(&mut row);
+        batch.put_cf(base, put.key(), &row);
+    }
+    let heads = engine.family(Family::Heads);
+    for put in puts {
+        batch.put_cf(heads, put.key(), format::encode_head(put, put.value().len()));
+    }
 }
 
 pub(super) fn delete(engine: &Engine, batch: &mut WriteBatch, key: &[u8]) {

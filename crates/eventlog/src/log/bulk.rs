@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tailwater_model::{Background, Event, EventKind, Revision};
 
 use super::engine::{Engine, Family, write_table};
-use super::{EventLogConfig, StorageError, files, format};
+use super::{EventLogConfig, StorageError, base, files, format};
 
 /// The number of runs that are written at once. Together with the one that is being filled, they take twice
 /// [`EventLogConfig::memtable_bytes`].
@@ -132,10 +132,7 @@ impl<M> Drop for Loader<M> {
 impl Run {
     /// Writes and syncs the run's files. `base` comes before `heads`, so that a key in `heads` always has its row.
     fn write(self, stem: &Path) -> Result<Tables, StorageError> {
-        let mut changes: Vec<(&[u8], &Event)> = self.base.iter().rev().map(|event| (event.key(), event)).collect();
-        // The sort is stable, so each key's last change comes first and is kept.
-        changes.sort_by_key(|(key, _)| *key);
-        changes.dedup_by_key(|(key, _)| *key);
+        let changes = base::last_changes(&self.base);
         let path = |family: Family| stem.with_extension(family.name()).with_added_extension(EXTENSION);
         let value =
             |event: &Event, encode: fn(&Event) -> Vec<u8>| (event.kind() == EventKind::Put).then(|| encode(event));

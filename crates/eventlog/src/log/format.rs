@@ -65,6 +65,8 @@ pub(super) const STATE_PREFIX: &[u8] = &[1];
 const VALUE_VERSION: u8 = 1;
 /// Length of the checksum after each value.
 pub(super) const CHECKSUM_BYTES: usize = 4;
+/// Length of a value in `heads`: the version byte, six numbers and the checksum.
+const HEAD_BYTES: usize = 1 + 6 * 8 + CHECKSUM_BYTES;
 
 pub(super) fn log_key(revision: Revision, sub: u32) -> [u8; 12] {
     let mut key = [0; 12];
@@ -134,7 +136,8 @@ fn check_base_row(key: &[u8], found: Result<Event, RowError>) -> Result<Event, S
 /// Encodes the `heads` row for a put whose value is `value_bytes` long.
 pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
     let Envelope { revision, sub, create_revision, version, lease, .. } = event.envelope();
-    let mut head = vec![VALUE_VERSION];
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    head.push(VALUE_VERSION);
     for number in [revision.0, i64::from(sub), create_revision.0, version, lease.0] {
         head.extend_from_slice(&number.to_le_bytes());
     }

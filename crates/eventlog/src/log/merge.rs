@@ -4,6 +4,10 @@
 //! rows and stores the new merge point. After a crash, the next step continues from the stored merge point. The merged
 //! records are dropped from the log once that batch is flushed.
 //!
+//! A step sorts its events by key. Each key is then looked up once, and both the index and RocksDB's memtables are
+//! visited in order. The rows must go through the memtables: an ingested table file would be durable before the merge
+//! point that covers it, and RocksDB stops all writes while it adds such a file.
+//!
 //! The record at the compacted revision stays in the log, because a watch may start there. The versions that it
 //! supersedes are unreadable, so the last step removes them from base. Otherwise, values deleted exactly at the
 //! compacted revision would take up space until the next compaction.
@@ -20,17 +24,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rocksdb::WriteBatch;
-use tailwater_model::{Event, EventKind, Revision};
+use tailwater_model::{CountedTree, Event, EventKind, Revision};
 
 use super::copy::point_of;
 use super::engine::Family;
 use super::hold::Holds;
 use super::{EventLog, Generation, LogState, MergeHold, MergeProgress, StorageError, base, format};
+use crate::index::KeyHistory;
 
 /// Maximum bytes that a step reads, not counting the last record. The apply thread has to wait while they are written.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of rows removed in one write. The apply thread has to wait for that write.
 const REMOVED_ROWS_MAX: usize = 4096;
+/// Maximum number of events that are sorted together. It bounds the memory for a record that deletes millions of keys.
+const SORTED_EVENTS_MAX: usize = 4096;
 /// Events per step when a caller is waiting for the merge.
 const EVENTS_PER_STEP: usize = 1000;
 /// How often to check whether merging may continue.
@@ -54,7 +61,7 @@ pub(super) fn step(
         return Ok(MergeProgress::Held);
     }
     *merging = target;
-    let mut batch = WriteBatch::default();
+    let mut batch = WriteBatch::with_capacity_bytes(BATCH_BYTES_MAX);
     let mut removals = Removals { log, compacted: state.compacted, batch: WriteBatch::default() };
     let mut merged = 0;
     let mut reached = state.merge_point;
@@ -92,7 +99,7 @@ fn merge(
     // versions that a newer compaction made unreadable. Use a snapshot of it instead of holding the lock, because this
     // thread may be preempted during a lookup.
     let tree = log.tree.lock().clone();
-    let newest = |event: &Event, at| tree.get(event.key())?.newest_at(at).map(|newest| (newest.revision, newest.sub));
+    let mut events = Vec::with_capacity(events_max.min(SORTED_EVENTS_MAX));
     let mut merged = 0;
     let mut bytes = 0;
     let mut dropped = 0;
@@ -108,23 +115,46 @@ fn merge(
         merge_point = event.revision();
         merged += 1;
         bytes += event.bytes().len();
-        let place = (event.revision(), event.sub());
-        if newest(&event, target).is_some_and(|newest| newest > place) {
-            // A later event in this step determines the key's row.
-        } else if event.kind() == EventKind::Put && newest(&event, state.compacted) == Some(place) {
-            base::put(engine, batch, &event, &event.to_row());
-        } else {
-            removals.add(event.key())?;
-        }
         // Count the superseded version and, for a delete, the tombstone.
         dropped += u64::from(event.prev().is_some()) + u64::from(event.kind() == EventKind::Delete);
+        events.push(event);
+        if events.len() == SORTED_EVENTS_MAX {
+            base::put_all(engine, batch, &select(&events, &tree, state.compacted, removals)?);
+            events.clear();
+        }
     }
+    base::put_all(engine, batch, &select(&events, &tree, state.compacted, removals)?);
     engine.pace.count(bytes);
     // All rows up to `reached` were visited. `reached` may be above the last row, because revision 1 has no record.
     let value = format::sealed(format::MERGE_POINT_KEY, format::encode_revision(reached));
     batch.put_cf(engine.family(Family::State), format::MERGE_POINT_KEY, value);
     metrics::counter!(crate::metrics::ROWS_DROPPED).increment(dropped);
     Ok((merged, reached))
+}
+
+/// Returns the puts among `events` that are live at `compacted`, in key order. Adds the keys that must have no row in
+/// `base` to `removals`.
+fn select<'e>(
+    events: &'e [Event],
+    tree: &CountedTree<KeyHistory>,
+    compacted: Revision,
+    removals: &mut Removals<'_>,
+) -> Result<Vec<&'e Event>, StorageError> {
+    let target = Revision(compacted.0 - 1);
+    let mut puts = Vec::with_capacity(events.len());
+    for (key, event) in base::last_changes(events) {
+        let history = tree.get(key);
+        let newest = |at| history?.newest_at(at).map(|newest| (newest.revision, newest.sub));
+        let place = (event.revision(), event.sub());
+        if newest(target).is_some_and(|newest| newest > place) {
+            // A later event in this merge determines the key's row.
+        } else if event.kind() == EventKind::Put && newest(compacted) == Some(place) {
+            puts.push(event);
+        } else {
+            removals.add(key)?;
+        }
+    }
+    Ok(puts)
 }
 
 /// Removes the `base` rows that are superseded by the record at the compacted revision.
@@ -162,6 +192,9 @@ impl Removals<'_> {
     fn write(&mut self) -> Result<(), StorageError> {
         // Set this before deleting the rows, so that any copy that finds them missing also sees the new value.
         self.log.cleared.store(self.compacted.0, Ordering::SeqCst);
+        if self.batch.is_empty() {
+            return Ok(());
+        }
         self.log.engine.write(std::mem::take(&mut self.batch))
     }
 }

@@ -32,16 +32,23 @@ impl<'a> Scan<'a> {
     /// # Errors
     /// Fails if a storage error occurs, or if a row is corrupt or missing.
     pub(crate) fn next_event(&mut self) -> Result<Option<Event>, StorageError> {
-        let Some(((revision, sub), row)) = self.next_row()? else { return Ok(None) };
-        format::read_log_row(revision, sub, row).map(Some)
+        self.next_with(|(revision, sub), row| format::copy_log_row(revision, sub, row))
     }
 
     /// Returns the next row in stored form, with its (revision, sub). The row is not validated.
     pub(super) fn next_row(&mut self) -> Result<Option<PlacedRow>, StorageError> {
-        let Some((key, row)) = self.rows.next_row()? else { return Ok(None) };
-        let place = format::parse_log_key(&key)?;
+        self.next_with(|place, row| Ok((place, Bytes::copy_from_slice(row))))
+    }
+
+    /// Passes the next row to `read`, which copies what it needs.
+    fn next_with<T>(
+        &mut self,
+        read: impl FnOnce((Revision, u32), &[u8]) -> Result<T, StorageError>,
+    ) -> Result<Option<T>, StorageError> {
+        let Some((key, row)) = self.rows.row()? else { return Ok(None) };
+        let place = format::parse_log_key(key)?;
         if let Some(last) = self.last
-            && !format::follows(last, place, &row)
+            && !format::follows(last, place, row)
         {
             let found = format::place_of_log(place.0, place.1);
             return Err(StorageError::Inconsistent(match last {
@@ -54,6 +61,8 @@ impl<'a> Scan<'a> {
             }));
         }
         self.last = Some(place);
-        Ok(Some((place, row)))
+        let found = read(place, row);
+        self.rows.step();
+        found.map(Some)
     }
 }

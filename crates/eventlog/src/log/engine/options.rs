@@ -33,6 +33,10 @@ const NO_FLUSH_AT_CLOSE: &str = "avoid_flush_during_shutdown=true";
 /// whole file at once, and the raft log's next sync would wait behind it. The Rust binding has no setter for this
 /// option either.
 const PACED_WRITES: &str = "strict_bytes_per_sync=true";
+/// Makes a memtable search for a new row's place from the previous row, instead of from the top. That is much shorter
+/// for rows that come in key order. RocksDB keeps one such starting point for each prefix, so the prefix is empty. The
+/// Rust binding has no setter for this option.
+const SORTED_INSERTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
 /// The format of the table files, which every release reads. RocksDB's default may rise with an update of the library,
 /// and an earlier release would then report corruption after a rollback.
 const TABLE_FORMAT_VERSION: i32 = 7;
@@ -122,6 +126,9 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
         blocks.set_bloom_filter(10.0, false);
     }
     let mut options = Options::default();
+    if matches!(family, Family::Base | Family::Heads) {
+        options = options.get_options_from_string(SORTED_INSERTS).expect("RocksDB has this option");
+    }
     options.set_block_based_table_factory(&blocks);
     // The caller flushes at `memtable_bytes`. RocksDB flushes on its own only if the caller falls behind.
     options.set_write_buffer_size(memtable_bytes.saturating_mul(2).max(64 << 10));

@@ -46,7 +46,7 @@ fn restart_frees_values_that_an_earlier_release_kept() {
     assert_eq!(writer.log.merge_step(1000).unwrap(), MergeProgress::Done);
     let mut back = WriteBatch::default();
     let current = writer.log.current();
-    base::put(&current.engine, &mut back, &writer.events[0], &writer.events[0].to_row());
+    base::put_all(&current.engine, &mut back, &[writer.events[0].as_ref()]);
     current.engine.write(back).unwrap();
     drop(current);
     writer.log.flush().unwrap();
@@ -106,4 +106,38 @@ fn a_crash_between_removals_and_the_new_merge_point_loses_nothing() {
     check(&log, &index, &writer);
     assert_eq!(log.merge_step(1000).unwrap(), MergeProgress::Done);
     check(&log, &index, &writer);
+}
+
+#[test]
+fn a_step_writes_the_last_version_of_each_key_in_key_order() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut writer = Writer::open(dir.path());
+    writer.record(&[("c", Some("value 3")), ("a", Some("value 0")), ("d", Some("value 4"))], None);
+    writer.record(&[("b", Some("value 2")), ("d", None), ("a", Some("value 1"))], None);
+    writer.record(&[("last", Some("value 5"))], Some(4));
+    let current = writer.log.current();
+    let mut removals = Removals { log: &current, compacted: Revision(4), batch: WriteBatch::default() };
+    let mut batch = WriteBatch::default();
+    let merged = merge(&current, &current.state(), 1000, &mut batch, &mut removals).expect("merged");
+    assert_eq!(merged, (6, Revision(3)));
+    let values: Vec<_> = batch.data().windows(7).filter(|bytes| bytes.starts_with(b"value ")).collect();
+    assert_eq!(values, [b"value 1", b"value 2", b"value 3"]);
+}
+
+#[test]
+fn a_record_that_is_too_large_to_sort_at_once_is_merged_whole() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut writer = Writer::open(dir.path());
+    let keys: Vec<_> = (0..SORTED_EVENTS_MAX + 10).rev().map(|number| format!("key/{number:05}")).collect();
+    let puts: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("1"))).collect();
+    // The first two keys change again in the part that is sorted second.
+    let again = [(keys[0].as_str(), Some("2")), (keys[1].as_str(), None)];
+    let deletes: Vec<_> = keys[2..].iter().map(|key| (key.as_str(), None)).collect();
+    for (record, rows) in [([&puts[..], &again[..]].concat(), keys.len() - 1), (deletes, 1)] {
+        writer.record(&record, None);
+        writer.record(&[("last", Some("1"))], Some(writer.log.state().revision.0 + 1));
+        while writer.log.merge_step(10).expect("merged") == MergeProgress::More {}
+        assert_eq!(based(&writer.log).len(), rows);
+        check(&writer.log, &writer.index, &writer);
+    }
 }
