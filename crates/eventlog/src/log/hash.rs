@@ -10,7 +10,7 @@
 //!   sum, modulo 2^32, of one number per event: the CRC-32C of revision and sub-revision (12 bytes, big endian) and the
 //!   event bytes, times an odd constant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use tailwater_api::wire;
@@ -20,8 +20,10 @@ use super::engine::Family;
 use super::generation::Generation;
 use super::{EventLog, LogState, StorageError, format};
 
+mod checksum;
 mod ordered;
 
+use checksum::Checksum;
 use ordered::Ordered;
 
 /// A multiplier that spreads a checksum over all bits. In a plain sum of checksums, differences would cancel out more
@@ -29,6 +31,8 @@ use ordered::Ordered;
 const SPREAD: u32 = 0x9e37_79b1;
 /// The bucket that holds the keys in etcd's database.
 const BUCKET: &[u8] = b"key";
+/// Consecutive rows are gathered until they have this many bytes, because the CRC of a long slice costs less per byte.
+const GATHERED_BYTES: usize = 8 << 10;
 
 /// A hash of all of a member's data. Identical histories produce identical hashes. Hashes taken at different compacted
 /// revisions are not comparable.
@@ -77,20 +81,17 @@ impl EventLog {
     /// See [`HashError`].
     pub fn hash_kv(&self, at: Option<Revision>) -> Result<StoreHash, HashError> {
         self.hashed(at, |held| {
-            let later = held.later_keys()?;
-            let mut is_any_live = later.values().any(|is_live| *is_live);
+            let later = held.later()?;
+            let mut is_any_live = later.keys.values().any(|is_live| *is_live);
             let mut hash = held.hash_live(|event| {
-                let is_live = !later.contains_key(event.key());
+                let is_live = !later.keys.contains_key(event.key());
                 is_any_live |= is_live;
                 is_live
             })?;
             if !is_any_live {
                 hash = held.hash_live(|_| true)?;
             }
-            held.each_later(|event| {
-                hash = row(event).iter().fold(hash, |hash, part| crc32c::crc32c_append(hash, part));
-            })?;
-            Ok(hash)
+            Ok(later.rows.after(hash))
         })
     }
 
@@ -122,72 +123,105 @@ struct Held<'a> {
     superseding: Superseding,
 }
 
+/// What [`EventLog::hash_kv`] needs to know about the events after the compacted revision.
+#[derive(Default)]
+struct Later {
+    /// The checksum of their rows in etcd's database.
+    rows: Checksum,
+    /// Their keys, and whether each is live at the requested revision. These select the versions up to the compacted
+    /// revision, so the map stays empty before the first compaction.
+    keys: HashMap<Box<[u8]>, bool>,
+}
+
 /// Maps each key changed between the merge point and the compacted revision to the (revision, sub) of its last version,
 /// or to `None` if it was deleted. Once merging into the base has caught up, that span is a single revision.
 type Superseding = BTreeMap<Bytes, Option<(Revision, u32)>>;
 
 fn superseding(log: &Generation, state: &LogState) -> Result<Superseding, StorageError> {
     let mut last = BTreeMap::new();
-    let mut scan = log.scan((state.merge_point.next(), 0), state.compacted);
-    while let Some(event) = scan.next_event()? {
+    each_event(log, state.merge_point, state.compacted, |event| {
         let place = (event.kind() == EventKind::Put).then(|| (event.revision(), event.sub()));
         last.insert(Bytes::copy_from_slice(event.key()), place);
-    }
+    })?;
     Ok(last)
+}
+
+/// Visits the log's events above the revision `after` and up to the revision `to`, in order.
+fn each_event(
+    log: &Generation,
+    after: Revision,
+    to: Revision,
+    mut each: impl FnMut(&Event),
+) -> Result<(), StorageError> {
+    // Even an empty scan may read from the disk.
+    if after >= to {
+        return Ok(());
+    }
+    let mut scan = log.scan((after.next(), 0), to);
+    while let Some(event) = scan.next_event()? {
+        each(&event);
+    }
+    Ok(())
 }
 
 impl Held<'_> {
     /// Visits the versions that are live at the compacted revision, in no particular order.
     fn each_live(&self, mut each: impl FnMut(&Event)) -> Result<(), StorageError> {
         let mut base = self.log.engine.rows(Family::Base, &[], None);
-        while let Some((key, row)) = base.next_row()? {
-            if !self.superseding.contains_key(&key) {
-                each(&format::read_base_row(&key, row)?);
+        while let Some((key, row)) = base.row()? {
+            if !self.superseding.contains_key(key) {
+                each(&format::copy_base_row(key, row)?);
             }
+            base.step();
         }
-        let mut scan = self.log.scan((self.state.merge_point.next(), 0), self.state.compacted);
-        while let Some(event) = scan.next_event()? {
+        each_event(self.log, self.state.merge_point, self.state.compacted, |event| {
             if self.superseding.get(event.key()) == Some(&Some((event.revision(), event.sub()))) {
-                each(&event);
+                each(event);
             }
-        }
-        Ok(())
+        })
     }
 
     /// Computes etcd's checksum over the versions that are live at the compacted revision and pass `is_wanted`.
     fn hash_live(&self, mut is_wanted: impl FnMut(&Event) -> bool) -> Result<u32, StorageError> {
         let mut ordered = Ordered::new(crc32c::crc32c(BUCKET));
+        let mut row = Vec::new();
         while ordered.begin_pass() {
             self.each_live(|event| {
                 if is_wanted(event) {
-                    ordered.add((event.revision(), event.sub()), &row(event));
+                    row.clear();
+                    append_row(&mut row, event);
+                    ordered.add((event.revision(), event.sub()), &row);
                 }
             })?;
         }
         Ok(ordered.hash())
     }
 
-    /// Returns the keys that changed after the compacted revision, and whether each is live at the requested revision.
-    fn later_keys(&self) -> Result<BTreeMap<Bytes, bool>, StorageError> {
-        let mut keys = BTreeMap::new();
+    /// Reads the events after the compacted revision.
+    fn later(&self) -> Result<Later, StorageError> {
+        let mut later = Later::default();
+        let mut rows = Vec::new();
         self.each_later(|event| {
-            let is_live = event.kind() == EventKind::Put;
-            match keys.get_mut(event.key()) {
-                Some(known) => *known = is_live,
-                None => drop(keys.insert(Bytes::copy_from_slice(event.key()), is_live)),
+            append_row(&mut rows, event);
+            if rows.len() >= GATHERED_BYTES {
+                later.rows.add(&rows);
+                rows.clear();
+            }
+            if self.state.compacted > Revision(0) {
+                let is_live = event.kind() == EventKind::Put;
+                match later.keys.get_mut(event.key()) {
+                    Some(known) => *known = is_live,
+                    None => drop(later.keys.insert(event.key().into(), is_live)),
+                }
             }
         })?;
-        Ok(keys)
+        later.rows.add(&rows);
+        Ok(later)
     }
 
     /// Visits the events after the compacted revision, in order.
-    fn each_later(&self, mut each: impl FnMut(&Event)) -> Result<(), StorageError> {
-        let from = self.state.compacted.max(self.state.merge_point).next();
-        let mut scan = self.log.scan((from, 0), self.revision);
-        while let Some(event) = scan.next_event()? {
-            each(&event);
-        }
-        Ok(())
+    fn each_later(&self, each: impl FnMut(&Event)) -> Result<(), StorageError> {
+        each_event(self.log, self.state.compacted.max(self.state.merge_point), self.revision, each)
     }
 }
 
@@ -196,19 +230,27 @@ fn number(event: &Event) -> u32 {
     crc32c::crc32c_append(checksum, event.bytes()).wrapping_mul(SPREAD)
 }
 
-/// Encodes an event as a row in etcd's database. The row key consists of the revision, `_` and the sub-revision,
+/// Appends an event's row in etcd's database to `out`. The row key consists of the revision, `_` and the sub-revision,
 /// followed by `t` for a delete. The row value is the `mvccpb.KeyValue`; for a delete, it holds only the key.
-fn row(event: &Event) -> [Bytes; 2] {
-    let mut at = [event.revision().0.to_be_bytes(), i64::from(event.sub()).to_be_bytes()].join(&b'_');
-    if event.kind() == EventKind::Put {
-        return [at.into(), event.key_value()];
+fn append_row(out: &mut Vec<u8>, event: &Event) {
+    out.extend_from_slice(&event.revision().0.to_be_bytes());
+    out.push(b'_');
+    out.extend_from_slice(&i64::from(event.sub()).to_be_bytes());
+    match event.kind() {
+        EventKind::Put => out.extend_from_slice(key_value(event)),
+        EventKind::Delete => {
+            out.push(b't');
+            wire::put_bytes_field(out, 1, event.key());
+        }
     }
-    at.push(b't');
-    let mut deleted = Vec::new();
-    if !event.key().is_empty() {
-        wire::put_bytes_field(&mut deleted, 1, event.key());
-    }
-    [at.into(), deleted.into()]
+}
+
+/// Returns a put's `mvccpb.KeyValue`, which follows a tag of one byte and a length. [`Event::key_value`] would allocate
+/// a reference count for each row.
+fn key_value(put: &Event) -> &[u8] {
+    let mut rest = &put.bytes()[1..];
+    prost::decode_length_delimiter(&mut rest).expect("the event was checked when it was read");
+    rest
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Writer {
         }
     }
 
-    fn live_at(&self, at: Revision) -> BTreeMap<Vec<u8>, Arc<Event>> {
+    pub(crate) fn live_at(&self, at: Revision) -> BTreeMap<Vec<u8>, Arc<Event>> {
         let mut live = BTreeMap::new();
         for event in self.events.iter().filter(|event| event.revision() <= at) {
             match event.kind() {

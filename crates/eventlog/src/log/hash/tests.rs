@@ -75,3 +75,59 @@ fn etcd_hash_does_not_depend_on_the_merge_point() {
     assert_eq!(writer.log.hash_kv(None).unwrap(), unfolded);
     assert_ne!(writer.log.hash_kv(Some(Revision(170))).unwrap().hash, unfolded.hash);
 }
+
+/// Builds the rows of etcd's database that `HashKV` covers at `at`, and returns their CRC.
+fn hash_of_etcds_rows(writer: &Writer, at: Revision) -> u32 {
+    let compacted = writer.log.state().compacted;
+    let (old, live) = (writer.live_at(compacted), writer.live_at(at));
+    let mut bytes = b"key".to_vec();
+    for event in writer.events.iter().filter(|event| event.revision() <= at) {
+        let is_old = old.get(event.key()) == Some(event);
+        let is_kept = is_old && (live.is_empty() || live.get(event.key()) == Some(event));
+        if event.revision() <= compacted && !is_kept {
+            continue;
+        }
+        bytes.extend(event.revision().0.to_be_bytes());
+        bytes.push(b'_');
+        bytes.extend(i64::from(event.sub()).to_be_bytes());
+        if event.kind() == EventKind::Put {
+            bytes.extend(event.key_value());
+        } else {
+            bytes.push(b't');
+            wire::put_bytes_field(&mut bytes, 1, event.key());
+        }
+    }
+    crc32c::crc32c(&bytes)
+}
+
+#[test]
+fn etcd_hash_is_the_crc_of_etcds_rows_at_every_revision() {
+    let check = |writer: &Writer| {
+        let state = writer.log.state();
+        for at in (state.compacted.0.max(1)..=state.revision.0).map(Revision) {
+            let hash = writer.log.hash_kv(Some(at)).expect("hashed").hash;
+            assert_eq!(hash, hash_of_etcds_rows(writer, at), "at {at} of {state:?}");
+        }
+    };
+    for jumps in [false, true] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut writer = Writer { jumps, ..Writer::open(dir.path()) };
+        writer.record(&[("long", Some(&"v".repeat(20_000))), ("empty", Some(""))], None);
+        writer.mixed(60);
+        let compacted = writer.log.state().revision.0;
+        writer.mixed(10);
+        // With no live key, etcd hashes other rows.
+        let live = writer.live_at(writer.log.state().revision);
+        let keys = live.keys().map(|key| str::from_utf8(key).expect("the keys are text"));
+        writer.record(&keys.map(|key| (key, None)).collect::<Vec<_>>(), None);
+        writer.mixed(5);
+        check(&writer);
+        writer.record(&[], Some(compacted));
+        check(&writer);
+        while writer.log.merge_step(30).expect("merged") == MergeProgress::More {
+            check(&writer);
+        }
+        writer.log.flush().expect("flushed");
+        check(&writer);
+    }
+}
