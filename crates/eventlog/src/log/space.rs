@@ -308,19 +308,6 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_rewritten_periodically() {
-        let dir = tempfile::tempdir().unwrap();
-        let _writer = Writer::open(dir.path());
-        let files = std::fs::read_dir(config(dir.path()).path).unwrap().map(|file| file.unwrap().path());
-        let options = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
-        let options = std::fs::read_to_string(options).unwrap();
-        let mut periods: Vec<_> =
-            options.lines().filter_map(|line| line.trim().strip_prefix("periodic_compaction_seconds=")).collect();
-        periods.dedup();
-        assert_eq!(periods, ["0"]);
-    }
-
-    #[test]
     fn a_store_counts_the_same_however_well_it_compresses() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::open(dir.path());

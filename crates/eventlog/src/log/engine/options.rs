@@ -151,3 +151,30 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
     }
     options
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::log::tests::Writer;
+
+    /// Returns the values that RocksDB reports for an option of a new store, one for each column family.
+    fn values_of(option: &str) -> Vec<String> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let _writer = Writer::open(dir.path());
+        let files = std::fs::read_dir(dir.path()).expect("listed").map(|file| file.expect("a file").path());
+        let newest = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().expect("a file of options");
+        let text = std::fs::read_to_string(newest).expect("read");
+        let values = text.lines().filter_map(|line| line.trim().strip_prefix(option)?.strip_prefix('='));
+        values.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn no_file_is_rewritten_periodically() {
+        assert_eq!(values_of("periodic_compaction_seconds"), ["0"; 5]);
+    }
+
+    #[test]
+    fn two_column_families_search_from_their_last_insert() {
+        let values = values_of("memtable_insert_with_hint_prefix_extractor");
+        assert_eq!(values.iter().filter(|value| value.contains("CappedPrefix.0")).count(), 2, "{values:?}");
+    }
+}
