@@ -1,49 +1,61 @@
 //! Parses and formats text the way Go's libraries do, because scripts depend on etcdctl's exact output.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use tailwater_text::duration::{self, Malformed};
 use unicode_properties::{GeneralCategoryGroup as Group, UnicodeGeneralCategory as _};
 
-/// Quotes text and escapes unprintable characters.
-pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
-    let mut out = String::from('"');
-    for chunk in text.as_ref().utf8_chunks() {
-        for c in chunk.valid().chars() {
-            escape(c, &mut out);
+/// Displays text in quotes, with unprintable characters escaped.
+pub(crate) struct Quoted<'a>(pub(crate) &'a [u8]);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_char('"')?;
+        for chunk in self.0.utf8_chunks() {
+            escape_text(chunk.valid(), out)?;
+            for byte in chunk.invalid() {
+                write!(out, "\\x{byte:02x}")?;
+            }
         }
-        for byte in chunk.invalid() {
-            write!(out, "\\x{byte:02x}").expect("a string takes everything");
-        }
+        out.write_char('"')
     }
-    out.push('"');
-    out
 }
 
-fn escape(c: char, out: &mut String) {
-    let is_printable = || c == ' ' || !matches!(c.general_category_group(), Group::Separator | Group::Other);
+/// Returns the text as [`Quoted`] displays it.
+pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
+    Quoted(text.as_ref()).to_string()
+}
+
+/// Copies each run of plain ASCII at once, which is most of a typical key or value.
+fn escape_text(mut text: &str, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let is_special = |byte: u8| matches!(byte, ..b' ' | b'"' | b'\\' | 0x7f..);
+    while let Some(at) = text.bytes().position(is_special) {
+        let (plain, rest) = text.split_at(at);
+        out.write_str(plain)?;
+        let mut letters = rest.chars();
+        escape(letters.next().expect("a character begins at the special byte"), out)?;
+        text = letters.as_str();
+    }
+    out.write_str(text)
+}
+
+fn escape(c: char, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let is_printable = || !matches!(c.general_category_group(), Group::Separator | Group::Other);
     match c {
-        '"' => out.push_str("\\\""),
-        '\\' => out.push_str("\\\\"),
-        '\'' => out.push(c),
-        '\x07' => out.push_str("\\a"),
-        '\x08' => out.push_str("\\b"),
-        '\x0c' => out.push_str("\\f"),
-        '\n' => out.push_str("\\n"),
-        '\r' => out.push_str("\\r"),
-        '\t' => out.push_str("\\t"),
-        '\x0b' => out.push_str("\\v"),
-        c if is_printable() => out.push(c),
-        c => {
-            let code = u32::from(c);
-            let written = match code {
-                ..0x80 => write!(out, "\\x{code:02x}"),
-                0x80..0x1_0000 => write!(out, "\\u{code:04x}"),
-                _ => write!(out, "\\U{code:08x}"),
-            };
-            written.expect("a string takes everything");
-        }
+        '"' => out.write_str("\\\""),
+        '\\' => out.write_str("\\\\"),
+        '\x07' => out.write_str("\\a"),
+        '\x08' => out.write_str("\\b"),
+        '\x0c' => out.write_str("\\f"),
+        '\n' => out.write_str("\\n"),
+        '\r' => out.write_str("\\r"),
+        '\t' => out.write_str("\\t"),
+        '\x0b' => out.write_str("\\v"),
+        c if c.is_ascii_control() => write!(out, "\\x{:02x}", u32::from(c)),
+        c if is_printable() => out.write_char(c),
+        ..='\u{ffff}' => write!(out, "\\u{:04x}", u32::from(c)),
+        _ => write!(out, "\\U{:08x}", u32::from(c)),
     }
 }
 
@@ -147,6 +159,7 @@ mod tests {
             "\"a\\\"b\\\\c'\\n\\a\\x01\\x7f é\u{301}\\u00a0\u{1f600}\\ue000\""
         );
         assert_eq!(quote(b"\xff\x00a"), r#""\xff\x00a""#);
+        assert_eq!(quote(" ~\x1f\u{80}\u{e0001}end"), r#"" ~\x1f\u0080\U000e0001end""#);
         assert_eq!(unquote(r#""a\"\x41\u00e9\101\n" rest"#), Some(("a\"AéA\n".into(), " rest")));
         for wrong in ["a", "\"a", r#""\q""#, r#""\x4""#] {
             assert_eq!(unquote(wrong), None, "{wrong}");

@@ -5,13 +5,16 @@ mod json;
 mod protobuf;
 mod rows;
 mod simple;
+mod sink;
 mod table;
+
+use std::io::{self, Write};
 
 use prost::Message;
 use tailwater_client::api as pb;
 
+use self::sink::Sink;
 use crate::failure::{self, Failure};
-use crate::settings;
 
 /// The output formats that `--write-out` accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,15 +154,23 @@ impl Printer {
     /// # Errors
     /// Fails if the format doesn't support this kind of response, or the output can't be written.
     pub(crate) fn print(&self, answer: &Answer) -> Result<(), Failure> {
+        self.write(answer, &mut io::stdout().lock())
+    }
+
+    fn write(&self, answer: &Answer, output: &mut dyn Write) -> Result<(), Failure> {
         let unsupported =
             |format| Failure::new(failure::BAD_FEATURE, format!("{format} not supported as output format"));
-        let text = match self.format {
-            Format::Simple => simple::text(self, answer),
-            Format::Fields => fields::text(self.is_hex, answer).ok_or_else(|| unsupported("fields"))?.into_bytes(),
-            Format::Json => json::text(self.is_hex, answer).into_bytes(),
-            Format::Protobuf => protobuf::bytes(answer).ok_or_else(|| unsupported("protobuf"))?,
-            Format::Table => table::text(answer).ok_or_else(|| unsupported("table"))?.into_bytes(),
-        };
-        settings::write(text)
+        let mut out = Sink::new(output);
+        match self.format {
+            Format::Simple => simple::write(self, answer, &mut out),
+            Format::Fields => fields::write(self.is_hex, answer, &mut out).ok_or_else(|| unsupported("fields"))?,
+            Format::Json => json::write(self.is_hex, answer, &mut out),
+            Format::Protobuf => out.put(protobuf::bytes(answer).ok_or_else(|| unsupported("protobuf"))?),
+            Format::Table => out.put(table::text(answer).ok_or_else(|| unsupported("table"))?),
+        }
+        Ok(out.finish()?)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,29 +1,28 @@
 //! `--write-out=fields`: one line per field.
 
-use std::fmt::Write as _;
+use std::fmt::Display;
 
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_client::api as pb;
 use tailwater_client::api::response_op::Response;
 
 use super::Answer;
-use crate::go::quote;
+use super::sink::Sink;
+use crate::go::{Quoted, quote};
 
-/// Formats a response. Returns `None` if etcdctl doesn't support the `fields` format for it.
-pub(super) fn text(is_hex: bool, answer: &Answer) -> Option<String> {
-    let mut out = Out { is_hex, text: String::new() };
-    out.answer(answer)?;
-    Some(out.text)
+/// Writes a response. Returns `None`, and writes nothing, if etcdctl doesn't support the `fields` format for it.
+pub(super) fn write(is_hex: bool, answer: &Answer, text: &mut Sink<'_>) -> Option<()> {
+    Out { is_hex, text }.answer(answer)
 }
 
-struct Out {
+struct Out<'a, 'b> {
     is_hex: bool,
-    text: String,
+    text: &'a mut Sink<'b>,
 }
 
-impl Out {
-    fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        writeln!(self.text, "\"{name}\" : {value}").expect("a string takes everything");
+impl Out<'_, '_> {
+    fn field(&mut self, name: impl Display, value: impl Display) {
+        writeln!(self.text, "\"{name}\" : {value}");
     }
 
     /// Writes a member ID or cluster ID.
@@ -31,7 +30,7 @@ impl Out {
         if self.is_hex { self.field(name, format_args!("{id:x}")) } else { self.field(name, id) }
     }
 
-    fn lease(&mut self, name: &str, id: i64) {
+    fn lease(&mut self, name: impl Display, id: i64) {
         if self.is_hex { self.field(name, format_args!("{id:016x}")) } else { self.field(name, id) }
     }
 
@@ -46,12 +45,12 @@ impl Out {
     }
 
     fn pair(&mut self, prefix: &str, pair: &KeyValue) {
-        self.field(&format!("{prefix}Key"), quote(&pair.key));
-        self.field(&format!("{prefix}CreateRevision"), pair.create_revision);
-        self.field(&format!("{prefix}ModRevision"), pair.mod_revision);
-        self.field(&format!("{prefix}Version"), pair.version);
-        self.field(&format!("{prefix}Value"), quote(&pair.value));
-        self.lease(&format!("{prefix}Lease"), pair.lease);
+        self.field(format_args!("{prefix}Key"), Quoted(&pair.key));
+        self.field(format_args!("{prefix}CreateRevision"), pair.create_revision);
+        self.field(format_args!("{prefix}ModRevision"), pair.mod_revision);
+        self.field(format_args!("{prefix}Version"), pair.version);
+        self.field(format_args!("{prefix}Value"), Quoted(&pair.value));
+        self.lease(format_args!("{prefix}Lease"), pair.lease);
     }
 
     fn answer(&mut self, answer: &Answer) -> Option<()> {
@@ -100,7 +99,7 @@ impl Out {
                     self.field("Health", of.is_healthy);
                     self.field("Took", &of.took);
                     self.field("Error", &of.error);
-                    self.text.push('\n');
+                    self.text.put("\n");
                 }
             }
             Answer::Status(endpoints) => {
@@ -114,7 +113,7 @@ impl Out {
                     self.field("Endpoint", quote(endpoint));
                     self.field("Hash", answer.hash);
                     self.field("HashRevision", answer.hash_revision);
-                    self.text.push('\n');
+                    self.text.put("\n");
                 }
             }
             Answer::Alarms(answer) => {
@@ -122,7 +121,7 @@ impl Out {
                 for alarm in &answer.alarms {
                     self.id("MemberID", alarm.member_id);
                     self.field("AlarmType", alarm.alarm().as_str_name());
-                    self.text.push('\n');
+                    self.text.put("\n");
                 }
             }
             Answer::Role { answer, .. } => {
@@ -137,7 +136,7 @@ impl Out {
             Answer::Roles(answer) => {
                 self.header(answer.header.as_ref());
                 let roles: String = answer.roles.iter().map(|role| format!(" {}", quote(role))).collect();
-                writeln!(self.text, "\"Roles\" :{roles}").expect("a string takes everything");
+                writeln!(self.text, "\"Roles\" :{roles}");
             }
             Answer::Other(other) => self.header(Some(other.header.as_ref()?)),
         }
@@ -193,7 +192,7 @@ impl Out {
                 self.field("ClientURL", quote(url));
             }
             self.field("IsLearner", member.is_learner);
-            self.text.push('\n');
+            self.text.put("\n");
         }
     }
 
@@ -213,6 +212,6 @@ impl Out {
         self.field("Endpoint", quote(endpoint));
         self.field("DowngradeTargetVersion", quote(&downgrade.target_version));
         self.field("DowngradeEnabled", downgrade.enabled);
-        self.text.push('\n');
+        self.text.put("\n");
     }
 }

@@ -1,29 +1,27 @@
 //! `--write-out=simple`: raw keys and values, and short messages.
 
 use std::fmt::Display;
-use std::io::Write as _;
 
 use tailwater_client::KeyRange;
 use tailwater_client::api as pb;
 use tailwater_client::api::response_op::Response;
 
 use super::rows::{self, Row};
+use super::sink::Sink;
 use super::{Answer, Printer};
 
-pub(super) fn text(printer: &Printer, answer: &Answer) -> Vec<u8> {
-    let mut out = Out { printer, text: Vec::new() };
-    out.answer(answer);
-    out.text
+pub(super) fn write(printer: &Printer, answer: &Answer, text: &mut Sink<'_>) {
+    Out { printer, text }.answer(answer);
 }
 
-struct Out<'a> {
+struct Out<'a, 'b> {
     printer: &'a Printer,
-    text: Vec<u8>,
+    text: &'a mut Sink<'b>,
 }
 
-impl Out<'_> {
+impl Out<'_, '_> {
     fn line(&mut self, line: impl Display) {
-        writeln!(self.text, "{line}").expect("memory takes everything");
+        writeln!(self.text, "{line}");
     }
 
     fn rows(&mut self, rows: &[Row]) {
@@ -35,12 +33,12 @@ impl Out<'_> {
     fn bytes(&mut self, bytes: &[u8]) {
         if self.printer.is_hex {
             for byte in bytes {
-                write!(self.text, "\\x{byte:02x}").expect("memory takes everything");
+                write!(self.text, "\\x{byte:02x}");
             }
         } else {
-            self.text.extend_from_slice(bytes);
+            self.text.put(bytes);
         }
-        self.text.push(b'\n');
+        self.text.put("\n");
     }
 
     fn pairs<'b>(&mut self, pairs: impl IntoIterator<Item = &'b tailwater_api::mvccpb::KeyValue>) {
@@ -100,7 +98,7 @@ impl Out<'_> {
                     self.line(role);
                 }
             }
-            Answer::Other(other) => self.text.extend_from_slice(other.text.as_bytes()),
+            Answer::Other(other) => self.text.put(&other.text),
         }
     }
 
@@ -132,12 +130,11 @@ impl Out<'_> {
         if *granted_ttl == 0 && *ttl == -1 {
             return self.line(format_args!("lease {id:016x} already expired"));
         }
-        write!(self.text, "lease {id:016x} granted with TTL({granted_ttl}s), remaining({ttl}s)")
-            .expect("memory takes everything");
+        write!(self.text, "lease {id:016x} granted with TTL({granted_ttl}s), remaining({ttl}s)");
         if has_keys {
-            self.text.extend_from_slice(b", attached keys([");
-            self.text.extend_from_slice(&keys.join(&b" "[..]));
-            self.text.extend_from_slice(b"])");
+            self.text.put(", attached keys([");
+            self.text.put(keys.join(&b" "[..]));
+            self.text.put("])");
         }
         self.line("");
     }
@@ -154,9 +151,9 @@ impl Out<'_> {
             for permission in &answer.perm {
                 if permission.perm_type() == kind || permission.perm_type() == Type::Readwrite {
                     let range = range(&permission.key, &permission.range_end);
-                    self.text.push(b'\t');
-                    self.text.extend_from_slice(&range);
-                    self.text.push(b'\n');
+                    self.text.put("\t");
+                    self.text.put(range);
+                    self.text.put("\n");
                 }
             }
         }
