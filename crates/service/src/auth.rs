@@ -25,6 +25,7 @@ mod refusals;
 mod secret;
 mod simple;
 mod token;
+mod verified;
 
 pub(crate) use audit_notes::AuditNotes;
 pub use clock::TokenClock;

@@ -2,11 +2,10 @@
 //! and says how long the token still lasts. So the token ends here when it does at the members: when that time has
 //! passed, whatever this node's wall clock says, or when no running member has the key.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
-use parking_lot::Mutex;
 use tailwater_api::write::Caller;
 use tailwater_rpc::status::Fault;
 use tailwater_state::{Authenticated, RedactedSecret, Shown};
@@ -17,9 +16,8 @@ use super::jwt::{Claimed, JwtTokens};
 use super::refusals::Refusals;
 use super::simple::digest;
 use super::token::millis;
+use super::verified::VerifiedTokens;
 
-/// Maximum number of cached tokens.
-const VERIFIED_MAX: usize = 1 << 16;
 /// How long a member's answer holds if its key isn't among those of the running members. It may have just started.
 const UNLISTED_KEY_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a member's refusal holds. It is short because the next member may have another key.
@@ -32,8 +30,7 @@ pub struct DelegatedJwts {
     /// Identifies the keys of the running members.
     pub(super) key_ids: BTreeSet<u64>,
     pub(crate) forwarder: LoginForwarder,
-    /// By the SHA-256 of the whole token.
-    verified: Mutex<HashMap<[u8; 32], Verified>>,
+    verified: VerifiedTokens<Verified>,
     /// Whether each refused token was current by this node's clock. One that has since become so is verified again.
     refused: Refusals<bool>,
 }
@@ -58,29 +55,25 @@ impl DelegatedJwts {
     /// of them.
     #[must_use]
     pub fn new(key_ids: BTreeSet<u64>, forwarder: LoginForwarder) -> Self {
-        Self { key_ids, forwarder, verified: Mutex::default(), refused: Refusals::new(REFUSAL_LIFETIME) }
+        Self { key_ids, forwarder, verified: VerifiedTokens::new(), refused: Refusals::new(REFUSAL_LIFETIME) }
     }
 
     /// Takes over the tokens from before a change of the members' keys.
     pub(super) fn copy_from(&self, earlier: &Self) {
-        let verified = earlier.verified.lock().clone();
-        *self.verified.lock() = verified;
+        self.verified.copy_from(&earlier.verified);
     }
 
     /// Returns the token's user if a member has verified the token, and it is still valid.
     pub(super) fn caller(&self, token: &str) -> Option<Caller> {
-        let digest = digest(token);
-        let verified = self.verified.lock();
-        let token = verified.get(&digest)?;
-        (token.has_key_in(&self.key_ids) && token.is_current()).then(|| token.claimed.user())
+        self.verified.find(token, |token| token.is_valid(&self.key_ids).then(|| token.claimed.user()))?
     }
 
     /// Whether a member must be asked to verify this token.
     pub(super) fn is_unknown(&self, token: &str, now_seconds: u64) -> bool {
-        let digest = digest(token);
-        let is_verified = self.verified.lock().get(&digest).is_some_and(|token| token.has_key_in(&self.key_ids));
-        !is_verified
-            && Claimed::read(token).is_some_and(|it| self.refused.get(&digest) != Some(it.is_current(now_seconds)))
+        if self.verified.find(token, |token| token.has_key_in(&self.key_ids)) == Some(true) {
+            return false;
+        }
+        Claimed::read(token).is_some_and(|it| self.refused.get(&digest(token)) != Some(it.is_current(now_seconds)))
     }
 
     /// Asks a member to verify a token, and caches the answer.
@@ -104,15 +97,8 @@ impl DelegatedJwts {
     pub(super) fn learn(&self, Authenticated { token, redacted_secret, .. }: &Authenticated) {
         let Some(claimed) = Claimed::read(token) else { return };
         let Some(validity) = Validity::from_redacted_secret(redacted_secret) else { return };
-        let mut verified = self.verified.lock();
-        if verified.len() >= VERIFIED_MAX {
-            verified.retain(|_, token| token.has_key_in(&self.key_ids) && token.is_current());
-            // Without enough room, each new token would scan the cache. Evicted tokens are verified again.
-            if verified.len() > VERIFIED_MAX / 8 * 7 {
-                verified.clear();
-            }
-        }
-        verified.insert(digest(token), Verified { claimed, at: Instant::now(), validity });
+        let verified = Verified { claimed, at: Instant::now(), validity };
+        self.verified.insert(token, verified, |token| token.is_valid(&self.key_ids));
     }
 }
 
@@ -121,8 +107,8 @@ impl Verified {
         key_ids.contains(&self.validity.key_id) || self.at.elapsed() < UNLISTED_KEY_LIFETIME
     }
 
-    fn is_current(&self) -> bool {
-        millis(self.at.elapsed()) < self.validity.lasts_ms
+    fn is_valid(&self, key_ids: &BTreeSet<u64>) -> bool {
+        self.has_key_in(key_ids) && millis(self.at.elapsed()) < self.validity.lasts_ms
     }
 }
 

@@ -11,6 +11,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 use tailwater_api::write::Caller;
 
+use super::verified::VerifiedTokens;
+
 /// How tokens are signed and checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JwtConfig {
@@ -32,6 +34,8 @@ pub(crate) struct JwtTokens {
     method: String,
     signer: Option<Signer>,
     verifier: Verifier,
+    /// The tokens that `verifier` has accepted. Another key gets another `JwtTokens`, which knows none of them.
+    verified: VerifiedTokens<Claimed>,
     ttl_seconds: u64,
 }
 
@@ -99,7 +103,7 @@ impl JwtTokens {
         if let Verifier::Public(algorithm, key) = &verifier {
             ParsedPublicKey::new(*algorithm, key).map_err(|_| format!("the pub-key is not a key for {method}"))?;
         }
-        Ok(Self { method, signer, verifier, ttl_seconds: config.ttl_seconds })
+        Ok(Self { method, signer, verifier, verified: VerifiedTokens::new(), ttl_seconds: config.ttl_seconds })
     }
 
     /// Issues a token for a user. Returns `None` if there is no signing key.
@@ -113,8 +117,19 @@ impl JwtTokens {
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
 
-    /// Returns the token's user if the token is currently valid.
+    /// Returns the token's user if the token is currently valid. Only the check of the signature is remembered.
     pub(super) fn caller(&self, token: &str, now_seconds: u64) -> Option<Caller> {
+        if let Some(caller) = self.verified.find(token, |claimed| claimed.caller(now_seconds)) {
+            return caller;
+        }
+        let claimed = self.verify(token)?;
+        let caller = claimed.caller(now_seconds)?;
+        self.verified.insert(token, claimed, |claimed| claimed.is_current(now_seconds));
+        Some(caller)
+    }
+
+    /// Returns the token's claims if its signature is true.
+    fn verify(&self, token: &str) -> Option<Claimed> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (head, _) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&BASE64.decode(head).ok()?).ok()?;
@@ -122,7 +137,7 @@ impl JwtTokens {
         if header.alg != self.method || !self.verifier.holds(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
-        Claimed::read(token)?.caller(now_seconds)
+        Claimed::read(token)
     }
 
     /// Identifies the method and the key that verifies tokens.

@@ -68,6 +68,22 @@ fn a_shared_secret_signs_and_verifies() {
     }
 }
 
+#[test]
+fn a_repeated_token_is_verified_once_and_still_expires() {
+    let mut member = tokens("HS256", Some(b"secret".to_vec()), None);
+    let [used, unused] = ["used", "unused"].map(|user| member.assign(user, 7, NOW).expect("signed"));
+    assert_eq!(member.caller(&used, NOW), caller("used", 7));
+
+    let with_new_key = tokens("HS256", Some(b"other".to_vec()), None);
+    assert_eq!(with_new_key.caller(&used, NOW), None);
+
+    // From here on, each check of a signature fails.
+    member.verifier = with_new_key.verifier;
+    assert_eq!(member.caller(&unused, NOW), None);
+    assert_eq!(member.caller(&used, NOW + 299), caller("used", 7));
+    assert_eq!(member.caller(&used, NOW + 300), None);
+}
+
 /// Guards against algorithm confusion, where a token chooses how it is verified.
 #[test]
 fn only_the_configured_signing_method_is_accepted() {
