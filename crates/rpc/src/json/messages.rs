@@ -147,6 +147,21 @@ mod tests {
     }
 
     #[test]
+    fn strings_of_unknown_fields_are_checked_up_to_the_end_of_the_message() {
+        let codec = Codec::of("/etcdserverpb.KV/Put");
+        let request =
+            |text: &[u8], after: &[u8]| codec.request(&[&br#"{"nope":[""#[..], text, b"\"]}", after].concat());
+        for valid in [&b"plain"[..], "ä".as_bytes(), br"\n\/", br"\\u", br"\ud83d\ude00"] {
+            for after in [&b""[..], b"\xff", br#""\ud800""#] {
+                assert_eq!(request(valid, after), Ok(Vec::new()), "{}", valid.escape_ascii());
+            }
+        }
+        for invalid in [&b"\xff"[..], b"\n", b"a\x01", br"\q", br"\udc00", br"\u12"] {
+            assert!(request(invalid, b"").is_err(), "{}", invalid.escape_ascii());
+        }
+    }
+
+    #[test]
     fn responses_omit_zero_values() {
         let status = tailwater_api::etcdserverpb::StatusResponse {
             db_size: 4096,

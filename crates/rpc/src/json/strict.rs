@@ -17,6 +17,10 @@ use serde_json::StreamDeserializer;
 /// Fails if the input has a duplicate field or an invalid string, or is not JSON.
 pub(super) fn check(json: &[u8], message: &MessageDescriptor) -> Result<(), serde_json::Error> {
     Message(Cow::Borrowed(message)).deserialize(&mut serde_json::Deserializer::from_slice(json))?;
+    // That has checked the syntax. A string can now be invalid only by its encoding, or by half a surrogate pair.
+    if str::from_utf8(json).is_ok_and(|text| !text.contains(r"\u")) {
+        return Ok(());
+    }
     let mut values: StreamDeserializer<'_, _, IgnoredAny> = serde_json::Deserializer::from_slice(json).into_iter();
     values.next().transpose()?;
     texts(&json[..values.byte_offset()])
