@@ -1,8 +1,12 @@
-//! Renders `/metrics`.
+//! Records the metrics of a process, and renders `/metrics`. Start at [`Recorder`].
 
-pub mod exposition;
-pub(crate) mod help;
-pub mod histogram;
+mod buckets;
+mod family;
+mod help;
+mod line;
 pub mod process;
-pub(crate) mod samples;
+mod recorder;
+mod samples;
 pub mod tenants;
+
+pub use recorder::Recorder;

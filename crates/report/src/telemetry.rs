@@ -13,7 +13,6 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Map, Value};
 use tailwater_config::log::{Format, LogConfig, Output};
 use tailwater_text::without_controls;
@@ -27,6 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 pub use self::journal::{error_prefix, report_panics_as_errors};
 pub use self::terminal::SERVER_STOPPED;
+use crate::metrics::Recorder;
 
 /// Starts logging. Our crates log at the configured level, and libraries log only warnings and errors. Later calls have
 /// no effect.
@@ -232,36 +232,14 @@ fn timestamp(now: SystemTime) -> String {
     text
 }
 
-/// Installs the metrics recorder, using etcd's histogram buckets for durations. A task on `runtime` aggregates its
-/// samples.
+/// Installs the metrics recorder. A task on `runtime` aggregates its samples.
 ///
 /// # Errors
 /// Fails if another recorder is installed.
-pub fn start_metrics(runtime: &Handle) -> anyhow::Result<PrometheusHandle> {
-    let buckets: Vec<f64> = (0..14).map(|exponent| 0.001 * f64::from(1 << exponent)).collect();
-    // Range requests get smaller buckets, because they are faster than the other measured operations.
-    let list_buckets: Vec<f64> = (0..20).map(|exponent| 0.0001 * f64::from(1 << exponent)).collect();
-    // Prometheus's default buckets, which grpc-go's metrics use.
-    let call_buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-    // For operations that may take minutes.
-    let long_buckets: Vec<f64> = (0..17).map(|exponent| 0.01 * f64::from(1 << exponent)).collect();
-    let defrag_buckets: Vec<f64> = (0..13).map(|exponent| 0.1 * f64::from(1 << exponent)).collect();
-    let builder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Full("grpc_server_handling_seconds".into()), &call_buckets)
-        .context("internal error: can't set the histogram buckets for gRPC requests")?
-        .set_buckets_for_metric(Matcher::Full("etcd_disk_backend_snapshot_duration_seconds".into()), &long_buckets)
-        .context("internal error: can't set the histogram buckets for snapshot durations")?
-        .set_buckets_for_metric(Matcher::Full("etcd_mvcc_hash_rev_duration_seconds".into()), &long_buckets[..15])
-        .context("internal error: can't set the histogram buckets for hash durations")?
-        .set_buckets_for_metric(Matcher::Full("etcd_disk_backend_defrag_duration_seconds".into()), &defrag_buckets)
-        .context("internal error: can't set the histogram buckets for defragmentation durations")?
-        .set_buckets_for_metric(Matcher::Full("etcd_server_range_duration_seconds".into()), &list_buckets)
-        .context("internal error: can't set the histogram buckets for range requests")?
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &buckets)
-        .context("internal error: can't set the default histogram buckets")?;
-    let recorder = builder.install_recorder().context("can't install the metrics recorder")?;
-    crate::metrics::help::describe();
-    runtime.spawn(crate::metrics::samples::aggregate(recorder.clone()));
+pub fn start_metrics(runtime: &Handle) -> anyhow::Result<Recorder> {
+    let recorder = Recorder::new();
+    metrics::set_global_recorder(recorder.clone()).context("can't install the metrics recorder")?;
+    runtime.spawn(recorder.clone().keep_aggregating());
     Ok(recorder)
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
-use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::tail::StoreLoad;
 use tailwater_config::Config;
@@ -20,7 +19,7 @@ use tailwater_report::cluster_status::{
     Asker, Asking, Door, Doors, Lately, ListedNode, MEMBER_STATUS, NO_STATUS, Reach, ask_peer,
 };
 use tailwater_report::health::Health;
-use tailwater_report::metrics::{exposition, histogram, process};
+use tailwater_report::metrics::Recorder;
 use tailwater_report::status::{self, Status, Tier};
 use tailwater_report::telemetry::audit::AuditLog;
 use tailwater_report::telemetry::traces::Tracer;
@@ -81,7 +80,7 @@ pub(crate) struct Front {
     ui: Ui,
     /// If set, probes and scrapes on the metrics ports wait until it is cancelled.
     probes_held: Arc<OnceLock<CancellationToken>>,
-    metrics: PrometheusHandle,
+    metrics: Recorder,
     /// Whether client ports restrict tenant metrics to the root user.
     hides_tenants: bool,
     sample: Arc<OnceLock<Sample>>,
@@ -129,7 +128,7 @@ impl Front {
     /// runtime.
     pub(crate) fn new(
         plain: Arc<dyn Plain>,
-        metrics: PrometheusHandle,
+        metrics: Recorder,
         config: &Config,
         shared: &Shared,
         control: &Handle,
@@ -283,7 +282,7 @@ impl Front {
             if let Some(sample) = sample.upgrade().as_deref().and_then(OnceLock::get) {
                 sample();
             }
-            exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
+            metrics.render()
         }
     }
 

@@ -7,11 +7,10 @@ mod series;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use metrics_exporter_prometheus::PrometheusHandle;
-
 use self::rules::{RULES, Rule, Test};
 use self::series::Metrics;
 use super::{Health, Lasting};
+use crate::metrics::Recorder;
 use crate::rounds::SLOW_ROUND;
 
 /// The monitor's rounds aren't exact, so a sample may be taken a little early.
@@ -31,13 +30,13 @@ struct Alert {
 struct Window(VecDeque<(Instant, [f64; 2])>);
 
 /// Adds the check that samples `recorder`, and raises the conditions that follow from its metrics.
-pub fn check(health: &Health, recorder: PrometheusHandle) {
+pub fn check(health: &Health, recorder: Recorder) {
     let mut sampled = Instant::now();
     let mut alerts = Alerts::new(sampled);
     health.check(move |health| {
         if sampled.elapsed() >= SAMPLE_INTERVAL_MIN {
             sampled = Instant::now();
-            alerts.look(health, &recorder.render(), sampled);
+            alerts.look(health, &recorder, sampled);
         }
         SLOW_ROUND
     });
@@ -54,8 +53,8 @@ impl Alerts {
         Self(RULES.iter().map(alert).collect())
     }
 
-    fn look(&mut self, health: &Health, rendered: &str, now: Instant) {
-        let metrics = Metrics::parse(rendered);
+    fn look(&mut self, health: &Health, recorder: &Recorder, now: Instant) {
+        let metrics = Metrics(recorder);
         let is_unready = health.last_seen().unready().is_some();
         for Alert { rule, windows, lasting } in &mut self.0 {
             let mut is_bad = false;

@@ -181,15 +181,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_writes_throttled", "Whether garbage on disk makes this member slow writes down while it leads, 0 or 1"),
 ];
 
-/// Registers the help texts with the recorder.
-pub(crate) fn describe() {
-    for &(name, text) in HELP {
-        // This works for every metric type: the description doesn't affect the exported type.
-        metrics::describe_gauge!(name, text);
-    }
-}
-
 /// Returns the help text of a metric.
-pub(crate) fn of(name: &str) -> Option<&'static str> {
+pub(super) fn of(name: &str) -> Option<&'static str> {
     HELP.iter().find(|(known, _)| *known == name).map(|&(_, text)| text)
 }

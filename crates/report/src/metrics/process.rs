@@ -1,14 +1,14 @@
 //! The standard Prometheus process metrics, read from /proc on each scrape.
 //!
-//! They are rendered directly as text, because the recorder's counters are integers and CPU seconds are not.
-
-use std::fmt::Write as _;
+//! They aren't recorded, because the recorder's counters are integers and CPU seconds are not.
 
 use procfs::process::{LimitValue, Process, Stat};
 use procfs::{ProcResult, boot_time_secs, page_size, ticks_per_second};
 
-/// Renders the metrics in Prometheus's text format. Omits values that /proc doesn't provide.
-pub fn render() -> String {
+use super::family::Family;
+
+/// Reads the metrics. Omits values that /proc doesn't provide.
+pub(super) fn families() -> Vec<Family> {
     let stat = read(Process::stat);
     let memory = read(Process::statm);
     let bytes = |pages: u64| (pages * page_size()) as f64;
@@ -17,8 +17,7 @@ pub fn render() -> String {
         LimitValue::Value(files) => Some(files as f64),
         LimitValue::Unlimited => None,
     });
-    let mut out = String::new();
-    for (name, kind, value) in [
+    let values = [
         ("process_cpu_seconds_total", "counter", stat.as_ref().map(cpu_seconds)),
         ("process_start_time_seconds", "gauge", stat.as_ref().and_then(start_seconds)),
         ("process_resident_memory_bytes", "gauge", memory.map(|memory| bytes(memory.resident))),
@@ -27,13 +26,8 @@ pub fn render() -> String {
         ("process_max_fds", "gauge", limit),
         ("os_fd_used", "gauge", open_files),
         ("os_fd_limit", "gauge", limit),
-    ] {
-        if let Some(value) = value {
-            let help = crate::metrics::help::of(name).map(|text| format!("# HELP {name} {text}\n")).unwrap_or_default();
-            writeln!(out, "{help}# TYPE {name} {kind}\n{name} {value}").expect("writing to a string cannot fail");
-        }
-    }
-    out
+    ];
+    values.into_iter().filter_map(|(name, kind, value)| Some(Family::constant(name, kind, value?))).collect()
 }
 
 /// Returns the resident memory of this process in bytes, or 0 if /proc doesn't provide it.
@@ -69,7 +63,10 @@ mod tests {
 
     #[test]
     fn this_process_is_described() {
-        let text = render();
+        let mut text = String::new();
+        for family in families() {
+            family.write(&mut text);
+        }
         let value = |name: &str| -> f64 {
             let line = text.lines().find_map(|line| line.strip_prefix(name)).expect("the figure is there");
             line.trim().parse().expect("a number")

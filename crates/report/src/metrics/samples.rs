@@ -1,53 +1,73 @@
-//! Bounds the memory of histograms. The recorder keeps each sample until it is told to add them to their buckets. A
-//! scrape does that too, but a node may never be scraped.
+//! The samples of one histogram or summary.
 
-use metrics_exporter_prometheus::PrometheusHandle;
+use std::fmt::Display;
 
-use crate::rounds::{SLOW_ROUND, next_round};
+use metrics::HistogramFn;
+use metrics_exporter_prometheus::Distribution;
+use metrics_util::storage::AtomicBucket;
+use parking_lot::Mutex;
+use quanta::Instant;
 
-/// Never returns.
-pub(crate) async fn aggregate(recorder: PrometheusHandle) {
-    loop {
-        next_round(SLOW_ROUND).await;
-        recorder.run_upkeep();
+use super::line::{Line, Number};
+
+pub(super) struct Samples {
+    /// The samples that aren't aggregated yet. Adding one takes no lock.
+    recent: AtomicBucket<(f64, Instant)>,
+    aggregated: Mutex<Distribution>,
+}
+
+impl Samples {
+    /// Calibrates the clock of all samples, so that the first sample doesn't wait for that.
+    pub(super) fn start_clock() {
+        let _now = Instant::now();
+    }
+
+    pub(super) fn new(distribution: Distribution) -> Self {
+        Self { recent: AtomicBucket::new(), aggregated: Mutex::new(distribution) }
+    }
+
+    /// Adds the recent samples to the buckets or quantiles, and frees their memory.
+    pub(super) fn aggregate(&self) {
+        let mut aggregated = self.aggregated.lock();
+        self.recent.clear_with(|samples| aggregated.record_samples(samples));
+    }
+
+    /// Passes a line for each bucket or quantile to `visit`, and then the sum and the count.
+    pub(super) fn read(&self, name: &str, labels: &str, visit: &mut dyn FnMut(Line<'_>)) {
+        self.aggregate();
+        let (sum, count) = match &*self.aggregated.lock() {
+            Distribution::Histogram(histogram) => {
+                let name = &format!("{name}_bucket");
+                for (bound, count) in histogram.buckets() {
+                    visit(Line { name, labels: &with_label(labels, "le", bound), value: Number::Count(count) });
+                }
+                let count = histogram.count();
+                visit(Line { name, labels: &with_label(labels, "le", "+Inf"), value: Number::Count(count) });
+                (histogram.sum(), count)
+            }
+            Distribution::Summary(summary, quantiles, sum) => {
+                let snapshot = summary.snapshot(Instant::now());
+                for quantile in quantiles.as_slice() {
+                    let value = Number::Float(snapshot.quantile(quantile.value()).unwrap_or(0.0));
+                    visit(Line { name, labels: &with_label(labels, "quantile", quantile.value()), value });
+                }
+                (*sum, summary.count() as u64)
+            }
+            Distribution::NativeHistogram(_) => unreachable!("no metric is set up as a native histogram"),
+        };
+        visit(Line { name: &format!("{name}_sum"), labels, value: Number::Float(sum) });
+        visit(Line { name: &format!("{name}_count"), labels, value: Number::Count(count) });
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use tailwater_testkit::command;
-    use tokio::runtime::Handle;
-
-    use super::*;
-    use crate::metrics::process::resident_bytes;
-    use crate::telemetry::start_metrics;
-
-    const IS_ALONE: &str = "RUNS_ALONE";
-
-    /// The memory and the recorder belong to the whole process, so this test runs itself again in a process of its own.
-    #[test]
-    fn samples_do_not_pile_up_without_scrapes() {
-        if std::env::var_os(IS_ALONE).is_some() {
-            return record_without_scrapes();
-        }
-        let mut again = command(std::env::current_exe().expect("the test has a program"));
-        let output = again.arg("samples_do_not_pile_up").env(IS_ALONE, "1").output().expect("the program starts");
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(printed.contains("ok. 1 passed"), "{printed}");
+impl HistogramFn for Samples {
+    fn record(&self, value: f64) {
+        self.recent.push((value, Instant::now()));
     }
+}
 
-    #[tokio::main(flavor = "current_thread", start_paused = true)]
-    async fn record_without_scrapes() {
-        let recorder = start_metrics(&Handle::current()).expect("no other test installs a recorder");
-        let histogram = metrics::histogram!("unscraped_seconds");
-        let before = resident_bytes();
-        // These samples would take over 64 MiB.
-        for _ in 0..80 {
-            histogram.record_many(0.5, 100_000);
-            tokio::time::sleep(SLOW_ROUND).await;
-        }
-        let grown = resident_bytes().saturating_sub(before);
-        assert!(grown < 32 << 20, "the process grew by {} MiB", grown >> 20);
-        assert!(recorder.render().contains("unscraped_seconds_count 8000000\n"));
-    }
+/// Adds a label after the others.
+fn with_label(labels: &str, name: &str, value: impl Display) -> String {
+    let comma = if labels.is_empty() { "" } else { "," };
+    format!("{labels}{comma}{name}=\"{value}\"")
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use metrics_exporter_prometheus::PrometheusHandle;
 use tailwater_config::Config;
 use tailwater_consensus::first_start::Identity;
 use tailwater_consensus::{Consensus, SourceReady, StartError};
@@ -14,6 +13,7 @@ use tailwater_gateway::Entry;
 use tailwater_model::Position;
 use tailwater_plane::Plane;
 use tailwater_report::health::Condition;
+use tailwater_report::metrics::Recorder;
 use tailwater_report::telemetry;
 use tailwater_service::auth::AuthDelegate;
 use tailwater_service::server::ServerParts;
@@ -203,7 +203,7 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    fn front(&self, shared: &Shared, metrics: PrometheusHandle) -> Front {
+    fn front(&self, shared: &Shared, metrics: Recorder) -> Front {
         let Self { config, host, peer, consensus, source, .. } = *self;
         let plain = Arc::new(MemberFront::new(config, consensus, source));
         let front = Front::new(plain, metrics, config, shared, host.control.handle());

@@ -148,5 +148,5 @@ fn has_one_replica_left(metrics: &Metrics<'_>) -> bool {
 fn has_full_quota(metrics: &Metrics<'_>) -> bool {
     let limits: BTreeMap<_, _> = metrics.all("tailwater_quota_limit").map(|it| (it.labels, it.value)).collect();
     let mut used = metrics.all("tailwater_quota_used");
-    used.any(|used| limits.get(used.labels).is_some_and(|limit| *limit > 0.0 && used.value > 0.9 * limit))
+    used.any(|used| limits.get(&used.labels).is_some_and(|limit| *limit > 0.0 && used.value > 0.9 * limit))
 }

@@ -1,28 +1,21 @@
-//! Reads values from the text that the metrics recorder renders.
+//! Reads values from the metrics recorder.
 
-/// All series of a node at one moment.
-pub(super) struct Metrics<'a>(Vec<Series<'a>>);
+use crate::metrics::Recorder;
 
-#[derive(Clone, Copy)]
-pub(super) struct Series<'a> {
-    name: &'a str,
+/// The current series of a node.
+pub(super) struct Metrics<'a>(pub(super) &'a Recorder);
+
+pub(super) struct Series {
     /// The labels as rendered, without their braces.
-    pub(super) labels: &'a str,
+    pub(super) labels: String,
     pub(super) value: f64,
 }
 
-impl<'a> Metrics<'a> {
-    pub(super) fn parse(rendered: &'a str) -> Self {
-        let parse = |line: &'a str| {
-            let (key, value) = line.rsplit_once(' ')?;
-            let (name, labels) = key.strip_suffix('}').and_then(|key| key.split_once('{')).unwrap_or((key, ""));
-            Some(Series { name, labels, value: value.parse().ok()? })
-        };
-        Self(rendered.lines().filter(|line| !line.starts_with('#')).filter_map(parse).collect())
-    }
-
-    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = Series<'a>> {
-        self.0.iter().copied().filter(move |series| series.name == name)
+impl Metrics<'_> {
+    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = Series> {
+        let mut all = Vec::new();
+        self.0.read(name, |line| all.push(Series { labels: line.labels.to_owned(), value: line.value.into() }));
+        all.into_iter()
     }
 
     /// Adds up the series of a metric. A missing metric gives 0.
@@ -32,15 +25,14 @@ impl<'a> Metrics<'a> {
 
     /// Like [`Metrics::sum`], for the series whose `label` has one of these values.
     pub(super) fn sum_of(&self, name: &str, label: &str, values: &[&str]) -> f64 {
-        let is_wanted = |series: &Series<'_>| series.label(label).is_some_and(|value| values.contains(&value));
+        let is_wanted = |series: &Series| series.label(label).is_some_and(|value| values.contains(&value));
         self.all(name).filter(is_wanted).map(|series| series.value).sum()
     }
 
     /// Returns how many samples of a histogram are in buckets above `seconds`, and how many there are in all.
     pub(super) fn slower_than(&self, histogram: &str, seconds: f64) -> [f64; 2] {
-        let name = format!("{histogram}_bucket");
-        let bound = |series: Series<'a>| Some((series.label("le")?.parse::<f64>().ok()?, series.value));
-        let buckets: Vec<_> = self.all(&name).filter_map(bound).collect();
+        let bound = |series: Series| Some((series.label("le")?.parse::<f64>().ok()?, series.value));
+        let buckets: Vec<_> = self.all(histogram).filter_map(bound).collect();
         let up_to = |bound: f64| -> f64 {
             buckets.iter().filter(|(own, _)| own.total_cmp(&bound).is_eq()).map(|(_, count)| count).sum()
         };
@@ -51,9 +43,9 @@ impl<'a> Metrics<'a> {
     }
 }
 
-impl<'a> Series<'a> {
+impl Series {
     /// Returns the value of a label. No label of the series may have a comma in its value.
-    fn label(&self, name: &str) -> Option<&'a str> {
+    fn label(&self, name: &str) -> Option<&str> {
         self.labels.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
     }
 }

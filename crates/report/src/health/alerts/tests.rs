@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use metrics_exporter_prometheus::PrometheusBuilder;
+use metrics::{Counter, counter, gauge, histogram, with_local_recorder};
 
 use super::*;
 use crate::health::Condition;
@@ -53,35 +53,47 @@ const NOT_SHOWN: &[(&str, &str)] = &[
     ("its histogram is off by default, and locks and large lists are slow by design", "SlowCalls"),
 ];
 
-/// Returns the metrics of a node that has had the trouble of `condition` for `count` samples. Its gauges are back to
+/// Records the metrics of a node that has had the trouble of `condition` for `count` samples. Its gauges are back to
 /// normal unless `is_bad`.
-fn rendered(condition: Condition, count: u32, is_bad: bool) -> String {
+fn record(condition: Condition, count: u32, is_bad: bool) {
     let flag = u32::from(is_bad);
-    let slow = |name| format!("{name}_bucket{{le=\"0.256\"}} 0\n{name}_bucket{{le=\"+Inf\"}} {count}");
+    let counted = |counter: Counter| counter.absolute(count.into());
+    let slow = |name: &'static str| histogram!(name).record_many(9.0, usize::from(is_bad));
     match condition {
-        Condition::StorageErrors => format!("tailwater_eventlog_background_errors_total {count}"),
-        Condition::OpenFiles => format!("tailwater_connections_refused_total{{port=\"client\"}} {count}"),
+        Condition::StorageErrors => counted(counter!("tailwater_eventlog_background_errors_total")),
+        Condition::OpenFiles => counted(counter!("tailwater_connections_refused_total", "port" => "client")),
         Condition::SlowDisk => slow("etcd_disk_wal_fsync_duration_seconds"),
         Condition::SlowApply => slow("tailwater_apply_seconds"),
         Condition::SlowPeers => slow("etcd_network_peer_round_trip_time_seconds"),
-        Condition::SlowWatchers => slow("tailwater_fanout_delivery_seconds"),
-        Condition::CallsFail => format!("grpc_server_handled_total{{a=\"b\",grpc_code=\"Unavailable\"}} {count}"),
-        Condition::ListsRefused => format!("tailwater_fanout_lists_refused_total {count}"),
-        Condition::ShortWindow => format!("tailwater_fanout_window_misses_total {count}"),
-        Condition::LeaderChanges => format!("etcd_server_leader_changes_seen_total {count}"),
-        Condition::SourceChanges => format!("tailwater_tail_sources_left_total {count}"),
-        Condition::CleanupBehind => format!("tailwater_eventlog_fold_lag_revisions {flag}"),
-        Condition::HealingSlow => format!("tailwater_members_healing {flag}"),
-        Condition::MemberAway => format!("etcd_network_known_peers 1\netcd_network_active_peers {}", 1 - flag),
-        Condition::CellAway => {
-            format!("tailwater_cell_up{{cell=\"a\"}} {}\ntailwater_cell_up{{cell=\"b\"}} NaN", 1 - flag)
+        Condition::SlowWatchers => {
+            let name = "tailwater_fanout_delivery_seconds";
+            counter!(format!("{name}_bucket"), "le" => "0.256").absolute(0);
+            counted(counter!(format!("{name}_bucket"), "le" => "+Inf"));
         }
-        Condition::LastReplica => format!(
-            "tailwater_gateway_replicas{{state=\"known\"}} {}\ntailwater_gateway_replicas{{state=\"ready\"}} 1",
-            1 + flag
-        ),
+        Condition::CallsFail => {
+            counted(counter!("grpc_server_handled_total", "a" => "b", "grpc_code" => "Unavailable"))
+        }
+        Condition::ListsRefused => counted(counter!("tailwater_fanout_lists_refused_total")),
+        Condition::ShortWindow => counted(counter!("tailwater_fanout_window_misses_total")),
+        Condition::LeaderChanges => counted(counter!("etcd_server_leader_changes_seen_total")),
+        Condition::SourceChanges => counted(counter!("tailwater_tail_sources_left_total")),
+        Condition::CleanupBehind => gauge!("tailwater_eventlog_fold_lag_revisions").set(flag),
+        Condition::HealingSlow => gauge!("tailwater_members_healing").set(flag),
+        Condition::MemberAway => {
+            gauge!("etcd_network_known_peers").set(1.0);
+            gauge!("etcd_network_active_peers").set(1 - flag);
+        }
+        Condition::CellAway => {
+            gauge!("tailwater_cell_up", "cell" => "a").set(1 - flag);
+            gauge!("tailwater_cell_up", "cell" => "b").set(f64::NAN);
+        }
+        Condition::LastReplica => {
+            gauge!("tailwater_gateway_replicas", "state" => "known").set(1 + flag);
+            gauge!("tailwater_gateway_replicas", "state" => "ready").set(1.0);
+        }
         Condition::TenantQuota => {
-            format!("tailwater_quota_limit{{prefix=\"a, b\"}} 1\ntailwater_quota_used{{prefix=\"a, b\"}} {flag}")
+            gauge!("tailwater_quota_limit", "prefix" => "a, b").set(1.0);
+            gauge!("tailwater_quota_used", "prefix" => "a, b").set(flag);
         }
         other => panic!("{other:?} needs an example"),
     }
@@ -91,10 +103,12 @@ fn rendered(condition: Condition, count: u32, is_bad: bool) -> String {
 fn run(health: &Health, condition: Condition, bad: u32) -> BTreeSet<String> {
     let start = Instant::now();
     let before = health.last_seen().problems();
+    let recorder = Recorder::new();
     let mut alerts = Alerts::new(start);
     let mut kinds = BTreeSet::new();
     for sample in 1..=bad + SAMPLES_PER_HOUR {
-        alerts.look(health, &rendered(condition, sample.min(bad), sample <= bad), start + SLOW_ROUND * sample);
+        with_local_recorder(&recorder, || record(condition, sample.min(bad), sample <= bad));
+        alerts.look(health, &recorder, start + SLOW_ROUND * sample);
         kinds.extend(health.last_seen().problems().into_iter().filter(|it| !before.contains(it)).map(|it| it.kind));
     }
     assert_eq!(health.last_seen().problems(), before, "{condition:?} doesn't end");
@@ -123,23 +137,25 @@ fn a_burst_and_a_lost_quorum_raise_nothing() {
 fn periodic_lists_below_the_window_warn_and_one_long_list_does_not() {
     assert_eq!(run(&Health::default(), Condition::ShortWindow, SAMPLES_PER_HOUR / 8), BTreeSet::new());
     let (health, start) = (Health::default(), Instant::now());
+    let recorder = Recorder::new();
     let mut alerts = Alerts::new(start);
     for sample in 1..=SAMPLES_PER_HOUR {
         let lists = sample.div_ceil(SAMPLES_PER_HOUR / 8);
-        alerts.look(&health, &rendered(Condition::ShortWindow, lists, true), start + SLOW_ROUND * sample);
+        with_local_recorder(&recorder, || record(Condition::ShortWindow, lists, true));
+        alerts.look(&health, &recorder, start + SLOW_ROUND * sample);
         assert_eq!(health.last_seen().has(Condition::ShortWindow), sample > SAMPLES_PER_HOUR / 3, "{sample}");
     }
 }
 
 #[test]
-fn a_histogram_is_read_as_the_recorder_renders_it() {
-    let recorder = PrometheusBuilder::new().set_buckets(&[0.064, 0.128, 0.256]).expect("buckets").build_recorder();
-    metrics::with_local_recorder(&recorder, || {
+fn slow_samples_are_counted_in_all_series_of_a_histogram() {
+    let recorder = Recorder::new();
+    with_local_recorder(&recorder, || {
         for (to, seconds) in [("a", 0.01), ("a", 0.12), ("a", 0.2), ("b", 0.01), ("b", 9.0)] {
-            metrics::histogram!("took_seconds", "To" => to).record(seconds);
+            histogram!("took_seconds", "To" => to).record(seconds);
         }
     });
-    let counts = Metrics::parse(&recorder.handle().render()).slower_than("took_seconds", 0.1);
+    let counts = Metrics(&recorder).slower_than("took_seconds", 0.1);
     assert_eq!(format!("{counts:?}"), "[2.0, 5.0]");
 }
 
