@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster docs dist test test-all test-rest test-deploy test-cuts test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
+.PHONY: help prepare prepare-quick prepare-release prepare-lint prepare-quick-tests prepare-rust-tests prepare-tests build quick run install cluster docs dist test test-all test-rest test-deploy test-cuts test-machines test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-features bench-scale-out bench-control-plane bench-history bench-reference bench-tools reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 21
@@ -128,7 +128,7 @@ bench-reference: prepare-rust-tests ## The newer etcd that the benchmarks compar
 bench: build bench-reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.
 	$(MAKE) bench-full
 
-# The rows on recovery look for etcd's tools beside the server.
+# The rows on recovery and on commands look for etcd's tools beside the server.
 bench-tools: bench-reference
 	@tests/install/etcd/build.sh "$(TARGET)/reference"
 	@ln -sf ../reference/etcdctl ../reference/etcdutl "$(TARGET)/bench-reference/"
@@ -146,6 +146,11 @@ bench-tier: build bench-reference ## What watchers, stalled clients, lists and f
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
 	for experiment in 'shapes $(if $(HISTORY),--history=$(HISTORY))' 'scale-out --fanouts=4' deliveries crowd isolation bound memory 'lists $(if $(HISTORY),--history=$(HISTORY))' topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
+
+bench-features: build bench-tools ## The CPU time of a call of each feature, beside a real etcd. ROWS=range/,watch/put: some rows; SIZES=200,20000; ROUNDS=3.
+	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
+	"$(TARGET)/release/tailwater-bench" features --pin --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" \
+	  $(if $(ROWS),--rows "$(ROWS)") $(if $(SIZES),--sizes $(SIZES)) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 bench-scale-out: build bench-reference ## What up to eight fanouts serve, beside etcd's proxies; plots in target/bench. Needs a writable cgroup, and about 15 minutes.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench

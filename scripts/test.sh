@@ -40,6 +40,11 @@ use_release_build() {
   export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
 }
 
+# Fails if a call fails or its count differs from etcd's, but never for a timing.
+compare_features() {
+  make bench-tools && "$TAILWATER_BENCH" features --pin --tailwater "$TAILWATER" --etcd "$target/bench-reference/etcd"
+}
+
 build_released() { step 'build: the last release' 600 tests/upgrade/build.sh "$reference"; }
 
 # nextest ARGUMENTS…: runs Rust tests, and then prints the seconds of each suite.
@@ -137,6 +142,7 @@ run_rest() {
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
     check 'test: instruction counts' 0 scripts/instructions.sh
+    check 'test: every feature beside etcd' 0 compare_features
     check "test: the client's API" 0 tests/upgrade/client.sh
     check 'test: differential, through a gateway' 0 \
       env GATEWAY=1 cargo nextest run --profile acceptance --workspace --ignore-default-filter differential::

@@ -11,12 +11,20 @@ use tailwater_api::etcdserverpb as pb;
 use crate::connection::{Access, Connection};
 use crate::messages::Messages;
 
+/// A prime, so that multiplying by it scatters the numbers of keys without repeating one.
+pub(crate) const SCATTER: u64 = 179_424_673;
+
 /// A client of the KV service.
 pub(crate) type Kv = pb::kv_client::KvClient<Connection>;
 
 /// Creates a KV client on this connection.
 pub(crate) fn kv(channel: &Connection) -> Kv {
     Kv::new(channel.clone()).max_decoding_message_size(1 << 30)
+}
+
+/// Wraps a request for a branch of a txn.
+pub(crate) fn operation(request: pb::request_op::Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
 }
 
 /// Generates a value of the given length. Its content varies with `number`.
@@ -70,15 +78,17 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
 
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
+/// Wraps a watch for its stream.
+pub(crate) fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
+}
+
 /// Opens a stream with the given watches, and waits until all are created.
 ///
 /// # Errors
 /// Fails if a watch is rejected, or the stream ends.
 pub(crate) async fn watch(channel: &Connection, creates: Vec<pb::WatchCreateRequest>) -> anyhow::Result<Messages> {
-    let requests: Vec<_> = creates
-        .into_iter()
-        .map(|create| pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) })
-        .collect();
+    let requests: Vec<_> = creates.into_iter().map(creation).collect();
     let mut stream = channel.stream(WATCH, &requests).await?;
     // No event can arrive between the `created` responses: watches from the current revision are created before any
     // write, and a watch from an older revision has its stream to itself.

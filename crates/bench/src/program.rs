@@ -41,6 +41,8 @@ enum Command {
     Topology(tier::topology::Arguments),
     /// Compare one process, a fanout and a gateway with etcd, with and without TLS.
     Shapes(tier::shapes::Arguments),
+    /// Compare the CPU time of a call with etcd's, for each feature and interface.
+    Features(tier::features::Arguments),
     /// Measure what a delivery costs a fanout and etcd, compared with a server that only writes to sockets.
     Deliveries(tier::deliveries::Arguments),
     /// Measure how soon new fanouts are ready, and how much capacity each of them adds.
@@ -92,6 +94,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Lists(arguments) => tier::lists::run(arguments).await,
         Command::Topology(arguments) => tier::topology::run(arguments).await,
         Command::Shapes(arguments) => tier::shapes::run(arguments).await,
+        Command::Features(arguments) => tier::features::run(arguments).await,
         Command::Deliveries(arguments) => tier::deliveries::run(arguments).await,
         Command::ScaleOut(arguments) => tier::scale_out::run(arguments).await,
         Command::Crowd(arguments) => tier::crowd::run(arguments).await,

@@ -19,12 +19,12 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 #[cfg(feature = "suite")]
-pub(crate) use program::BEFORE;
+pub(crate) use program::{BEFORE, COMMON_NAME};
 pub(crate) use program::{ECHO, Program};
 pub(crate) use proxy::Proxy;
-#[cfg(feature = "suite")]
-pub(crate) use usage::exited_children_cpu_seconds;
 pub(crate) use usage::{Usage, field, settle, usage_of, usage_of_all};
+#[cfg(feature = "suite")]
+pub(crate) use usage::{exact_cpu_seconds, exited_children_cpu_seconds};
 
 /// Members with this flag serve no clients, so nothing waits for them, and the leader may not come first.
 pub(crate) const CONSENSUS_ONLY: &str = "--roles=consensus";

@@ -12,6 +12,7 @@ pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod deliveries;
+pub(crate) mod features;
 pub(crate) mod figures;
 pub(crate) mod growth;
 pub(crate) mod isolation;
@@ -23,6 +24,7 @@ pub(crate) mod puts;
 pub(crate) mod scale_out;
 pub(crate) mod shapes;
 pub(crate) mod topology;
+mod users;
 
 use std::path::PathBuf;
 

@@ -36,6 +36,8 @@ struct Certificate {
 pub(crate) const ECHO: &str = "bare echo";
 /// The name of an earlier Tailwater build.
 pub(crate) const BEFORE: &str = "before";
+/// The name in the certificate of [`Program::with_tls`]. With auth, it is also the clients' user.
+pub(crate) const COMMON_NAME: &str = "bench";
 
 impl Program {
     /// The Tailwater server.
@@ -71,9 +73,16 @@ impl Program {
     }
 
     /// Puts mutual TLS on every link.
+    #[cfg(feature = "suite")]
     pub(crate) fn with_tls(self) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("tailwater-bench-").tempdir()?;
-        let (cert, key) = tailwater_tls::self_signed(folder.path(), &["127.0.0.1".into()], 1)?;
+        let mut contents = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
+        contents.distinguished_name.push(rcgen::DnType::CommonName, COMMON_NAME);
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let cert = folder.path().join("cert.pem");
+        let key = folder.path().join("key.pem");
+        std::fs::write(&cert, contents.self_signed(&pair)?.pem())?;
+        std::fs::write(&key, pair.serialize_pem())?;
         Ok(Self { tls: Some(Arc::new(Certificate { cert, key, _folder: folder })), ..self })
     }
 

@@ -68,9 +68,9 @@ impl Running {
     }
 }
 
-/// Runs a command to its end. Fails with its error output if it doesn't succeed.
-pub(crate) async fn run(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a command to its end, and returns its output. Fails with its error output if it doesn't succeed.
+pub(crate) async fn run(command: &mut Command) -> anyhow::Result<Vec<u8>> {
     let output = command.kill_on_drop(true).output().await.with_context(|| format!("starting {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+    Ok(output.stdout)
 }

@@ -1,4 +1,4 @@
-//! Reads the resource usage of processes from /proc.
+//! Reads the resource usage of processes.
 
 use std::time::Duration;
 
@@ -65,23 +65,39 @@ pub(crate) fn usage_of(child: &Child) -> anyhow::Result<Usage> {
 }
 
 /// Returns the CPU time of the processes that this one has started and waited for.
+#[cfg(feature = "suite")]
 pub(crate) fn exited_children_cpu_seconds() -> anyhow::Result<f64> {
-    cpu_seconds(std::process::id(), 16)
+    use nix::sys::resource::{UsageWho, getrusage};
+    use nix::sys::time::TimeValLike as _;
+
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
+    Ok((usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6)
 }
 
-/// Adds up a user time and a system time. `field` is the number that proc(5) gives the first of them.
-fn cpu_seconds(id: u32, field: usize) -> anyhow::Result<f64> {
+/// Returns the total CPU time of the processes to the nanosecond. It includes threads that have exited.
+#[cfg(feature = "suite")]
+pub(crate) fn exact_cpu_seconds(processes: &[u32]) -> anyhow::Result<f64> {
+    let mut sum = Duration::ZERO;
+    for id in processes {
+        let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(id.cast_signed()))?;
+        sum += Duration::from(clock.now()?);
+    }
+    Ok(sum.as_secs_f64())
+}
+
+/// Adds up the user time and the system time, which are fields 14 and 15 in proc(5).
+fn cpu_seconds(id: u32) -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
     // Count from the end of the command name, which is field 2 and may contain spaces.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = fields[field - 3].parse::<f64>()? + fields[field - 2].parse::<f64>()?;
+    let ticks = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
     // USER_HZ is 100 on all of Rust's standard Linux targets.
     Ok(ticks / 100.0)
 }
 
 fn usage_of_process(id: u32) -> anyhow::Result<Usage> {
     Ok(Usage {
-        cpu_seconds: cpu_seconds(id, 14)?,
+        cpu_seconds: cpu_seconds(id)?,
         memory_bytes_max: field(&format!("/proc/{id}/status"), "VmHWM:")? * 1024,
         memory_bytes_added: 0,
         written_bytes: field(&format!("/proc/{id}/io"), "write_bytes:")?,

@@ -17,7 +17,7 @@ use super::long::{PREFIX, compact, told};
 use super::rows::long as rows;
 use super::{Sample, Setup};
 use crate::drive::{Client, Pace, drive};
-use crate::load::{Kv, answered, connect, histogram, kv, value};
+use crate::load::{Kv, SCATTER, answered, connect, histogram, kv, value};
 use crate::server::second::{self, Second};
 use crate::server::{Program, Running, exited_children_cpu_seconds, pin_self, pin_self_to};
 use crate::tier::cluster::Fanout;
@@ -27,8 +27,6 @@ const WRITERS: usize = 8;
 /// Each txn of the fill has about this many bytes, and at most `TXN_KEYS_MAX` keys.
 const TXN_BYTES: u64 = 110_000;
 const TXN_KEYS_MAX: u64 = 100;
-/// A prime, so that multiplying by it scatters the numbers of the keys without repeating one.
-const SCATTER: u64 = 179_424_673;
 /// This key is written last, so a member that has it has all others.
 const LAST_KEY: &str = "last";
 /// Time limit for each step. Reaching it means that something is wrong.

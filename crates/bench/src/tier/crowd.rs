@@ -153,7 +153,7 @@ async fn measure(arguments: &Arguments, program: Program, row: Row) -> anyhow::R
     let tls = program.access().tls();
     let mut connection = Connection::open(cluster.front(), &tls).await?;
     if row == Row::Passwords {
-        connection = agents::log_in(&connection, store::ROOT).await?;
+        connection = agents::log_in(&connection, super::users::ROOT).await?;
     }
     let bystander = Bystander::start(&connection).await?;
     let process = cluster.processes()?[0];

@@ -126,7 +126,7 @@ impl Figures {
 }
 
 /// Formats a number with three significant digits, or more if its integer part is longer.
-fn short(figure: f64) -> String {
+pub(crate) fn short(figure: f64) -> String {
     match figure.abs() {
         100.0.. => format!("{figure:.0}"),
         10.0.. => format!("{figure:.1}"),

@@ -19,6 +19,7 @@ use super::cluster::{Cluster, FANOUT, GATEWAY};
 use super::figures::{Figures, verdict};
 use super::puts::Target;
 use crate::connection::{Access, Connection};
+use crate::load::operation;
 use crate::server::{BEFORE, Program};
 
 const PATIENCE: Duration = Duration::from_secs(7);
@@ -227,8 +228,4 @@ fn list(folder: &str, limit: i64) -> pb::RangeRequest {
 
 fn put(key: &str, value: Bytes) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value, ..Default::default() }
-}
-
-fn operation(request: Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
 }

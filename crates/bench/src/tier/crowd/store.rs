@@ -6,8 +6,8 @@ use tailwater_api::etcdserverpb as pb;
 
 use crate::connection::Connection;
 use crate::load::{kv, value};
+use crate::tier::users::enable_auth;
 
-pub(super) const ROOT: &str = "root:password";
 /// The prefix that all agents watch.
 pub(super) const SERVICES: &str = "/services/";
 /// Number of single keys that each agent watches.
@@ -66,16 +66,6 @@ async fn put_all(connection: &Connection, keys: impl Iterator<Item = String>, va
 
 /// Adds root and the agents' users, who may read all keys, and enables auth.
 pub(super) async fn add_users(connection: Connection) -> anyhow::Result<()> {
-    let mut auth = pb::auth_client::AuthClient::new(connection);
-    auth.role_add(pb::AuthRoleAddRequest { name: "agent".into() }).await?;
-    let perm = Some(Permission { perm_type: permission::Type::Read.into(), key: "/".into(), range_end: "0".into() });
-    auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "agent".into(), perm }).await?;
-    for (user, role) in (0..USERS).map(|agent| (user(agent), "agent")).chain([(ROOT.to_owned(), "root")]) {
-        let (name, password) = user.split_once(':').expect("each user has a password");
-        auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: password.into(), ..Default::default() })
-            .await?;
-        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: role.into() }).await?;
-    }
-    auth.auth_enable(pb::AuthEnableRequest {}).await?;
-    Ok(())
+    let perm = Permission { perm_type: permission::Type::Read.into(), key: "/".into(), range_end: "0".into() };
+    enable_auth(connection, (0..USERS).map(user).collect(), vec![perm]).await
 }
