@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_model::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
+use tailwater_model::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision, TreeKey};
 
 mod history;
 
@@ -33,6 +33,17 @@ pub struct KeyMeta {
     pub version: i64,
     /// The attached lease, or 0 if there is none.
     pub lease: LeaseId,
+    /// The length of the value.
+    pub value_bytes: usize,
+}
+
+impl KeyMeta {
+    /// Returns this put without its value.
+    pub(crate) fn without_value(&self) -> Event {
+        let Self { mod_revision: revision, sub, create_revision, version, lease, .. } = *self;
+        let envelope = Envelope { kind: EventKind::Put, revision, sub, create_revision, version, lease, prev: None };
+        Event::put_without_value(envelope, &self.key, self.value_bytes).expect("the sub-revision came from an event")
+    }
 }
 
 /// The index's tree, shared with other threads.
@@ -125,11 +136,25 @@ impl KeyIndex {
     /// Returns the keys in `range` that are live at `at`, in key order. A `limit` of 0 means no limit.
     #[must_use]
     pub fn range(&self, range: &KeyRange, at: Revision, limit: usize) -> Vec<KeyMeta> {
+        self.batch(range, None, at, if limit == 0 { usize::MAX } else { limit }, usize::MAX)
+    }
+
+    /// Returns the next keys of [`KeyIndex::range`] after the key `after`: at most `keys_max`, and no further once they
+    /// and their values have `bytes_max` bytes.
+    #[must_use]
+    pub fn batch(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        at: Revision,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Vec<KeyMeta> {
         let tree = self.tree.lock();
-        let entries = if at >= self.newest { tree.live_range_after(range, None) } else { tree.range(range) };
-        let live =
-            entries.filter_map(|(key, history, _)| history.live_at(at).map(|version| version.meta(key.to_vec())));
-        live.take(if limit == 0 { usize::MAX } else { limit }).collect()
+        let entries =
+            if at >= self.newest { tree.live_range_after(range, after) } else { tree.range_after(range, after) };
+        let live = entries.filter_map(|(key, history, _)| Some((key, history.live_at(at)?)));
+        take_keys(live.take(keys_max), bytes_max, true)
     }
 
     /// Counts the keys in `range` that are live at `at`. At the newest revision this costs O(log keys).
@@ -139,7 +164,7 @@ impl KeyIndex {
         if at >= self.newest {
             return tree.count_live(range);
         }
-        tree.range(range).filter(|(_, history, _)| history.live_at(at).is_some()).count()
+        tree.range(range).filter(|(_, history, _)| history.is_live_at(at)).count()
     }
 
     /// Whether a live key in `range` was put after revision `since`, which may be compacted.
@@ -240,6 +265,24 @@ impl KeyIndex {
     pub(crate) fn shared_bytes(&self) -> Arc<IndexBytes> {
         Arc::clone(&self.bytes)
     }
+}
+
+/// Takes from `live` until the keys have `bytes_max` bytes, with or without their values.
+pub(crate) fn take_keys<'a>(
+    mut live: impl Iterator<Item = (TreeKey<'a>, &'a Version)>,
+    bytes_max: usize,
+    with_values: bool,
+) -> Vec<KeyMeta> {
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    while bytes < bytes_max as u64
+        && let Some((key, version)) = live.next()
+    {
+        let meta = version.meta(key.to_vec());
+        bytes += counted_bytes(meta.key.len(), if with_values { meta.value_bytes } else { 0 });
+        keys.push(meta);
+    }
+    keys
 }
 
 #[cfg(test)]

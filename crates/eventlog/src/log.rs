@@ -232,6 +232,14 @@ impl EventLog {
         self.current.load().event(key, revision, sub)
     }
 
+    /// Like [`EventLog::event`], for many keys in ascending order. Leaves out those that aren't stored.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs or a row is corrupt.
+    pub fn events(&self, keys: &[&crate::KeyMeta]) -> Result<Vec<Arc<Event>>, StorageError> {
+        live::read_keys(&self.current.load(), keys)
+    }
+
     /// Returns about `bytes_max` bytes of live keys in `range`, starting after `resume_after`, as of the time of the
     /// call or later. A transfer takes its start revision from `state()` on the first call. A reader is ready once it
     /// has followed the tail past the highest revision seen during the transfer.

@@ -259,14 +259,13 @@ impl Fanout {
         published.keys.get(key)?.live_at(published.revision())
     }
 
-    /// Reserves `bytes` of list memory for a response whose lists already hold `beside` bytes. Small amounts are not
-    /// counted.
+    /// Reserves `bytes` of list memory for a response. Small amounts are not counted.
     ///
     /// # Errors
     /// [`ReadError::TooManyRequests`] if other responses are holding too much memory.
-    pub fn reserve_list(&self, bytes: usize, beside: usize) -> Result<crate::ListPermit, ReadError> {
-        let mut permit = self.hub.lists.begin(beside);
-        self.hub.lists.grow(&mut permit, bytes)?;
+    pub fn reserve_list(&self, bytes: usize) -> Result<crate::ListPermit, ReadError> {
+        let mut permit = self.hub.lists.begin(0);
+        self.hub.lists.resize(&mut permit, bytes)?;
         Ok(permit)
     }
 

@@ -36,7 +36,7 @@ pub use handle::{FanoutParts, assemble};
 pub use load::sockets::SocketShare;
 pub use load::text_memory::TextMemory;
 pub use read::list::{ListChunk, ListEnd, ListQuery, ListStream};
-pub use read::{ListPermit, RangeAnswer, RangeQuery, ReadError, SortBy};
+pub use read::{ANSWER_BYTES_MAX, ListPermit, RangeAnswer, RangeQuery, ReadError};
 pub use source::member_source::MemberSource;
 pub use watch::follow_ups::FOLLOW_UP_PERIOD;
 pub use watch::{CreateWatch, StreamEnd, WatchControl, WatchFilter, WatchStream};

@@ -1,16 +1,21 @@
 //! Reads at a revision.
 
 pub(crate) mod admission;
+pub(crate) mod copies;
 pub(crate) mod list;
+pub(crate) mod load;
 pub(crate) mod pages;
 pub(crate) mod range;
 pub(crate) mod state;
 
 use std::sync::Arc;
 
-use tailwater_model::{Event, HistoryError, KeyRange, Revision};
+use tailwater_model::{Event, HistoryError, KeyRange, Revision, Selection};
 
 pub use crate::read::admission::ListPermit;
+
+/// The size of the largest answer, which is gRPC's limit in etcd.
+pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 
 /// A validated etcd RangeRequest.
 #[derive(Clone, Debug)]
@@ -19,28 +24,20 @@ pub struct RangeQuery {
     pub range: KeyRange,
     /// The revision to read at, or `None` for the newest.
     pub revision: Option<Revision>,
-    /// Maximum number of keys to return; 0 means no limit.
-    pub limit: usize,
-    /// The sort field, and whether the order is descending. `None` sorts by key, ascending.
-    pub sort: Option<(SortBy, bool)>,
+    /// The filters, the order and the limit.
+    pub selection: Selection,
     /// Whether to return only the number of keys.
     pub count_only: bool,
     /// Whether the caller needs only keys. Values then don't count towards the response's memory.
     pub keys_only: bool,
-    /// Inclusive bounds on mod_revision and create_revision: (min_mod, max_mod, min_create, max_create). 0 means no
-    /// bound.
-    pub revision_bounds: (i64, i64, i64, i64),
 }
 
-/// The field to sort by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "etcd's sort targets")]
-pub enum SortBy {
-    Key,
-    Version,
-    Create,
-    Mod,
-    Value,
+impl RangeQuery {
+    /// Asks for the first `limit` keys of `range` with their values, or for all if that is 0.
+    #[must_use]
+    pub fn first(range: KeyRange, revision: Option<Revision>, limit: usize) -> Self {
+        Self { range, revision, selection: Selection::first(limit), count_only: false, keys_only: false }
+    }
 }
 
 /// The result of a [`RangeQuery`].
@@ -70,6 +67,9 @@ pub enum ReadError {
     /// Other large lists have used up the list memory.
     #[error("too many large list requests are in progress")]
     TooManyRequests,
+    /// The answer has at least this many bytes, which is more than [`ANSWER_BYTES_MAX`]. The text is gRPC's.
+    #[error("grpc: trying to send message larger than max ({0} vs. {ANSWER_BYTES_MAX})")]
+    TooLarge(usize),
     /// Reading history from the source failed.
     #[error(transparent)]
     History(HistoryError),

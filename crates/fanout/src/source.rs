@@ -126,12 +126,8 @@ impl RelaySource {
         bytes_max: usize,
     ) -> Result<LiveChunk, SourceError> {
         let query = StateQuery {
-            range: range.clone(),
             after: resume_after.cloned(),
-            at: published.revision(),
-            keys_max: usize::MAX,
-            bytes_max,
-            count: false,
+            ..StateQuery::new(range.clone(), published.revision(), bytes_max)
         };
         let chunk = self.hub.source.state_at(&query).map_err(|error| match error {
             HistoryError::Storage(error) => SourceError::Storage(error),
@@ -150,13 +146,7 @@ impl RelaySource {
         refuse(self.check_read(std::slice::from_ref(&query.range), query.at)?)?;
         let published = self.hub.published.load_full();
         let changed_until = changed_until.filter(|until| *until <= published.revision());
-        let state = StateRead {
-            hub: &self.hub,
-            published: &published,
-            wants_values: true,
-            limits_only_copies: false,
-            changed_until,
-        };
+        let state = StateRead { hub: &self.hub, published: &published, limits_only_copies: false, changed_until };
         let chunk = fill_chunk(&state, query)?;
         refuse(self.hub.published.load().snapshot.compacted)?;
         Ok(chunk)

@@ -205,7 +205,7 @@ impl Store {
                 let node = node.clone();
                 let version = node.push(event.clone());
                 if was_live != live {
-                    self.keys.set_live(key, live);
+                    self.keys.upsert(key, event.revision(), live, |_| None);
                 }
                 (version, node)
             }

@@ -84,12 +84,9 @@ impl Shared {
         let mut keys = 0;
         loop {
             let query = StateQuery {
-                range: KeyRange::all(),
                 after: after.clone(),
-                at: Revision(revision),
                 keys_max: PAGE_KEYS_MAX,
-                bytes_max: BATCH_BYTES_MAX,
-                count: false,
+                ..StateQuery::new(KeyRange::all(), Revision(revision), BATCH_BYTES_MAX)
             };
             let history = self.history().clone();
             let ours = blocking(move || history.state_at(&query)).await??;

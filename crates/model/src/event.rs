@@ -30,6 +30,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use tailwater_api::compare::Compared;
 use tailwater_api::wire;
 
 use crate::{LeaseId, Revision};
@@ -99,6 +100,7 @@ pub struct Event {
     revision: Revision,
     /// 0 if there is no previous version.
     prev_revision: Revision,
+    /// If the value is omitted, this holds its length instead.
     prev_sub: u32,
     /// The sub-revision. The highest bit is set if the value is omitted; see [`Event::without_value`].
     sub: u32,
@@ -184,23 +186,36 @@ impl Event {
         Ok(Self::from_parts(bytes, Revision(mod_revision), sub, prev))
     }
 
-    /// Returns a copy of this put with the value omitted and all other fields unchanged. It is encoded like a put of an
-    /// empty value; [`Event::is_whole`] distinguishes the two.
+    /// Returns a copy of this put that has only the length of its value, and no [`Event::prev`]. It is encoded like a put
+    /// of an empty value; [`Event::is_whole`] distinguishes the two.
     #[must_use]
     pub fn without_value(&self) -> Self {
-        Self::put_without_value(self.envelope(), self.key()).expect("its place was checked")
+        Self::put_without_value(self.envelope(), self.key(), self.value_len()).expect("its place was checked")
     }
 
-    /// Rebuilds the result of [`Event::without_value`] from its envelope and key.
+    /// Rebuilds the result of [`Event::without_value`] from its envelope, its key and the length of its value.
     ///
     /// # Errors
     /// [`RowError::Malformed`] when the sub-revision is out of range.
-    pub fn put_without_value(envelope: Envelope, key: &[u8]) -> Result<Self, RowError> {
+    pub fn put_without_value(envelope: Envelope, key: &[u8], value_len: usize) -> Result<Self, RowError> {
         if envelope.sub & WITHOUT_VALUE != 0 {
             return Err(RowError::Malformed("sub-revision out of range"));
         }
-        let rest = Self::put(envelope, key, b"");
-        Ok(Self { sub: envelope.sub | WITHOUT_VALUE, ..rest })
+        let rest = Self::put(Envelope { prev: None, ..envelope }, key, b"");
+        Ok(Self { sub: envelope.sub | WITHOUT_VALUE, prev_sub: u32::try_from(value_len).unwrap_or(u32::MAX), ..rest })
+    }
+
+    /// The length of the value, also if that is omitted.
+    #[must_use]
+    pub fn value_len(&self) -> usize {
+        if self.is_whole() { self.value().len() } else { self.prev_sub as usize }
+    }
+
+    /// The length that [`Event::bytes`] has with the value. If that is omitted, this may be up to 4 bytes short.
+    #[must_use]
+    #[inline]
+    pub fn whole_len(&self) -> usize {
+        self.bytes.len() + if self.is_whole() { 0 } else { bytes_field_len_or_none(KV_VALUE, self.value_len()) }
     }
 
     /// Whether [`Event::bytes`] holds the complete event. False if the value is omitted.
@@ -242,6 +257,14 @@ impl Event {
             prev: self.prev(),
         };
         (envelope, fields.value.len())
+    }
+
+    /// Returns the fields that a txn compares and a range sorts by.
+    #[must_use]
+    #[inline]
+    pub fn compared(&self) -> Compared<'_> {
+        let Layout { version, create_revision, lease, value, .. } = Layout::of(&self.bytes);
+        Compared { version, create_revision, mod_revision: self.revision.0, lease, value: &self.bytes[value] }
     }
 
     /// Put or delete.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tailwater_api::tail::StatePart;
 
 use crate::{Event, KeyRange, Revision, StorageError};
 
@@ -52,6 +53,65 @@ pub struct StateQuery {
     pub bytes_max: usize,
     /// Whether to count the remaining keys after this chunk.
     pub count: bool,
+    /// What the source may leave out. Must be [`Needed::All`] together with `count`.
+    pub needed: Needed,
+}
+
+impl StateQuery {
+    /// Asks for the first `bytes_max` bytes of `range` at revision `at`, with values and without a count.
+    #[must_use]
+    pub fn new(range: KeyRange, at: Revision, bytes_max: usize) -> Self {
+        Self { range, after: None, at, keys_max: usize::MAX, bytes_max, count: false, needed: Needed::All }
+    }
+}
+
+/// The part of a range that a reader needs. A source may always send more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Needed {
+    /// All keys, with their values.
+    All,
+    /// All keys, [without their values](Event::without_value).
+    Keys,
+    /// This many keys at the end of the range, without their values. Must not be 0.
+    LastKeys(usize),
+    /// These keys, with their values. They are in ascending order.
+    Only(Arc<[Bytes]>),
+}
+
+impl Needed {
+    /// Whether the reader needs values.
+    #[must_use]
+    pub fn has_values(&self) -> bool {
+        matches!(self, Self::All | Self::Only(_))
+    }
+
+    /// Takes the fields of a request from another node.
+    pub fn take_from(part: &mut StatePart) -> Self {
+        if part.count {
+            Self::All
+        } else if !part.only_keys.is_empty() {
+            part.only_keys.sort();
+            part.only_keys.dedup();
+            Self::Only(std::mem::take(&mut part.only_keys).into())
+        } else if part.last_keys > 0 {
+            Self::LastKeys(usize::try_from(part.last_keys).unwrap_or(usize::MAX))
+        } else if part.keys_only {
+            Self::Keys
+        } else {
+            Self::All
+        }
+    }
+
+    /// Returns a request that has only these fields set.
+    #[must_use]
+    pub fn to_part(&self) -> StatePart {
+        match self {
+            Self::All => StatePart::default(),
+            Self::Keys => StatePart { keys_only: true, ..StatePart::default() },
+            Self::LastKeys(keys) => StatePart { last_keys: *keys as u64, ..StatePart::default() },
+            Self::Only(keys) => StatePart { only_keys: keys.to_vec(), ..StatePart::default() },
+        }
+    }
 }
 
 /// A chunk of the state at a revision, in key order.

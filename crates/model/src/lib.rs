@@ -11,6 +11,7 @@
 //!   haven't changed can resume from a compacted revision.
 //! * [`Freshness`] decides how old a node's data is, and whether the node is stuck.
 //! * [`fair`] schedules clients fairly. [`activity`] and [`usage`] track their requests and their storage use.
+//! * A [`Selection`] filters, sorts and cuts the keys of a range, alike for all that read one.
 //! * [`CountedTree`] is the ordered map that holds the keys in members and in fanouts.
 //!
 //! Invariants:
@@ -39,6 +40,7 @@ mod range;
 mod revision;
 mod scope;
 mod secret;
+mod selection;
 mod source;
 mod stages;
 mod storage_error;
@@ -57,7 +59,7 @@ pub use event::{Envelope, Event, EventKind, RowError};
 pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;
 pub use freshness::{Freshness, FreshnessReport};
-pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
+pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, Needed, StateChunk, StateQuery};
 pub use leader::{HeardLeader, ToldLeader};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
 pub use lock::Lock;
@@ -66,6 +68,7 @@ pub use range::{KeyRange, readable};
 pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};
 pub use scope::Scope;
 pub use secret::ForwardingSecret;
+pub use selection::{Candidate, Selection, Selector, SortBy};
 pub use source::{LiveChunk, Source, SourceError};
 pub use stages::{Stage, Stages};
 pub use storage_error::StorageError;

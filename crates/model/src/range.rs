@@ -57,6 +57,16 @@ impl KeyRange {
         }
     }
 
+    /// The part of this range from `start` on, which must be above the range's own start.
+    #[must_use]
+    pub fn starting_at(&self, start: Bytes) -> Self {
+        match self {
+            Self::Key(_) => Self::Span(start.clone(), start),
+            Self::Span(_, end) => Self::Span(start, end.clone()),
+            Self::From(_) => Self::From(start),
+        }
+    }
+
     /// Whether `key` is in the range.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {

@@ -401,6 +401,7 @@ impl From<ReadError> for Fault {
             ReadError::TooManyRequests => {
                 Self::Other(Code::ResourceExhausted, Self::TooManyRequests.status().1.to_owned())
             }
+            ReadError::TooLarge(_) => Self::Other(Code::ResourceExhausted, error.to_string()),
             ReadError::OutOfScope => Self::Other(Code::Unavailable, format!("tailwater: {error}")),
             // Another node may have the revision, or reach a source.
             ReadError::History(error @ HistoryError::Unavailable(_)) => {

@@ -12,8 +12,9 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use tailwater_api::grpc;
+use tailwater_fanout::{ANSWER_BYTES_MAX, ReadError};
 use tailwater_rpc::call::mark_as_grpc;
-use tailwater_rpc::status::{Code, Fault};
+use tailwater_rpc::status::Fault;
 
 use crate::answer::range::{CHUNK_BYTES, RangeChunks};
 use crate::answer::write_lists::WriteLists;
@@ -123,12 +124,7 @@ impl Answer {
 /// # Errors
 /// Fails if the message exceeds gRPC's send limit, which is the same as in etcd.
 pub fn check_len(len: usize) -> Result<(), Fault> {
-    let len_max = i32::MAX as usize;
-    if len > len_max {
-        let text = format!("grpc: trying to send message larger than max ({len} vs. {len_max})");
-        return Err(Fault::Other(Code::ResourceExhausted, text));
-    }
-    Ok(())
+    if len > ANSWER_BYTES_MAX { Err(ReadError::TooLarge(len).into()) } else { Ok(()) }
 }
 
 /// Encodes a message with its gRPC prefix.
@@ -176,6 +172,8 @@ pub fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'st
 mod tests {
     use tailwater_api::etcdserverpb as pb;
     use tailwater_api::mvccpb::KeyValue;
+
+    use tailwater_rpc::status::Code;
 
     use super::*;
 

@@ -132,15 +132,7 @@ async fn read_one(server: &ApiServer, serializable: bool) -> Result<(), Fault> {
 
 /// Builds a query that returns one arbitrary key without its value or, with `count_only`, just the number of keys.
 fn one_key(count_only: bool) -> RangeQuery {
-    RangeQuery {
-        range: KeyRange::all(),
-        revision: None,
-        limit: 1,
-        sort: None,
-        count_only,
-        keys_only: true,
-        revision_bounds: (0, 0, 0, 0),
-    }
+    RangeQuery { count_only, keys_only: true, ..RangeQuery::first(KeyRange::all(), None, 1) }
 }
 
 /// Runs the named checks of `/livez` or `/readyz`.

@@ -53,7 +53,6 @@ mod write_lists;
 
 pub use admin::{HealthWatch, health_of};
 pub use member_tasks::maintain;
-pub use range::Plan;
 pub use watch::decode_create;
 
 impl ApiServer {

@@ -4,7 +4,7 @@ use tailwater_api::compare::{Compared, holds};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::etcdserverpb::request_op::Request;
-use tailwater_model::{Event, Revision};
+use tailwater_model::Revision;
 use tailwater_rpc::status::Fault;
 
 /// Whether every operation in both branches is a range request.
@@ -70,16 +70,9 @@ pub fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Res
     Ok(())
 }
 
-/// Extracts the fields that comparisons use from a key version.
-pub(crate) fn compared(event: &Event) -> Compared<'_> {
-    let envelope = event.envelope();
-    Compared {
-        version: envelope.version,
-        create_revision: envelope.create_revision.0,
-        mod_revision: envelope.revision.0,
-        lease: envelope.lease.0,
-        value: event.value(),
-    }
+/// The revision that a range reads, in a txn that runs at `now`.
+pub(crate) fn revision_of(range: &pb::RangeRequest, now: Revision) -> Revision {
+    if range.revision > 0 { Revision(range.revision) } else { now }
 }
 
 /// Whether a delete returns the keys of a range.

@@ -14,6 +14,7 @@ mod attached_keys;
 mod auth;
 mod cells;
 mod encode;
+mod found;
 pub mod fuzzing;
 mod journal;
 mod kv;
@@ -40,7 +41,7 @@ use raft::eraftpb::ConfState;
 use tailwater_api::CommandKind;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::{EventLog, KeyIndex, LogState, WriteBatch};
+use tailwater_eventlog::{EventLog, KeyIndex, KeyMeta, LogState, WriteBatch};
 use tailwater_model::{
     Alarm, AuthFacts, Event, Fact, HistoryId, KeyRange, LeaseId, Member, MemberId, Position, Revision, StorageError,
     Term, TermTable,
@@ -66,15 +67,24 @@ pub use members::{Cell, conf_state_of, member_message};
 pub use rows_of::{part_rows, quota_rows, quotas_in, raise_row, table_in};
 pub use tenants::{ANY_USER, quota_in_the_way};
 
-/// The machine's read access to storage: one event at a time, located through the key index.
+/// The machine's read access to storage: events are located through the key index.
 pub trait Values {
     /// Returns the event for `key` at this revision and sub-revision, or `None` if there is none.
     fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError>;
+
+    /// Returns the events for many keys in ascending order. Leaves out those that it doesn't have.
+    fn events(&self, keys: &[&KeyMeta]) -> Result<Vec<Arc<Event>>, StorageError> {
+        keys.iter().filter_map(|meta| self.event(&meta.key, meta.mod_revision, meta.sub).transpose()).collect()
+    }
 }
 
 impl Values for EventLog {
     fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError> {
         EventLog::event(self, key, revision, sub)
+    }
+
+    fn events(&self, keys: &[&KeyMeta]) -> Result<Vec<Arc<Event>>, StorageError> {
+        EventLog::events(self, keys)
     }
 }
 
@@ -445,20 +455,6 @@ impl Machine {
     fn store(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.note_row(&key, value.as_deref());
         self.output.write.state.push((key, value));
-    }
-
-    /// Reads an indexed event from the current batch, falling back to storage.
-    fn event(&self, values: &dyn Values, key: &[u8], revision: Revision, sub: u32) -> Result<Arc<Event>, StorageError> {
-        let fresh = &self.output.write.events;
-        let found = fresh.binary_search_by_key(&(revision, sub), |event| (event.revision(), event.sub()));
-        match found {
-            Ok(at) => Ok(Arc::clone(&fresh[at])),
-            Err(_) => values.event(key, revision, sub)?.ok_or_else(|| {
-                StorageError::Inconsistent(format!(
-                    "the event at {revision}.{sub} is in the key index, but is missing from storage"
-                ))
-            }),
-        }
     }
 }
 

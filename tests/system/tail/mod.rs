@@ -208,15 +208,7 @@ fn remote_and_local_fanouts_agree_at_every_revision() {
     world.settle(&far);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     for revision in (60..=world.revision()).step_by(9) {
-        let query = RangeQuery {
-            range: KeyRange::all(),
-            revision: Some(Revision(revision)),
-            limit: if revision % 2 == 0 { 0 } else { 7 },
-            sort: None,
-            count_only: false,
-            keys_only: false,
-            revision_bounds: (0, 0, 0, 0),
-        };
+        let query = RangeQuery::first(KeyRange::all(), Some(Revision(revision)), if revision % 2 == 0 { 0 } else { 7 });
         let read = |fanout: &Fanout| runtime.block_on(fanout.range(query.clone())).unwrap();
         let (near, far) = (read(&near), read(&far));
         assert_eq!(far.events, near.events, "at {revision}");

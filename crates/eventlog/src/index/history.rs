@@ -60,23 +60,6 @@ impl Version {
         if self.value_bytes().is_some() { EventKind::Put } else { EventKind::Delete }
     }
 
-    /// Whether the value is at least `bytes` bytes long.
-    pub(crate) fn has_bytes(&self, bytes: usize) -> bool {
-        self.value_bytes().unwrap_or(0) >= bytes
-    }
-
-    /// Returns this put without its value. The event has no reference to its previous version.
-    pub(crate) fn without_value(&self, key: &[u8]) -> Event {
-        let Self { revision, create_revision, version, lease, sub, .. } = *self;
-        let envelope = Envelope { kind: self.kind(), revision, sub, create_revision, version, lease, prev: None };
-        Event::put_without_value(envelope, key).expect("the sub-revision came from an event")
-    }
-
-    /// Whether this version is the put that created the key.
-    pub(crate) fn is_first(&self) -> bool {
-        self.version == 1
-    }
-
     /// Whether `event` wrote this version.
     pub(crate) fn is_of(&self, event: &Event) -> bool {
         (self.revision, self.sub) == (event.revision(), event.sub())
@@ -90,6 +73,7 @@ impl Version {
             create_revision: self.create_revision,
             version: self.version,
             lease: self.lease,
+            value_bytes: self.value_bytes().unwrap_or(0),
         }
     }
 }
@@ -127,6 +111,11 @@ impl KeyHistory {
     /// Returns the newest version at or below `at`, if that version is a put.
     pub(crate) fn live_at(&self, at: Revision) -> Option<&Version> {
         self.newest_at(at).filter(|version| version.kind() == EventKind::Put)
+    }
+
+    /// Whether [`KeyHistory::live_at`] finds a version. For a key that was only updated since, this reads no older one.
+    pub(crate) fn is_live_at(&self, at: Revision) -> bool {
+        (self.newest.kind() == EventKind::Put && self.newest.create_revision <= at) || self.live_at(at).is_some()
     }
 
     /// The newest version at or below `at`.

@@ -148,7 +148,7 @@ pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
 /// Decodes a `heads` row. Returns the put without its value, and the value's length.
 pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), StorageError> {
     let (envelope, value_bytes) = decode_head_envelope(key, head)?;
-    Ok((Event::put_without_value(envelope, key).expect("the sub-revision was checked"), value_bytes))
+    Ok((Event::put_without_value(envelope, key, value_bytes).expect("the sub-revision was checked"), value_bytes))
 }
 
 /// Like [`decode_head`], but doesn't build the event.

@@ -1,21 +1,24 @@
-//! Reads the live keys in key order, for a transfer.
+//! Reads live keys in key order, for a transfer or a list. The index chooses the keys, and their rows are read in batches.
 //!
-//! A chunk is read at `at`, the newest revision when the read began, which is never below the transfer's start
+//! A transfer's chunk is read at `at`, the newest revision when the read began, which is never below the transfer's start
 //! revision. A key is omitted if its version at `at` was superseded, compacted and removed meanwhile. The superseding
 //! event is newer than the start revision, so the reader gets it from the tail.
 
+use std::borrow::Borrow;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tailwater_model::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
+use tailwater_model::{CountedTree, Event, KeyRange, Needed, Revision, StateChunk, StateQuery, TreeKey};
 
 use super::engine::Rows;
 use super::{Family, Generation, LiveChunk, StorageError, format};
-use crate::index::{KeyHistory, Version};
+use crate::index::{KeyHistory, KeyMeta, counted_bytes, take_keys};
 
-/// Number of keys per lookup. With maximum-size values, one lookup reads about 50 MB.
+/// Number of keys by which a transfer's chunk grows. With maximum-size values, that is about 50 MB.
 const KEYS_PER_LOOKUP: usize = 32;
+/// Rows are read together up to this size. RocksDB sorts them, and finds close ones with few cache misses.
+const LOOKUP_BYTES: u64 = 4 << 20;
 /// When log rows are larger than this, scans bypass the block cache to avoid evicting blocks that writes need.
 const SMALL_ROW_BYTES: usize = 1024;
 /// The size above which a store counts as large, because reading it takes seconds.
@@ -38,13 +41,10 @@ impl Omitted {
         Self { bytes_min, changed_until: if is_large { log.state().merge_point } else { Revision(0) } }
     }
 
-    fn covers(self, version: &Version) -> bool {
-        version.has_bytes(self.bytes_min) && (version.is_first() || version.revision <= self.changed_until)
+    fn covers(self, meta: &KeyMeta) -> bool {
+        meta.value_bytes >= self.bytes_min && (meta.version == 1 || meta.mod_revision <= self.changed_until)
     }
 }
-
-/// A key and its version.
-type Wanted<'a> = (TreeKey<'a>, Version);
 
 /// Reads the live keys whose last change is in `changed`.
 pub(super) fn read(
@@ -60,20 +60,20 @@ pub(super) fn read(
     let tree = log.tree.lock().clone();
     let mut versions = tree
         .range_after(range, resume_after.map(Bytes::as_ref))
-        .filter_map(|(key, history, _)| history.live_at(at).map(|version| (key, *version)))
+        .filter_map(|(key, history, _)| Some((key, history.live_at(at)?)))
         .filter(|(_, version)| changed.contains(&version.revision));
     let mut chunk = LiveChunk::default();
     let mut bytes = 0;
     let mut lookup = Lookup { omitted, ..Lookup::new(log, tree.count_live(range)) };
     loop {
-        let wanted: Vec<Wanted<'_>> = versions.by_ref().take(KEYS_PER_LOOKUP).collect();
-        let Some((last, ..)) = wanted.last() else { return Ok(chunk) };
+        let mut wanted = take_keys(versions.by_ref().take(KEYS_PER_LOOKUP), usize::MAX, true);
         for event in lookup.read(&wanted)? {
             bytes += event.bytes().len();
             chunk.events.push(event);
         }
+        let Some(last) = wanted.pop() else { return Ok(chunk) };
         if bytes >= bytes_max {
-            chunk.resume_after = Some(last.to_vec().into());
+            chunk.resume_after = Some(last.key);
             return Ok(chunk);
         }
     }
@@ -89,40 +89,64 @@ pub(super) fn read_at(
     // Read the revision first, so that the tree has all events up to it.
     let changed_until = changed_until.filter(|until| *until <= log.state().revision);
     let tree = log.tree.lock().clone();
-    // The current number of live keys is a good enough estimate.
-    let expected = tree.count_live(&query.range).min(query.keys_max);
-    let is_wanted = |history: &KeyHistory| {
+    let range = match query.needed {
+        Needed::LastKeys(keys) => end_of(&tree, &query.range, query.at, keys),
+        _ => query.range.clone(),
+    };
+    let mut is_needed = filter_of(&query.needed);
+    let has_changed = |history: &KeyHistory| {
         changed_until.is_none_or(|until| history.newest_at(until).is_some_and(|later| later.revision > query.at))
     };
     let mut versions = tree
-        .range_after(&query.range, query.after.as_ref().map(Bytes::as_ref))
-        .filter(|(_, history, _)| is_wanted(history))
-        .filter_map(|(key, history, _)| history.live_at(query.at).map(|version| (key, *version)))
+        .range_after(&range, query.after.as_ref().map(Bytes::as_ref))
+        .filter(|(key, history, _)| is_needed(*key) && has_changed(history))
+        .filter_map(|(key, history, _)| Some((key, history.live_at(query.at)?)))
         .peekable();
-    let mut chunk = StateChunk::default();
-    let mut bytes = 0;
-    let mut keys = 0;
-    let mut per_lookup = 1;
-    let mut last = None;
-    let mut lookup = Lookup::new(log, expected);
-    while keys < query.keys_max && bytes < query.bytes_max {
-        let wanted: Vec<Wanted<'_>> = versions.by_ref().take(per_lookup.min(query.keys_max - keys)).collect();
-        let Some((key, ..)) = wanted.last() else { break };
-        last = Some(*key);
-        keys += wanted.len();
-        for event in lookup.read(&wanted)? {
-            bytes += event.bytes().len();
-            chunk.events.push(event);
-        }
-        // The size of the values isn't known in advance, so start small and double. The last lookup then reads no more
-        // than roughly all earlier ones combined.
-        per_lookup = (2 * per_lookup).min(KEYS_PER_LOOKUP);
-    }
+    let mut wanted = take_keys(versions.by_ref().take(query.keys_max), query.bytes_max, query.needed.has_values());
+    let events = if query.needed.has_values() {
+        // The current number of live keys is a good enough estimate of the whole list.
+        Lookup::new(log, tree.count_live(&range).min(query.keys_max).max(wanted.len())).read(&wanted)?
+    } else {
+        wanted.iter().map(|meta| Arc::new(meta.without_value())).collect()
+    };
+    let mut chunk = StateChunk { events, ..StateChunk::default() };
     if versions.peek().is_some() {
-        chunk.resume_after = last.map(|last| last.to_vec().into()).or_else(|| query.after.clone());
-        chunk.rest = if query.count { versions.count() } else { 0 };
+        chunk.resume_after = wanted.pop().map(|last| last.key).or_else(|| query.after.clone());
+        if query.count {
+            let rest = tree.range_after(&range, chunk.resume_after.as_deref());
+            chunk.rest = rest.filter(|(_, history, _)| history.is_live_at(query.at)).count();
+        }
     }
     Ok(chunk)
+}
+
+/// See [`super::EventLog::events`].
+pub(super) fn read_keys(log: &Generation, keys: &[&KeyMeta]) -> Result<Vec<Arc<Event>>, StorageError> {
+    Lookup::new(log, keys.len()).read(keys)
+}
+
+/// Returns an end of `range` that has at least `keys` keys that were live at `at`, or all of it.
+fn end_of(tree: &CountedTree<KeyHistory>, range: &KeyRange, at: Revision, keys: usize) -> KeyRange {
+    let mut entries = keys;
+    while let Some(start) = tree.start_of_last(range, entries) {
+        let end = range.starting_at(start.to_vec().into());
+        if tree.range(&end).filter(|(_, history, _)| history.is_live_at(at)).count() >= keys {
+            return end;
+        }
+        entries = entries.saturating_mul(2);
+    }
+    range.clone()
+}
+
+/// Returns a function that says whether a key is needed. It must get the keys in ascending order.
+fn filter_of(needed: &Needed) -> impl FnMut(TreeKey<'_>) -> bool {
+    let mut only = if let Needed::Only(keys) = needed { Some(keys.iter().peekable()) } else { None };
+    move |key| {
+        only.as_mut().is_none_or(|only| {
+            while only.next_if(|next| key.order(next).is_gt()).is_some() {}
+            only.next_if(|next| key.order(next).is_eq()).is_some()
+        })
+    }
 }
 
 /// Reads the rows for keys that are requested in ascending order.
@@ -133,9 +157,6 @@ struct Lookup<'a> {
     /// Whether `base` is scanned sequentially, which is much cheaper than point lookups. A read of only a few keys may
     /// be repeated, so it uses point lookups, which fill the block cache.
     scans_base: bool,
-    /// Whether the last rows from the log were small. A block then holds many rows, so even a scan benefits from
-    /// caching it.
-    has_small_rows: bool,
     /// Iterator over the `base` column family, opened on first use.
     base: Option<Rows<'a>>,
     omitted: Option<Omitted>,
@@ -146,53 +167,63 @@ impl<'a> Lookup<'a> {
     fn new(log: &'a Generation, keys: usize) -> Self {
         let merge_point = log.state().merge_point;
         let scans_base = keys >= KEYS_PER_LOOKUP;
-        Self { log, merge_point, scans_base, has_small_rows: false, base: None, omitted: None }
+        Self { log, merge_point, scans_base, base: None, omitted: None }
     }
 
     /// Returns the events for `wanted`, skipping any that no longer exist. The keys must be greater than those in the
     /// previous call.
-    fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<Vec<Arc<Event>>, StorageError> {
-        let Self { merge_point, omitted, .. } = *self;
-        let is_omitted = |version: &Version| omitted.is_some_and(|omitted| omitted.covers(version));
-        let is_merged = |revision: Revision| revision <= merge_point;
-        let above = wanted.iter().filter(|(_, version)| !is_merged(version.revision) && !is_omitted(version));
-        let above: Vec<_> = above.map(|(_, version)| format::log_key(version.revision, version.sub)).collect();
-        let above = self.log.engine.multi_get(Family::Log, &above, self.scans_base && !self.has_small_rows)?;
-        self.has_small_rows =
-            above.iter().flatten().map(|row| row.len()).sum::<usize>() < above.len() * SMALL_ROW_BYTES;
-        let mut above = above.into_iter();
+    fn read(&mut self, wanted: &[impl Borrow<KeyMeta>]) -> Result<Vec<Arc<Event>>, StorageError> {
         let mut events = Vec::with_capacity(wanted.len());
-        for (key, version) in wanted {
-            let key = key.to_vec();
-            let Version { revision, sub, .. } = *version;
-            let found = if is_omitted(version) {
-                Some(Arc::new(version.without_value(&key)))
-            } else if !is_merged(revision) {
-                let row = above.next().flatten();
-                row.map(|row| format::copy_log_row(revision, sub, &row)).transpose()?.map(Arc::new)
+        let mut batch: Vec<&KeyMeta> = Vec::new();
+        let mut bytes = 0;
+        for meta in wanted.iter().map(Borrow::borrow) {
+            batch.push(meta);
+            bytes += counted_bytes(meta.key.len(), meta.value_bytes);
+            if bytes >= LOOKUP_BYTES {
+                self.look_up(&std::mem::take(&mut batch), &mut events)?;
+                bytes = 0;
+            }
+        }
+        self.look_up(&batch, &mut events)?;
+        Ok(events)
+    }
+
+    fn look_up(&mut self, wanted: &[&KeyMeta], events: &mut Vec<Arc<Event>>) -> Result<(), StorageError> {
+        let Self { log, merge_point, omitted, .. } = *self;
+        let is_omitted = |meta: &KeyMeta| omitted.is_some_and(|omitted| omitted.covers(meta));
+        let is_in_log = |meta: &KeyMeta| meta.mod_revision > merge_point && !is_omitted(meta);
+        let in_log = wanted.iter().filter(|meta| is_in_log(meta));
+        let places: Vec<_> = in_log.clone().map(|meta| format::log_key(meta.mod_revision, meta.sub)).collect();
+        // A block holds many small rows, so even a scan gains from caching it.
+        let has_small_rows = in_log.map(|meta| meta.value_bytes).sum::<usize>() < places.len() * SMALL_ROW_BYTES;
+        let mut rows = log.engine.multi_get(Family::Log, &places, self.scans_base && !has_small_rows)?.into_iter();
+        for meta in wanted {
+            let KeyMeta { ref key, mod_revision: revision, sub, .. } = **meta;
+            let found = if is_omitted(meta) {
+                Some(meta.without_value())
+            } else if is_in_log(meta) {
+                rows.next().flatten().map(|row| format::copy_log_row(revision, sub, &row)).transpose()?
             } else if self.scans_base {
-                self.find_in_base(&key, version)?
+                self.find_in_base(key)?.filter(|event| (event.revision(), event.sub()) == (revision, sub))
             } else {
                 None
             };
             let event = match found {
-                Some(event) => Some(event),
-                // Fall back to a point lookup. The row may have been merged into the base meanwhile.
-                None => self.log.event(&key, revision, sub)?,
+                Some(event) if event.key() == key => Some(Arc::new(event)),
+                // A point lookup finds a row that was merged into the base meanwhile, and reports one of another key.
+                _ => log.event(key, revision, sub)?,
             };
             if event.is_none() {
-                check_superseded(self.log, &key, revision, sub)?;
+                check_superseded(log, key, revision, sub)?;
             }
             events.extend(event);
         }
-        Ok(events)
+        Ok(())
     }
 
-    fn find_in_base(&mut self, key: &[u8], version: &Version) -> Result<Option<Arc<Event>>, StorageError> {
+    fn find_in_base(&mut self, key: &[u8]) -> Result<Option<Event>, StorageError> {
         let base = self.base.get_or_insert_with(|| self.log.engine.rows(Family::Base, key, None));
-        let Some(row) = base.find(key)? else { return Ok(None) };
-        let event = format::copy_base_row(key, row)?;
-        Ok(version.is_of(&event).then(|| Arc::new(event)))
+        base.find(key)?.map(|row| format::copy_base_row(key, row)).transpose()
     }
 }
 

@@ -676,7 +676,7 @@ fn state_values_equal_the_golden_file() {
         lease: LeaseId(0x1234_5678),
         prev: None,
     };
-    let head = Event::put(envelope, b"key", b"").without_value();
+    let head = Event::put(envelope, b"key", &[0; 300]).without_value();
     let values = [
         format::sealed(format::NUMBERS_KEY, format::encode_numbers(&state)),
         format::sealed(format::MERGE_POINT_KEY, format::encode_revision(Revision(899))),

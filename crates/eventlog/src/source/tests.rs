@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tailwater_model::{EventKind, HistoryId, MemberId, Position, TailConfig, Term};
+use tailwater_model::{EventKind, HistoryId, MemberId, Needed, Position, TailConfig, Term};
 
 use super::*;
 use crate::MergeProgress;
@@ -301,7 +301,7 @@ fn an_older_state_is_read_in_pieces_and_counted() {
     for at in [150, 151, 222, 300, 401].map(Revision) {
         let index = &world.writer.index;
         let expected = index.range(&range, at, 0);
-        let mut query = StateQuery { range: range.clone(), after: None, at, keys_max: 9, bytes_max: 2000, count: true };
+        let mut query = StateQuery { keys_max: 9, count: true, ..StateQuery::new(range.clone(), at, 2000) };
         let (mut found, mut pieces) = (Vec::new(), 0);
         loop {
             let chunk = world.source.state_at(&query).unwrap();
@@ -317,7 +317,7 @@ fn an_older_state_is_read_in_pieces_and_counted() {
         assert_eq!(found, expected, "at {at}");
         assert!(pieces > 3);
     }
-    let count = StateQuery { range, after: None, at: Revision(149), keys_max: 0, bytes_max: 0, count: true };
+    let count = StateQuery { keys_max: 0, count: true, ..StateQuery::new(range, Revision(149), 0) };
     assert!(matches!(world.source.state_at(&count), Err(HistoryError::Compacted(Revision(150)))));
     let counted = world.source.state_at(&StateQuery { at: Revision(160), ..count }).unwrap();
     assert!(counted.events.is_empty() && counted.rest > 0);
@@ -352,7 +352,7 @@ fn an_older_state_can_be_limited_to_the_keys_that_changed_since() {
     world.record(&[("recreated", Some("new"))]);
     world.record(&[("later", Some("new"))]);
     let at = Revision(2);
-    let query = StateQuery { range: KeyRange::all(), after: None, at, keys_max: 9, bytes_max: 2000, count: false };
+    let query = StateQuery { keys_max: 9, ..StateQuery::new(KeyRange::all(), at, 2000) };
     let changed_until = |until| {
         let events = world.source.changed_state_at(&query, Revision(until)).unwrap().events;
         assert!(events.iter().all(|event| event.value() == b"old"));
@@ -456,4 +456,21 @@ fn a_reader_follows_the_log_from_inside_any_jump() {
     world.publish_nothing();
     assert!(matches!(world.follow(at(2), 1), Err(TailError::Behind(_))));
     assert_eq!(world.follow(at(last.0 - 1), 1).unwrap().1.len(), 1);
+}
+
+#[test]
+fn an_older_state_leaves_out_what_the_reader_does_not_need() {
+    let mut world = World::new(4000);
+    world.record(&["a", "b", "c", "d", "e", "f"].map(|key| (key, Some("old"))));
+    world.record(&[("e", None), ("f", None)]);
+    world.record(&[("b", Some("newer")), ("d", None), ("g", Some("newer"))]);
+    let read = |needed: Needed| {
+        let query = StateQuery { needed, ..StateQuery::new(KeyRange::all(), Revision(3), 2000) };
+        let events = world.source.state_at(&query).unwrap().events;
+        assert!(events.iter().all(|event| event.is_whole() == query.needed.has_values() && event.value_len() == 3));
+        String::from_utf8(events.iter().flat_map(|event| event.key().to_vec()).collect()).unwrap()
+    };
+    assert_eq!((read(Needed::All), read(Needed::Keys)), ("abcd".into(), "abcd".into()));
+    assert_eq!(read(Needed::Only(["0", "b", "bb", "d", "e"].map(Bytes::from).into())), "bd");
+    assert_eq!((read(Needed::LastKeys(1)), read(Needed::LastKeys(9))), ("d".into(), "abcd".into()));
 }

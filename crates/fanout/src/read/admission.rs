@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::ReadError;
 
 /// Single-key responses and responses up to this size don't count towards the limit.
-const SMALL_BYTES_MAX: usize = 64 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Tracks the memory used by all large lists.
 #[derive(Debug, Default)]
@@ -41,30 +41,29 @@ impl ListMemory {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Returns an empty permit; see [`ListMemory::grow`]. `beside` is the number of bytes held by other lists in the
+    /// Returns an empty permit; see [`ListMemory::resize`]. `beside` is the number of bytes held by other lists in the
     /// same response.
     pub(crate) fn begin(&self, beside: usize) -> ListPermit {
-        ListPermit { held: self.held.clone(), beside, bytes: 0, uncounted: 0 }
+        ListPermit { held: self.held.clone(), beside, bytes: 0 }
     }
 
-    /// Reserves an additional `bytes` bytes for a list.
+    /// Sets a list's share to `bytes` bytes.
     ///
     /// # Errors
-    /// [`ReadError::TooManyRequests`] if other responses hold too much memory. If no other response holds any, there is
-    /// no size limit.
-    pub(crate) fn grow(&self, permit: &mut ListPermit, bytes: usize) -> Result<(), ReadError> {
-        permit.uncounted += bytes;
-        if permit.bytes == 0 && permit.uncounted <= SMALL_BYTES_MAX {
+    /// [`ReadError::TooManyRequests`] if the share grows, and other responses hold too much memory. If no other response
+    /// holds any, there is no size limit.
+    pub(crate) fn resize(&self, permit: &mut ListPermit, bytes: usize) -> Result<(), ReadError> {
+        let bytes = if bytes <= SMALL_BYTES_MAX { 0 } else { bytes };
+        let own = permit.bytes;
+        if bytes == own {
             return Ok(());
         }
-        let own = permit.bytes;
-        let more = permit.uncounted;
-        let admit = |held: usize| (held == permit.beside + own || held + more <= self.bytes_max).then(|| held + more);
-        if self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
-            return Err(ReadError::TooManyRequests);
-        }
-        permit.bytes = own + more;
-        permit.uncounted = 0;
+        let admit = |held: usize| {
+            let resized = held - own + bytes;
+            (bytes < own || held == permit.beside + own || resized <= self.bytes_max).then_some(resized)
+        };
+        self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, admit).map_err(|_| ReadError::TooManyRequests)?;
+        permit.bytes = bytes;
         Ok(())
     }
 }
@@ -75,7 +74,6 @@ pub struct ListPermit {
     held: Arc<AtomicUsize>,
     beside: usize,
     bytes: usize,
-    uncounted: usize,
 }
 
 impl ListPermit {
@@ -83,11 +81,6 @@ impl ListPermit {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Whether no bytes have been added to this permit yet.
-    pub(crate) fn is_new(&self) -> bool {
-        self.bytes == 0 && self.uncounted == 0
     }
 }
 
@@ -106,7 +99,7 @@ mod tests {
         let memory = ListMemory::new(0);
         let mut permits: Vec<_> = (0..3).map(|_| memory.begin(0)).collect();
         for permit in &mut permits {
-            assert!(memory.grow(permit, SMALL_BYTES_MAX).is_ok());
+            assert!(memory.resize(permit, SMALL_BYTES_MAX).is_ok());
         }
         assert_eq!((memory.held(), memory.refused()), (0, 0));
     }
@@ -115,12 +108,12 @@ mod tests {
     fn a_list_is_refused_while_others_hold_the_memory() {
         let memory = ListMemory::new(1 << 20);
         let (mut one, mut other) = (memory.begin(0), memory.begin(0));
-        assert!(memory.grow(&mut one, 3 << 18).is_ok());
-        assert!(matches!(memory.grow(&mut other, 1 << 19), Err(ReadError::TooManyRequests)));
+        assert!(memory.resize(&mut one, 3 << 18).is_ok());
+        assert!(matches!(memory.resize(&mut other, 1 << 19), Err(ReadError::TooManyRequests)));
         assert_eq!(memory.held(), 3 << 18);
         drop(one);
         let mut other = memory.begin(0);
-        assert!(memory.grow(&mut other, 1 << 19).is_ok());
+        assert!(memory.resize(&mut other, 1 << 19).is_ok());
         assert_eq!(memory.held(), 1 << 19);
     }
 
@@ -128,13 +121,15 @@ mod tests {
     fn a_list_that_is_alone_may_be_larger_than_the_bound() {
         let memory = ListMemory::new(1 << 20);
         let (mut one, mut other) = (memory.begin(0), memory.begin(0));
-        for _ in 0..4 {
-            assert!(memory.grow(&mut one, 1 << 20).is_ok());
+        for megabytes in 1..=4 {
+            assert!(memory.resize(&mut one, megabytes << 20).is_ok());
         }
-        assert!(memory.grow(&mut other, 1 << 17).is_err());
+        assert!(memory.resize(&mut other, 1 << 17).is_err());
         let mut second = memory.begin(one.bytes());
-        assert!(memory.grow(&mut second, 1 << 20).is_ok(), "of the same answer");
-        assert!(memory.grow(&mut one, 1 << 20).is_err(), "its place was taken");
+        assert!(memory.resize(&mut second, 1 << 20).is_ok(), "of the same answer");
+        assert!(memory.resize(&mut one, 5 << 20).is_err(), "its place was taken");
+        assert!(memory.resize(&mut one, 3 << 20).is_ok(), "it can still give some back");
+        assert_eq!(memory.held(), 4 << 20);
         drop((one, second));
         assert_eq!(memory.held(), 0);
     }

@@ -13,13 +13,14 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tailwater_model::{Event, KeyRange, Revision, StateQuery};
+use tailwater_model::{Event, KeyRange, Needed, Revision, StateQuery};
 use tokio::task::JoinHandle;
 
 use crate::ReadError;
 use crate::hub::Hub;
-use crate::read::range::{held, signed};
-use crate::read::state::{StateRead, count_in_memory, key_of, nodes, rest_of, trimmed};
+use crate::read::copies::trimmed;
+use crate::read::range::signed;
+use crate::read::state::{StateRead, count_in_memory, held, key_of, nodes, rest_of};
 use crate::store::Published;
 
 /// Maximum number of keys visited per poll, live or not, so that each poll stays short.
@@ -249,21 +250,15 @@ impl ListStream {
             keys_max: self.left(),
             bytes_max: hub.chunk_bytes(),
             count: false,
+            needed: if self.query.keys_only { Needed::Keys } else { Needed::All },
         };
-        let keys_only = self.query.keys_only;
         let history_number = self.history_number;
         self.job = Some(tokio::task::spawn_blocking(move || {
             let published = hub.published.load_full();
             if published.snapshot.history_number != history_number {
                 return Err(ReadError::Stopped);
             }
-            let state = StateRead {
-                hub: &hub,
-                published: &published,
-                wants_values: !keys_only,
-                limits_only_copies: false,
-                changed_until: None,
-            };
+            let state = StateRead { hub: &hub, published: &published, limits_only_copies: false, changed_until: None };
             Found::step(&state, &query)
         }));
         cx.waker().wake_by_ref();
@@ -311,7 +306,7 @@ impl Found {
             let chunk = state.step(query)?;
             let rest = if chunk.resume_after.is_none() { Rest::Keys(0) } else { Rest::Unknown };
             found = Self { events: chunk.events, bytes: 0, after: chunk.resume_after, rest };
-            found.fit(query.bytes_max, !state.wants_values);
+            found.fit(query.bytes_max, !query.needed.has_values());
         }
         if found.events.len() == query.keys_max && found.rest == Rest::Unknown {
             found.rest = Rest::Keys(state.count(&rest_of(&query.range, found.after.as_deref()), query.at)?);

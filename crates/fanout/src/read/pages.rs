@@ -1,15 +1,14 @@
 //! Caches the number of remaining keys for paginated lists.
 //!
-//! Each page reports the number of keys in its range, and the next page starts after its last key, at the same
+//! Each page reports the number of keys in its range, and the next page has the rest of that range, at the same
 //! revision. At the newest revision, the key tree provides this count. At an older revision, every page would have to
 //! visit all keys that have changed since, or make the source visit every key. To avoid that, each page leaves the count
-//! of the keys after it. A client may ask several nodes in turn, so any later page can start from that count.
+//! of that rest. A client may ask several nodes in turn, so any later page can start from that count.
 //!
 //! Invariant: a cached count never changes, because it belongs to a fixed revision.
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{KeyRange, Revision};
 
@@ -42,7 +41,11 @@ impl Pages {
         if start.len() + end.len() > RANGE_BYTES_MAX {
             return;
         }
-        let range = KeyRange::from_etcd(start.to_vec().into(), end.to_vec().into());
+        let range = match range {
+            KeyRange::Span(..) => KeyRange::Span(start.to_vec().into(), end.to_vec().into()),
+            KeyRange::From(_) => KeyRange::From(start.to_vec().into()),
+            KeyRange::Key(_) => return,
+        };
         let mut left = self.left.lock();
         if left.len() == LISTS_MAX {
             left.pop_front();
@@ -50,11 +53,11 @@ impl Pages {
         left.push_back(Left { history_number, at, range, keys });
     }
 
-    /// Returns the count that a page of `range` at `at` can start from: its first key, and its number of keys.
-    pub(crate) fn find(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<(Bytes, usize)> {
+    /// Returns the count that a page of `range` at `at` can start from, and the keys of that count that aren't in `range`.
+    pub(crate) fn find(&self, history_number: u64, at: Revision, range: &KeyRange) -> Option<(KeyRange, usize)> {
         let left = self.left.lock();
         let closest = &left[closest(&left, history_number, at, range)?];
-        Some((closest.range.start().clone(), closest.keys))
+        Some((skipped(&closest.range, range)?, closest.keys))
     }
 
     /// Removes that count. Call it only once the page is complete, because a read starts again if its revision leaves
@@ -67,16 +70,23 @@ impl Pages {
     }
 }
 
-/// Returns the place of the count at `at` that begins closest before `range`, and ends where it does.
+/// Returns the place of the smallest count at `at` that includes `range`.
 fn closest(left: &VecDeque<Left>, history_number: u64, at: Revision, range: &KeyRange) -> Option<usize> {
-    let (start, end) = range.to_etcd();
-    let is_earlier = |left: &Left| {
-        (left.history_number, left.at) == (history_number, at)
-            && *left.range.start() <= start
-            && left.range.to_etcd().1 == end
-    };
+    let is_earlier =
+        |left: &Left| (left.history_number, left.at) == (history_number, at) && skipped(&left.range, range).is_some();
     let earlier = left.iter().enumerate().filter(|(_, left)| is_earlier(left));
-    earlier.max_by_key(|(_, left)| left.range.start()).map(|(place, _)| place)
+    earlier.min_by_key(|(_, left)| left.keys).map(|(place, _)| place)
+}
+
+/// If `range` is the end or the start of `counted`, returns the other part.
+fn skipped(counted: &KeyRange, range: &KeyRange) -> Option<KeyRange> {
+    let (from, until) = match (counted, range) {
+        (KeyRange::From(first), KeyRange::From(start)) => (first, start),
+        (KeyRange::Span(first, last), KeyRange::Span(start, end)) if last == end => (first, start),
+        (KeyRange::Span(first, last), KeyRange::Span(start, end)) if first == start => (end, last),
+        _ => return None,
+    };
+    (from <= until).then(|| KeyRange::Span(from.clone(), until.clone()))
 }
 
 #[cfg(test)]
@@ -84,7 +94,11 @@ mod tests {
     use super::*;
 
     fn behind(key: &'static str) -> KeyRange {
-        KeyRange::Span(key.into(), "z".into())
+        span(key, "z")
+    }
+
+    fn span(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::Span(start.into(), end.into())
     }
 
     #[test]
@@ -97,7 +111,7 @@ mod tests {
         assert_eq!(pages.find(history_number, at, &behind("j")), None);
         assert_eq!(pages.find(history_number, at, &KeyRange::From("k".into())), None);
         for _attempt in 0..2 {
-            assert_eq!(pages.find(history_number, at, &behind("k")), Some(("k".into(), 5)));
+            assert_eq!(pages.find(history_number, at, &behind("k")), Some((span("k", "k"), 5)));
         }
         pages.forget(history_number, at, &behind("k"));
         assert_eq!(pages.find(history_number, at, &behind("k")), None);
@@ -109,7 +123,9 @@ mod tests {
         for (start, keys) in [("k", 5), ("c", 9), ("p", 2)] {
             pages.note(1, Revision(7), &behind(start), keys);
         }
-        assert_eq!(pages.find(1, Revision(7), &behind("m")), Some(("k".into(), 5)));
+        assert_eq!(pages.find(1, Revision(7), &behind("m")), Some((span("k", "m"), 5)));
+        assert_eq!(pages.find(1, Revision(7), &span("c", "m")), Some((span("m", "z"), 9)), "a descending page");
+        assert_eq!(pages.find(1, Revision(7), &span("d", "m")), None);
     }
 
     #[test]
@@ -122,7 +138,7 @@ mod tests {
             pages.note(history_number, Revision(at), &behind("k"), 5);
         }
         assert_eq!(pages.left.lock().len(), LISTS_MAX);
-        assert_eq!(pages.find(history_number, Revision(999), &behind("k")), Some(("k".into(), 5)));
+        assert_eq!(pages.find(history_number, Revision(999), &behind("k")), Some((span("k", "k"), 5)));
         assert_eq!(pages.find(history_number, Revision(1), &behind("k")), None);
     }
 }

@@ -1,19 +1,23 @@
-//! Executes a range read: selects the keys at a revision, then filters, sorts and limits them.
+//! Executes a range read: selects the keys at a revision, reserves memory for the answer, and then loads its values.
 //!
 //! A read takes one published root and walks it without a lock. One that needs the source, or unpacks many values,
-//! goes in steps instead (`state.rs`), and reserves memory as it goes.
+//! goes in steps instead (`state.rs`). Those bring values along only for a sort by value, and for the start of a list
+//! that keeps all that it finds. Memory for such a step is reserved before it is taken.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tailwater_model::{Event, HistoryError, KeyRange, Revision, StateQuery};
+use bytes::Bytes;
+use tailwater_model::{Event, HistoryError, KeyRange, Needed, Revision, Selector, StateQuery};
 
 use crate::hub::Hub;
-use crate::read::admission::ListPermit;
-use crate::read::state::{StateRead, count_in_memory, is_copy, nodes, rest_of, starting_at, trimmed};
+use crate::read::admission::{ListPermit, SMALL_BYTES_MAX};
+use crate::read::copies::{is_copy, move_to_mapping, trimmed};
+use crate::read::load::load_values;
+use crate::read::state::{ENTRY_BYTES, STEP_BYTES, StateRead, count_in_memory, held, nodes, rest_of};
 use crate::store::Published;
-use crate::{RangeAnswer, RangeQuery, ReadError, SortBy};
+use crate::{ANSWER_BYTES_MAX, RangeAnswer, RangeQuery, ReadError};
 
 /// Reads of up to about this many keys run inline. Larger reads run on a blocking thread.
 pub(crate) const INLINE_KEYS_MAX: usize = 2000;
@@ -23,13 +27,12 @@ const OVERTAKEN_MAX: Duration = Duration::from_secs(5);
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(1);
 /// Requests with a lower limit are treated as small reads, not as pages of a list.
 const PAGE_KEYS_MIN: usize = 100;
-/// Bytes that one step unpacks, or reads from the source.
-const STATE_BYTES_MAX: usize = 1 << 20;
 /// Bytes that a read may unpack without going in steps.
 const UNPACKED_BYTES_MAX: usize = 64 << 10;
-/// Approximate memory overhead per event in a response. In a keys-only read, this is roughly what is sent in addition
-/// to the key.
-pub(crate) const ENTRY_BYTES: usize = 40;
+/// Up to this size, a list takes keys and values together, which saves asking the source twice. The rest is sized first.
+const UNSIZED_BYTES_MAX: usize = 8 << 20;
+/// Number of keys that a walk of memory gathers before it selects among them.
+const BATCH_KEYS: usize = 256;
 
 /// A read whose snapshot and revision have been chosen.
 pub(crate) struct Plan {
@@ -40,11 +43,14 @@ pub(crate) struct Plan {
     at: Revision,
 }
 
-/// Keys that were live at the read's revision, in ascending order.
-struct Found {
+/// The best of the keys that a read has found so far.
+type Found = Selector<Arc<Event>>;
+
+/// The keys of the answer. They may lack their values.
+struct Selected {
     events: Vec<Arc<Event>>,
-    /// Whether the range may have further keys.
-    cut: bool,
+    more: bool,
+    count: usize,
 }
 
 /// A read can't be done in one walk of memory.
@@ -73,7 +79,8 @@ impl Plan {
         if self.at < hub.window.floor() {
             return false;
         }
-        let limit = self.descending_limit().unwrap_or(self.fetch_limit());
+        let selection = &self.query.selection;
+        let limit = selection.keys_from_start().or(selection.keys_from_end()).unwrap_or(usize::MAX);
         let is_newest = self.at == self.published.revision();
         (is_newest && (self.query.count_only || limit <= INLINE_KEYS_MAX))
             || self.published.keys.count(&self.query.range) <= INLINE_KEYS_MAX
@@ -82,14 +89,13 @@ impl Plan {
     /// Reads from memory. Returns `None` if the revision or a required value is not in memory, or if there is much to
     /// unpack.
     pub(crate) fn read_memory(&self, hub: &Hub) -> Option<Result<RangeAnswer, ReadError>> {
-        if hub.window.floor() > self.at {
-            return None;
-        }
-        let found = self.select(|range, limit| self.walk(range, limit)).ok()?;
-        let count_of = |range: &KeyRange| count_in_memory(hub, &self.published, range, self.at).ok_or(NeedsSteps);
-        let count = self.count(hub, &found, count_of).ok()?;
-        // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
-        (hub.window.floor() <= self.at).then(|| self.answer(hub, found.events, count, hub.lists.begin(self.beside)))
+        let selected = self.select_in_memory(hub)?;
+        let is_complete = self.query.keys_only || selected.events.iter().all(|event| event.is_whole());
+        is_complete.then(|| {
+            let mut permit = hub.lists.begin(self.beside);
+            self.reserve_answer(hub, &mut permit, &selected.events)?;
+            Ok(self.answer(hub, selected, permit))
+        })
     }
 
     /// Reads from memory as far as possible, and the rest from the source. May block.
@@ -97,10 +103,7 @@ impl Plan {
         let asked_newest = self.query.revision.is_none_or(|revision| revision.0 <= 0);
         let until = Instant::now() + OVERTAKEN_MAX;
         loop {
-            if let Some(answer) = self.read_memory(hub) {
-                return answer;
-            }
-            match self.read_in_steps(hub) {
+            match self.select_and_load(hub) {
                 // The source has already compacted this fanout's newest revision. A newer one will be published
                 // shortly, so retry.
                 Err(ReadError::Compacted) if asked_newest => {
@@ -115,185 +118,216 @@ impl Plan {
         }
     }
 
-    fn read_in_steps(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
-        // Writes can push a long read's revision out of the window, even if the read began at the newest revision.
-        hub.has_read_past.fetch_or(hub.window.floor() > self.at, Ordering::Relaxed);
-        let state = StateRead {
-            hub,
-            published: &self.published,
-            wants_values: self.wants_values(),
-            limits_only_copies: true,
-            changed_until: None,
-        };
+    fn select_and_load(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
+        let state = StateRead { hub, published: &self.published, limits_only_copies: true, changed_until: None };
         let mut permit = hub.lists.begin(self.beside);
-        let found = self.select(|range, limit| self.steps(&state, range, limit, &mut permit))?;
-        let count = self.count(hub, &found, |range| state.count(range, self.at))?;
-        self.answer(hub, found.events, count, permit)
+        let mut selected = match self.select_in_memory(hub) {
+            Some(selected) => selected,
+            None => self.select_in_steps(&state, &mut permit)?,
+        };
+        self.reserve_answer(hub, &mut permit, &selected.events)?;
+        if !self.query.keys_only {
+            load_values(&state, self.at, &mut selected.events, move_to_mapping)?;
+        }
+        Ok(self.answer(hub, selected, permit))
     }
 
-    /// Returns up to `limit` keys of `range`, and reserves memory for them with each step.
+    fn select_in_memory(&self, hub: &Hub) -> Option<Selected> {
+        if hub.window.floor() > self.at {
+            return None;
+        }
+        let count_of = |range: &KeyRange| count_in_memory(hub, &self.published, range, self.at).ok_or(NeedsSteps);
+        // Nothing is reserved during this walk, so only a read that drops keys needs their sizes.
+        let size_of = if self.query.selection.may_drop_many() { self.size_of() } else { |_: &Arc<Event>| 0 };
+        let selected = self.select(hub, size_of, |range, found| self.walk(range, found), count_of).ok()?;
+        // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
+        (hub.window.floor() <= self.at).then_some(selected)
+    }
+
+    fn select_in_steps(&self, state: &StateRead<'_>, permit: &mut ListPermit) -> Result<Selected, ReadError> {
+        let hub = state.hub;
+        // Writes can push a long read's revision out of the window, even if the read began at the newest revision.
+        hub.has_read_past.fetch_or(hub.window.floor() > self.at, Ordering::Relaxed);
+        let read = |range: &KeyRange, found: &mut Found| self.steps(state, range, found, permit);
+        self.select(hub, self.size_of(), read, |range| Ok(state.count(range, self.at)?))
+    }
+
+    /// Finds the keys of the answer. `read` adds the first keys of a range for as long as they are wanted, and returns
+    /// whether that range may have more. `count_of` counts the keys of a range.
+    fn select<E>(
+        &self,
+        hub: &Hub,
+        size_of: fn(&Arc<Event>) -> usize,
+        mut read: impl FnMut(&KeyRange, &mut Found) -> Result<bool, E>,
+        count_of: impl Fn(&KeyRange) -> Result<usize, E>,
+    ) -> Result<Selected, E> {
+        let mut found = Selector::new(self.query.selection, size_of);
+        let is_cut = match self.query.selection.keys_from_end() {
+            _ if self.query.count_only => true,
+            Some(keys) => self.read_from_end(keys, &mut found, read)?,
+            None => read(&self.query.range, &mut found)?,
+        };
+        let count = if is_cut { self.count(hub, count_of)? } else { found.seen() };
+        let (events, more) = found.finish();
+        Ok(Selected { events, more, count })
+    }
+
+    /// Reads spans from the end of the range until it has `keys` keys. Returns whether the range may have more.
+    fn read_from_end<E>(
+        &self,
+        keys: usize,
+        found: &mut Found,
+        mut read: impl FnMut(&KeyRange, &mut Found) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let mut rest = self.query.range.clone();
+        let mut entries = keys;
+        while found.seen() < keys {
+            let Some(start) = self.published.keys.start_of_last(&rest, entries) else {
+                read(&rest, found)?;
+                break;
+            };
+            read(&rest.starting_at(start.clone()), found)?;
+            rest = KeyRange::Span(rest.start().clone(), start);
+            // The entries may be deleted keys, or newer than the revision, so each span is twice as long.
+            entries = entries.saturating_mul(2);
+        }
+        Ok(found.seen() >= keys)
+    }
+
+    /// Adds keys of `range` from memory. See [`Plan::select`].
+    fn walk(&self, range: &KeyRange, found: &mut Found) -> Result<bool, NeedsSteps> {
+        let compares_values = self.query.selection.compares_values();
+        let may_unpack = self.at != self.published.revision();
+        let mut unpacked = 0;
+        let mut nodes = nodes(&self.published, range, None, self.at);
+        while found.wanted() > 0 {
+            let keys_max = found.wanted().min(BATCH_KEYS);
+            let mut events = Vec::new();
+            for mut event in nodes.by_ref().filter_map(|node| node.live_at(self.at)).take(keys_max) {
+                if unpacked > UNPACKED_BYTES_MAX || (compares_values && !event.is_whole()) {
+                    return Err(NeedsSteps);
+                }
+                if may_unpack && is_copy(&event) {
+                    unpacked += event.bytes().len();
+                    event = trimmed(event, compares_values || !self.query.keys_only);
+                }
+                events.push(event);
+            }
+            let is_end = events.len() < keys_max;
+            found.add(events);
+            if is_end {
+                return Ok(false);
+            }
+        }
+        Ok(nodes.next().is_some())
+    }
+
+    /// Adds keys of `range` in steps, and keeps their memory reserved. See [`Plan::select`].
     fn steps(
         &self,
         state: &StateRead<'_>,
         range: &KeyRange,
-        limit: usize,
+        found: &mut Found,
         permit: &mut ListPermit,
-    ) -> Result<Found, ReadError> {
-        let mut events = Vec::new();
-        let mut reserved = 0;
-        let mut after = None;
-        loop {
-            let keys_max = limit - events.len();
-            let range = range.clone();
-            let query = StateQuery { range, after, at: self.at, keys_max, bytes_max: STATE_BYTES_MAX, count: false };
-            let chunk = state.step(&query)?;
-            events.extend(chunk.events);
-            // Single-key reads are exempt.
-            if events.len() > 1 || !permit.is_new() {
-                state.hub.lists.grow(permit, events[reserved..].iter().map(|event| self.held(event)).sum())?;
-                reserved = events.len();
+    ) -> Result<bool, ReadError> {
+        let selection = &self.query.selection;
+        let range = match selection.keys_from_end() {
+            Some(keys) => state.end_of(range, self.at, keys)?,
+            None => range.clone(),
+        };
+        let mut query = StateQuery::new(range, self.at, STEP_BYTES);
+        while found.wanted() > 0 {
+            query.keys_max = found.wanted();
+            query.needed = if self.steps_with_values(found) { Needed::All } else { Needed::Keys };
+            query.bytes_max = if reserve_step(state.hub, permit, &query) { STEP_BYTES } else { SMALL_BYTES_MAX };
+            let mut chunk = state.step(&query)?;
+            // A mapping would last as long as the last key that is kept.
+            if !selection.may_drop_many() {
+                move_to_mapping(&mut chunk.events);
             }
-            if events.len() == limit || chunk.resume_after.is_none() {
-                return Ok(Found { events, cut: chunk.resume_after.is_some() });
+            found.add(chunk.events);
+            let (keys, bytes) = found.kept();
+            reserve(state.hub, permit, keys, bytes)?;
+            if chunk.resume_after.is_none() {
+                return Ok(false);
             }
-            after = chunk.resume_after;
+            query.after = chunk.resume_after;
+        }
+        Ok(true)
+    }
+
+    fn steps_with_values(&self, found: &Found) -> bool {
+        let RangeQuery { selection, keys_only, .. } = &self.query;
+        let (_, bytes) = found.kept();
+        selection.compares_values() || (!keys_only && !selection.may_drop_many() && bytes < UNSIZED_BYTES_MAX)
+    }
+
+    /// Returns the function that gives the bytes to reserve for a key during the selection.
+    fn size_of(&self) -> fn(&Arc<Event>) -> usize {
+        let selection = &self.query.selection;
+        if selection.may_drop_many() || selection.compares_values() {
+            |event| ENTRY_BYTES + event.bytes().len()
+        } else if self.query.keys_only {
+            |event| held(event, true)
+        } else {
+            |event| held(event, false)
         }
     }
 
-    /// Finds the keys that the answer is made from. `read` returns the first keys of a range, up to a limit.
-    fn select<E>(&self, mut read: impl FnMut(&KeyRange, usize) -> Result<Found, E>) -> Result<Found, E> {
-        if self.query.count_only {
-            return Ok(Found { events: Vec::new(), cut: true });
-        }
-        let Some(limit) = self.descending_limit() else { return read(&self.query.range, self.fetch_limit()) };
-        // Read spans from the end of the range. Their keys may be newer than the revision, so each is twice as long.
-        let mut found = Found { events: Vec::new(), cut: true };
-        let mut rest = self.query.range.clone();
-        let mut keys = limit;
-        while found.cut && found.events.len() < limit {
-            let span = if let Some(start) = self.published.keys.start_of_last(&rest, keys) {
-                let span = starting_at(&rest, start.clone());
-                rest = KeyRange::Span(rest.start().clone(), start);
-                span
-            } else {
-                found.cut = false;
-                rest.clone()
-            };
-            found.events.splice(..0, read(&span, usize::MAX)?.events);
-            keys = keys.saturating_mul(2);
-        }
-        Ok(found)
+    fn reserve_answer(&self, hub: &Hub, permit: &mut ListPermit, events: &[Arc<Event>]) -> Result<(), ReadError> {
+        reserve(hub, permit, events.len(), events.iter().map(|event| held(event, self.query.keys_only)).sum())
     }
 
     /// Counts the keys in the range that were live at the read's revision. After an earlier page of the same list,
     /// `count_of` only has to count the pages in between, which were read at other nodes.
-    fn count<E>(&self, hub: &Hub, found: &Found, count_of: impl Fn(&KeyRange) -> Result<usize, E>) -> Result<usize, E> {
-        if !found.cut {
-            return Ok(found.events.len());
-        }
+    fn count<E>(&self, hub: &Hub, count_of: impl Fn(&KeyRange) -> Result<usize, E>) -> Result<usize, E> {
         let range = &self.query.range;
         let is_page = self.is_page() && self.at != self.published.revision();
         match is_page.then(|| hub.pages.find(self.published.snapshot.history_number, self.at, range)).flatten() {
-            Some((start, keys)) => Ok(keys.saturating_sub(count_of(&KeyRange::Span(start, range.start().clone()))?)),
+            Some((skipped, keys)) => Ok(keys.saturating_sub(count_of(&skipped)?)),
             None => count_of(range),
         }
     }
 
-    /// Whether this read looks like one page of a paginated list.
+    /// Whether this read looks like one page of a list in ascending or descending key order.
     fn is_page(&self) -> bool {
-        !self.query.count_only && self.query.limit >= PAGE_KEYS_MIN && self.fetch_limit() != usize::MAX
+        let selection = &self.query.selection;
+        let is_ascending = selection.sort.is_none() && selection.keys_from_start().is_some();
+        let is_in_key_order = is_ascending || selection.keys_from_end().is_some();
+        is_in_key_order && selection.limit >= PAGE_KEYS_MIN && !self.query.count_only
     }
 
-    /// Bytes of list memory that `event` uses.
-    fn held(&self, event: &Event) -> usize {
-        held(event, self.query.keys_only)
-    }
-
-    fn wants_values(&self) -> bool {
-        !self.query.keys_only || matches!(self.query.sort, Some((SortBy::Value, _)))
-    }
-
-    /// Returns up to `limit` keys of `range` from memory.
-    fn walk(&self, range: &KeyRange, limit: usize) -> Result<Found, NeedsSteps> {
-        let wants_values = self.wants_values();
-        let may_unpack = self.at != self.published.revision();
-        let mut unpacked = 0;
-        let mut events = Vec::new();
-        for node in nodes(&self.published, range, None, self.at) {
-            if events.len() == limit {
-                return Ok(Found { events, cut: true });
-            }
-            let Some(mut event) = node.live_at(self.at) else { continue };
-            if unpacked > UNPACKED_BYTES_MAX || (wants_values && !event.is_whole()) {
-                return Err(NeedsSteps);
-            }
-            if may_unpack && is_copy(&event) {
-                unpacked += event.bytes().len();
-                event = trimmed(event, wants_values);
-            }
-            events.push(event);
-        }
-        Ok(Found { events, cut: false })
-    }
-
-    /// For a read of only the last keys of the range, returns how many to fetch: the limit plus one.
-    fn descending_limit(&self) -> Option<usize> {
-        let query = &self.query;
-        let is_last = query.sort == Some((SortBy::Key, true)) && query.revision_bounds == (0, 0, 0, 0);
-        (is_last && query.limit > 0).then(|| query.limit.saturating_add(1))
-    }
-
-    /// Number of keys to fetch before sorting: the limit plus one, or all keys if a filter or the sort order requires
-    /// it.
-    fn fetch_limit(&self) -> usize {
-        let query = &self.query;
-        let needs_all = query.revision_bounds != (0, 0, 0, 0)
-            || query.sort.is_some_and(|(by, descending)| by != SortBy::Key || descending);
-        if query.limit == 0 || needs_all { usize::MAX } else { query.limit.saturating_add(1) }
-    }
-
-    fn answer(
-        &self,
-        hub: &Hub,
-        mut events: Vec<Arc<Event>>,
-        count: usize,
-        mut permit: ListPermit,
-    ) -> Result<RangeAnswer, ReadError> {
-        let query = &self.query;
-        let (min_mod, max_mod, min_create, max_create) = query.revision_bounds;
-        let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-        if query.revision_bounds != (0, 0, 0, 0) {
-            events.retain(|event| {
-                let envelope = event.envelope();
-                within(envelope.revision.0, min_mod, max_mod)
-                    && within(envelope.create_revision.0, min_create, max_create)
-            });
-        }
-        if let Some((by, descending)) = query.sort {
-            sort(&mut events, by, descending);
-        }
-        let more = query.limit > 0 && events.len() > query.limit;
-        if more {
-            events.truncate(query.limit);
-            if self.is_page() {
-                let rest = rest_of(&query.range, events.last().map(|last| last.key()));
-                let history_number = self.published.snapshot.history_number;
-                hub.pages.forget(history_number, self.at, &query.range);
-                hub.pages.note(history_number, self.at, &rest, count - events.len());
-            }
-        }
-        // Single-key reads are exempt from the list memory limit, however large the value.
-        if permit.is_new() && events.len() > 1 {
-            hub.lists.grow(&mut permit, events.iter().map(|event| self.held(event)).sum())?;
+    fn answer(&self, hub: &Hub, selected: Selected, permit: ListPermit) -> RangeAnswer {
+        let Selected { events, more, count } = selected;
+        if let Some(last) = events.last().filter(|_| more && self.is_page()) {
+            let range = &self.query.range;
+            let rest = match self.query.selection.keys_from_end() {
+                Some(_) => KeyRange::Span(range.start().clone(), Bytes::copy_from_slice(last.key())),
+                None => rest_of(range, Some(last.key())),
+            };
+            let history_number = self.published.snapshot.history_number;
+            hub.pages.forget(history_number, self.at, range);
+            hub.pages.note(history_number, self.at, &rest, count - events.len());
         }
         let header_revision = self.published.revision();
-        Ok(RangeAnswer { header_revision, events, more, count: signed(count), permit: Arc::new(permit) })
+        RangeAnswer { header_revision, events, more, count: signed(count), permit: Arc::new(permit) }
     }
 }
 
-/// Bytes that a response holds for `event`.
-pub(crate) fn held(event: &Event, keys_only: bool) -> usize {
-    ENTRY_BYTES + if keys_only { event.key().len() } else { event.bytes().len() }
+/// Reserves memory for a whole step, and returns whether that may be taken. Otherwise the step must be small, so that
+/// small answers are served even while the memory is used up.
+fn reserve_step(hub: &Hub, permit: &mut ListPermit, query: &StateQuery) -> bool {
+    let is_small = !query.needed.has_values() || matches!(query.range, KeyRange::Key(_));
+    is_small || hub.lists.resize(permit, permit.bytes() + STEP_BYTES).is_ok()
+}
+
+/// Sets a read's share of the list memory to the `bytes` of its `keys` keys. A single key is exempt, however large.
+fn reserve(hub: &Hub, permit: &mut ListPermit, keys: usize, bytes: usize) -> Result<(), ReadError> {
+    let encoded = bytes - keys * ENTRY_BYTES;
+    if encoded > ANSWER_BYTES_MAX {
+        return Err(ReadError::TooLarge(encoded));
+    }
+    hub.lists.resize(permit, if keys > 1 { bytes } else { 0 })
 }
 
 impl From<HistoryError> for ReadError {
@@ -302,20 +336,6 @@ impl From<HistoryError> for ReadError {
             HistoryError::Compacted(_) => Self::Compacted,
             error => Self::History(error),
         }
-    }
-}
-
-/// Uses a stable sort, so that ties stay in key order.
-fn sort(events: &mut [Arc<Event>], by: SortBy, descending: bool) {
-    let order = |a: &[u8], b: &[u8]| if descending { b.cmp(a) } else { a.cmp(b) };
-    let sign = if descending { -1 } else { 1 };
-    // Reading an envelope decodes the event, so do that once per event rather than once per comparison.
-    match by {
-        SortBy::Key => events.sort_by(|a, b| order(a.key(), b.key())),
-        SortBy::Value => events.sort_by(|a, b| order(a.value(), b.value())),
-        SortBy::Version => events.sort_by_cached_key(|event| sign * event.envelope().version),
-        SortBy::Create => events.sort_by_cached_key(|event| sign * event.envelope().create_revision.0),
-        SortBy::Mod => events.sort_by_cached_key(|event| sign * event.revision().0),
     }
 }
 

@@ -10,24 +10,29 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tailwater_model::{Event, HistoryError, KeyRange, Revision, StateChunk, StateQuery};
+use tailwater_model::{Event, EventKind, HistoryError, KeyRange, Needed, Revision, StateChunk, StateQuery};
 
 use crate::hub::Hub;
 use crate::metrics;
+use crate::read::copies::{is_copy, trimmed};
+use crate::read::load::load_values;
 use crate::store::Published;
 use crate::store::version::KeyNode;
 
 /// Maximum number of keys that one step visits. It also bounds the source's work for that step.
-const VISITED_MAX: usize = 4096;
-/// The assumed size of a key that the source has to send. The walk stops once it has missed enough keys to fill a step.
+pub(crate) const VISITED_MAX: usize = 4096;
+/// Bytes that one step of a range unpacks, or reads from the source.
+pub(crate) const STEP_BYTES: usize = 1 << 20;
+/// The assumed size of a key that the source may have to send, if memory gives no hint.
 const MISSED_KEY_BYTES: usize = 256;
+/// Approximate memory overhead per event in a response. In a keys-only read, this is roughly what is sent in addition
+/// to the key.
+pub(crate) const ENTRY_BYTES: usize = 40;
 
 /// A read of one published tree, and of the source. Its calls may block.
 pub(crate) struct StateRead<'a> {
     pub(crate) hub: &'a Hub,
     pub(crate) published: &'a Published,
-    /// If not set, values may be omitted.
-    pub(crate) wants_values: bool,
     /// Whether [`StateQuery::bytes_max`] limits only copies, and not the events that are shared with the store.
     pub(crate) limits_only_copies: bool,
     /// If set, keys that are still unchanged at this published revision are left out.
@@ -38,8 +43,19 @@ impl StateRead<'_> {
     /// Returns the next keys, without a count. The chunk may be empty, or resume after a key that it doesn't have.
     /// `query.keys_max` must not be 0.
     pub(crate) fn step(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
+        let mut chunk = self.find(query)?;
+        if query.needed == Needed::All {
+            load_values(self, query.at, &mut chunk.events, |_| ())?;
+        }
+        Ok(chunk)
+    }
+
+    /// Like [`StateRead::step`], but the keys from memory have their values only with [`Needed::Only`].
+    fn find(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
         let Some(known) = self.walk(query) else {
-            return self.hub.source.state_at(query).map(|chunk| self.adopt(chunk));
+            let mut chunk = self.hub.source.state_at(query)?;
+            restore(self.hub, &mut chunk.events);
+            return Ok(chunk);
         };
         let floor = self.hub.window.floor();
         let has_only_key = matches!(query.range, KeyRange::Key(_)) && !known.events.is_empty();
@@ -52,11 +68,12 @@ impl StateRead<'_> {
             Some(last) => KeyRange::Span(query.range.start().clone(), successor(last)),
             None => query.range.clone(),
         };
-        let changed = self.hub.source.changed_state_at(&StateQuery { range, ..query.clone() }, floor)?;
+        let mut changed = self.hub.source.changed_state_at(&StateQuery { range, ..query.clone() }, floor)?;
         if self.hub.published.load().snapshot.history_number != self.published.snapshot.history_number {
             return Err(HistoryError::Unavailable("the source has a different history now".into()));
         }
-        Ok(merge(known, self.adopt(changed), query.keys_max))
+        changed.events = changed.events.into_iter().map(|event| trimmed(event, query.needed.has_values())).collect();
+        Ok(merge(known, changed, query.keys_max))
     }
 
     /// Counts the keys in `range` that were live at `at`.
@@ -64,40 +81,53 @@ impl StateRead<'_> {
         if let Some(count) = count_in_memory(self.hub, self.published, range, at) {
             return Ok(count);
         }
-        let query = StateQuery { range: range.clone(), after: None, at, keys_max: 0, bytes_max: 1, count: true };
+        let query = StateQuery { keys_max: 0, count: true, ..StateQuery::new(range.clone(), at, 1) };
         Ok(self.hub.source.state_at(&query)?.rest)
     }
 
-    /// Returns the next keys that memory has. Returns `None` if it lacks the first one's value.
+    /// Returns an end of `range` that has its last `keys` keys at `at`. Below the window only the source can find one,
+    /// because memory has forgotten the keys that were deleted since.
+    pub(crate) fn end_of(&self, range: &KeyRange, at: Revision, keys: usize) -> Result<KeyRange, HistoryError> {
+        if self.hub.window.floor() <= at {
+            return Ok(range.clone());
+        }
+        let query = StateQuery {
+            keys_max: 1,
+            needed: Needed::LastKeys(keys),
+            ..StateQuery::new(range.clone(), at, STEP_BYTES)
+        };
+        let chunk = self.hub.source.state_at(&query)?;
+        let start = chunk.events.first().map(|first| first.key()).filter(|start| *start > range.start());
+        Ok(start.map_or_else(|| range.clone(), |start| range.starting_at(Bytes::copy_from_slice(start))))
+    }
+
+    /// Returns the next keys that memory has. Stops once they would fill the step together with those that it has
+    /// missed. With [`Needed::Only`], also stops at a missing value, and returns `None` if that is the first.
     fn walk(&self, query: &StateQuery) -> Option<StateChunk> {
+        let wants_values = query.needed.has_values();
         let mut chunk = StateChunk::default();
         let mut bytes = 0;
-        let mut missed = 0;
         let mut last = None;
-        let after = query.after.as_deref();
-        for (visited, node) in nodes(self.published, &query.range, after, query.at).enumerate() {
-            let is_full = chunk.events.len() == query.keys_max
-                || bytes.max(missed * MISSED_KEY_BYTES) >= query.bytes_max.max(1)
-                || visited == VISITED_MAX;
-            if is_full {
+        for (visited, node) in self.nodes(query).enumerate() {
+            if chunk.events.len() == query.keys_max || bytes >= query.bytes_max.max(1) || visited == VISITED_MAX {
                 chunk.resume_after = last.map(key_of);
                 break;
             }
             let unchanged = self.changed_until.and_then(|until| node.live_revision_at(until));
             if unchanged.is_none_or(|revision| revision > query.at) {
                 match node.live_at(query.at) {
-                    Some(event) if self.wants_values && !event.is_whole() => {
+                    Some(event) if matches!(query.needed, Needed::Only(_)) && !event.is_whole() => {
                         chunk.resume_after = Some(key_of(last?));
                         break;
                     }
                     Some(event) => {
-                        let event = trimmed(event, self.wants_values);
-                        if is_copy(&event) || !self.limits_only_copies {
-                            bytes += if self.wants_values { event.bytes().len() } else { event.key().len() };
+                        let event = trimmed(event, wants_values);
+                        if is_copy(&event) || (wants_values && !event.is_whole()) || !self.limits_only_copies {
+                            bytes += held(&event, !wants_values);
                         }
                         chunk.events.push(event);
                     }
-                    None => missed += 1,
+                    None => bytes += missed_bytes(node, query.at, wants_values),
                 }
             }
             last = Some(node);
@@ -105,12 +135,26 @@ impl StateRead<'_> {
         Some(chunk)
     }
 
-    /// Takes over events that were read from the source.
-    fn adopt(&self, mut chunk: StateChunk) -> StateChunk {
-        restore(self.hub, &mut chunk.events);
-        chunk.events = chunk.events.into_iter().map(|event| trimmed(event, self.wants_values)).collect();
-        chunk
+    /// Iterates over the key nodes that `query` may need.
+    fn nodes<'a>(&'a self, query: &'a StateQuery) -> Box<dyn Iterator<Item = &'a Arc<KeyNode>> + 'a> {
+        let Needed::Only(keys) = &query.needed else {
+            return nodes(self.published, &query.range, query.after.as_deref(), query.at);
+        };
+        let rest = &keys[keys.partition_point(|key| Some(key) <= query.after.as_ref())..];
+        Box::new(rest.iter().filter(|key| query.range.contains(key)).filter_map(|key| self.published.keys.get(key)))
     }
+}
+
+/// Estimates the size of a version at `at` that memory lacks, from the key's newest version.
+fn missed_bytes(node: &KeyNode, at: Revision, wants_values: bool) -> usize {
+    let newest = node.newest();
+    let is_alike = !wants_values || (newest.kind() == EventKind::Put && newest.envelope().create_revision <= at);
+    if is_alike { held(&newest, !wants_values) } else { MISSED_KEY_BYTES }
+}
+
+/// Bytes that a response holds for `event`, once that has its value.
+pub(crate) fn held(event: &Event, keys_only: bool) -> usize {
+    ENTRY_BYTES + if keys_only { event.key().len() } else { event.whole_len() }
 }
 
 /// Joins the keys of one span from memory and from the source. The source may have stopped early, and may have sent
@@ -129,16 +173,6 @@ fn merge(mut known: StateChunk, changed: StateChunk, keys_max: usize) -> StateCh
         known.resume_after = known.events.last().map(|last| Bytes::copy_from_slice(last.key()));
     }
     known
-}
-
-/// Whether only the caller holds `event`, because it was unpacked or read from the source.
-pub(crate) fn is_copy(event: &Arc<Event>) -> bool {
-    Arc::strong_count(event) == 1
-}
-
-/// Drops the value of a copy if it isn't wanted. A keys-only read reserves no memory for values.
-pub(crate) fn trimmed(event: Arc<Event>, wants_values: bool) -> Arc<Event> {
-    if !wants_values && is_copy(&event) { Arc::new(event.without_value()) } else { event }
 }
 
 /// Caches values that were read from the source, in case they had been dropped from memory.
@@ -184,21 +218,13 @@ pub(crate) fn count_in_memory(hub: &Hub, published: &Published, range: &KeyRange
 /// The part of `range` after the key `after`.
 pub(crate) fn rest_of(range: &KeyRange, after: Option<&[u8]>) -> KeyRange {
     match after {
-        Some(after) if after >= range.start() => starting_at(range, successor(after)),
+        Some(after) if after >= range.start() => range.starting_at(successor(after)),
         _ => range.clone(),
     }
 }
 
-/// The part of `range` from `start` on, which must be above the range's own start.
-pub(crate) fn starting_at(range: &KeyRange, start: Bytes) -> KeyRange {
-    match range {
-        KeyRange::Key(_) => KeyRange::Span(start.clone(), start),
-        KeyRange::Span(_, end) => KeyRange::Span(start, end.clone()),
-        KeyRange::From(_) => KeyRange::From(start),
-    }
-}
-
-fn successor(key: &[u8]) -> Bytes {
+/// The lowest key above `key`.
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

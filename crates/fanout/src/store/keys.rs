@@ -18,6 +18,8 @@ struct Entry {
     node: Arc<KeyNode>,
     /// The node knows this too, but reading it there would miss the CPU cache for each key.
     last_change: LastChange,
+    /// The key was neither created nor deleted after this revision.
+    live_changed: Revision,
 }
 
 impl KeyTree {
@@ -48,15 +50,13 @@ impl KeyTree {
     ) {
         let revision_of = |entry: &Entry| entry.last_change.get();
         self.tree.upsert_at(key, revision, revision_of, |entry| {
-            let entry = entry.inspect(|entry| entry.last_change.raise(revision));
-            let node = change(entry.map(|entry| &*entry.node));
-            (node.map(|node| Entry { node, last_change: LastChange::at(revision) }), is_live)
+            let node = change(entry.map(|entry| {
+                entry.last_change.raise(revision);
+                entry.live_changed = entry.live_changed.max(revision);
+                &*entry.node
+            }));
+            (node.map(|node| Entry { node, last_change: LastChange::at(revision), live_changed: revision }), is_live)
         });
-    }
-
-    /// Sets whether `key` is live. The key must be in the tree.
-    pub(crate) fn set_live(&mut self, key: &[u8], live: bool) {
-        self.tree.upsert(key, |_| (None, live));
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {
@@ -74,15 +74,12 @@ impl KeyTree {
     }
 
     /// Number of keys in `range` that were live at the older revision `at`, if the window still has that. Visits only
-    /// the keys that have changed since.
+    /// the keys that were created or deleted since.
     pub(crate) fn count_at(&self, range: &KeyRange, at: Revision) -> usize {
         let near = self.tree.near_changes(range, at.next());
-        near.filter(|(_, entry, _)| entry.last_change.get() > at).fold(
-            self.count(range),
-            |count, (_, entry, is_live)| {
-                count + usize::from(entry.node.live_revision_at(at).is_some()) - usize::from(is_live)
-            },
-        )
+        near.filter(|(_, entry, _)| entry.live_changed > at).fold(self.count(range), |count, (_, entry, is_live)| {
+            count + usize::from(entry.node.live_revision_at(at).is_some()) - usize::from(is_live)
+        })
     }
 
     /// See [`CountedTree::start_of_last`].

@@ -292,19 +292,27 @@ impl KeyNode {
 
     /// Restores a dropped value that was read from the source. If another reader has already restored it, `whole` is
     /// replaced by that reader's copy, so that concurrent lists share their values. Safe to call from any thread.
+    ///
+    /// A superseded value stays for as long as its successor is in the window, and only that one counts there. So it is
+    /// restored only if the newest version has at least half its size.
     pub(crate) fn restore(&self, whole: &mut Arc<Event>) {
         let mut newest = self.0.lock();
         *newest.is_asked() = true;
-        if let Newest::Single { event, .. } = &mut *newest
-            && (event.revision(), event.sub()) == (whole.revision(), whole.sub())
+        let head = match &mut *newest {
+            Newest::Single { event, .. } => {
+                let _unused = share(event, whole);
+                return drop(newest);
+            }
+            Newest::Chain { head, .. } => head.clone(),
+        };
+        drop(newest);
+        if head.if_plain(|event| 2 * event.bytes().len() >= whole.bytes().len()) == Some(true)
+            && let Some(version) = head.put_at(whole.revision())
         {
-            let unused = if event.is_whole() {
-                std::mem::replace(whole, event.clone())
-            } else {
-                std::mem::replace(event, whole.clone())
+            let _unused = match &mut version.state.lock().content {
+                Content::Plain(event) => share(event, whole),
+                Content::Packed(_) => None,
             };
-            drop(newest);
-            drop(unused);
         }
     }
 
@@ -367,6 +375,15 @@ impl KeyNode {
         };
         linked(&*head.put_at(at)?)
     }
+}
+
+/// If `held` and `whole` are the same version, makes them one event that has its value. Returns the other one, so that it
+/// can be freed after a lock is released.
+fn share(held: &mut Arc<Event>, whole: &mut Arc<Event>) -> Option<Arc<Event>> {
+    if (held.revision(), held.sub()) != (whole.revision(), whole.sub()) {
+        return None;
+    }
+    Some(if held.is_whole() { std::mem::replace(whole, held.clone()) } else { std::mem::replace(held, whole.clone()) })
 }
 
 /// Decides which unread values are dropped from memory. Normally only a key's initial value is dropped: the values of
@@ -475,6 +492,17 @@ mod tests {
         assert!(unread.held(Arc::new(Event::put(envelope, b"k", b"v"))).is_whole());
         assert!(unread.held(held).revision() == Revision(3));
         assert!(UnreadValues { bytes_min: Some(2), ..unread }.held(whole).is_whole());
+    }
+
+    #[test]
+    fn a_superseded_value_is_restored_unless_the_window_counts_much_less() {
+        for (value_bytes, is_restored) in [(1, true), (100, false)] {
+            let whole = Arc::new(Event::put(put(2, 0, 2).envelope(), b"k", &vec![1; value_bytes]));
+            let node = KeyNode::single(Arc::new(whole.without_value()));
+            node.push(put(3, 0, 2));
+            node.restore(&mut whole.clone());
+            assert_eq!(node.live_at(Revision(2)) == Some(whole), is_restored);
+        }
     }
 
     #[test]

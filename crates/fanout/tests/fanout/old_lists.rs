@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tailwater_fanout::{Fanout, FanoutConfig, ListQuery, RangeAnswer, RangeQuery, SortBy};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_fanout::{Fanout, FanoutConfig, ListQuery, RangeAnswer, RangeQuery, ReadError};
+use tailwater_model::{KeyRange, Revision, Selection, SortBy};
 use tailwater_testkit::wait_until;
 
 use crate::ranges::{check, page_of};
@@ -132,6 +132,18 @@ fn pages_at_two_fanouts_in_turn_do_not_each_count_the_rest() {
     fanouts.iter().for_each(Fanout::stop);
 }
 
+/// Reads all keys at `at` in 20 descending pages.
+fn read_descending(world: &World, fanout: &Fanout, at: Revision) {
+    let selection = Selection { sort: Some((SortBy::Key, true)), ..Selection::first(KEYS / 20) };
+    let mut end = Bytes::from("l");
+    for _ in 0..20 {
+        let page =
+            read(world, fanout, &RangeQuery { selection, ..page_of(KeyRange::Span("k".into(), end), Some(at), 0) });
+        end = Bytes::copy_from_slice(page.events.last().unwrap().key());
+    }
+    assert_eq!(end, key(0));
+}
+
 #[test]
 fn descending_pages_do_not_each_read_the_rest() {
     let (world, at) = filled();
@@ -141,13 +153,83 @@ fn descending_pages_do_not_each_read_the_rest() {
     }
     world.sends_whole_pages.store(true, Ordering::SeqCst);
     let fanout = start(&world, without_window());
-    let mut end = Bytes::from("l");
-    for _ in 0..20 {
-        let page = page_of(KeyRange::Span("k".into(), end), Some(at), KEYS / 20);
-        let page = read(&world, &fanout, &RangeQuery { sort: Some((SortBy::Key, true)), ..page });
-        end = Bytes::copy_from_slice(page.events.last().unwrap().key());
-    }
-    assert_eq!(end, key(0));
+    read_descending(&world, &fanout, at);
     assert!(world.keys_sent.load(Ordering::SeqCst) <= 3 * KEYS);
+    fanout.stop();
+}
+
+#[test]
+fn descending_pages_after_a_mass_delete_read_and_count_each_key_once() {
+    let (world, at) = filled();
+    world.commit(&(0..KEYS).map(|number| (key(number).into(), None)).collect::<Vec<_>>());
+    let fanout = start(&world, without_window());
+    read_descending(&world, &fanout, at);
+    assert_eq!(world.values_sent.load(Ordering::SeqCst), KEYS);
+    assert!(world.keys_sent.load(Ordering::SeqCst) <= 2 * KEYS + 100);
+    assert!(world.keys_counted.load(Ordering::SeqCst) <= KEYS);
+    fanout.stop();
+}
+
+/// Gives every key a new value of `bytes` bytes, and returns that revision.
+fn change_all(world: &World, bytes: usize) -> Revision {
+    let value = |number: usize| Some(vec![u8::try_from(number % 251).unwrap(); bytes]);
+    Revision(world.commit(&(0..KEYS).map(|number| (key(number).into(), value(number))).collect::<Vec<_>>()))
+}
+
+#[test]
+fn only_the_values_of_the_answer_are_loaded() {
+    let (world, old) = filled();
+    change_all(&world, 300);
+    world.put(&key(77), b"later");
+    let bounds = (world.revision(), 0, 0, 0);
+    // This fanout stands for a member's, which has left its values on the disk.
+    let fanout = start(&world, FanoutConfig { unread_value_bytes_min: Some(1), ..without_window() });
+    fanout.set_memory_short(true);
+    fanout.drop_values(&mut None, usize::MAX);
+    let sorts = [SortBy::Key, SortBy::Version, SortBy::Create, SortBy::Mod].map(|by| Some((by, true)));
+    let filtered = Selection { revision_bounds: bounds, ..Selection::default() };
+    for revision in [None, Some(old)] {
+        for selection in sorts.map(|sort| Selection { sort, ..Selection::first(3) }).into_iter().chain([filtered]) {
+            for keys_only in [false, true] {
+                let query = RangeQuery { selection, keys_only, ..page_of(all(), revision, 0) };
+                let keys = read(&world, &fanout, &query).events.len();
+                assert_eq!(world.values_sent.swap(0, Ordering::SeqCst), if keys_only { 0 } else { keys }, "{query:?}");
+            }
+        }
+    }
+    fanout.stop();
+}
+
+#[test]
+fn a_sort_by_value_reserves_memory_for_the_values_that_it_keeps() {
+    let (world, at) = filled();
+    change_all(&world, 10);
+    let fanout = start(&world, FanoutConfig { list_memory_bytes_max: 2 << 20, ..without_window() });
+    let other = fanout.reserve_list(1 << 20).unwrap();
+    let sorted = |limit| RangeQuery {
+        selection: Selection { sort: Some((SortBy::Value, false)), ..Selection::first(limit) },
+        keys_only: true,
+        ..page_of(all(), Some(at), 0)
+    };
+    assert_eq!(read(&world, &fanout, &sorted(10)).permit.bytes(), 0);
+    assert!(matches!(fanout.range_here(sorted(0)), Err(ReadError::TooManyRequests)));
+    drop(other);
+    assert!(read(&world, &fanout, &sorted(0)).permit.bytes() < KEYS * 100, "the values' share is given back");
+    fanout.stop();
+}
+
+#[test]
+fn a_list_that_cannot_fit_is_refused_before_it_has_loaded_much() {
+    let world = World::new();
+    let at = change_all(&world, 5000);
+    change_all(&world, 10);
+    let fanout = start(&world, FanoutConfig { list_memory_bytes_max: 45 << 20, ..without_window() });
+    let other = fanout.reserve_list(1 << 20).unwrap();
+    let list = page_of(all(), Some(at), 0);
+    assert!(matches!(fanout.range_here(list.clone()), Err(ReadError::TooManyRequests)));
+    assert!(world.values_sent.swap(0, Ordering::SeqCst) < KEYS / 5);
+    drop(other);
+    assert!(read(&world, &fanout, &list).permit.bytes() > KEYS * 5000);
+    assert_eq!(world.values_sent.load(Ordering::SeqCst), KEYS);
     fanout.stop();
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, FanoutParts, RangeQuery, ReadError, SortBy};
-use tailwater_model::{History, HistoryEvent, HistoryPoint, KeyRange, Revision};
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, FanoutParts, RangeQuery, ReadError};
+use tailwater_model::{History, HistoryEvent, HistoryPoint, KeyRange, Revision, Selection, SortBy};
 
 use crate::ranges::{check, page_of};
 use crate::support::{Change, Client, World, config, start_by_hand, watch};
@@ -59,8 +59,11 @@ impl Node {
         let events = self.world.state.lock().unwrap().events.clone();
         let list = page_of(KeyRange::all(), Some(Revision(at)), 0);
         for query in [
-            RangeQuery { limit: 2, ..list.clone() },
-            RangeQuery { limit: 2, sort: Some((SortBy::Key, true)), ..list.clone() },
+            RangeQuery { selection: Selection::first(2), ..list.clone() },
+            RangeQuery {
+                selection: Selection { sort: Some((SortBy::Key, true)), ..Selection::first(2) },
+                ..list.clone()
+            },
             RangeQuery { keys_only: true, ..list.clone() },
             RangeQuery { count_only: true, range: KeyRange::From(key(2).into()), ..list.clone() },
             list,

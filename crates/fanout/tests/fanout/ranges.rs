@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tailwater_fanout::{Fanout, FanoutConfig, RangeAnswer, RangeQuery, ReadError, SortBy};
-use tailwater_model::{Event, EventKind, KeyRange, Revision};
+use tailwater_fanout::{Fanout, FanoutConfig, RangeAnswer, RangeQuery, ReadError};
+use tailwater_model::{Event, EventKind, KeyRange, Revision, Selection, SortBy};
 
 use crate::support::{World, config, start};
 
@@ -41,11 +41,14 @@ fn query(rng: &mut StdRng, now: i64) -> RangeQuery {
     RangeQuery {
         range,
         revision: rng.random_bool(0.7).then(|| Revision(rng.random_range(0..=now + 2))),
-        limit: if rng.random_bool(0.5) { rng.random_range(1..20) } else { 0 },
-        sort: rng.random_bool(0.5).then_some((by, rng.random())),
+        selection: Selection {
+            limit: if rng.random_bool(0.5) { rng.random_range(1..20) } else { 0 },
+            sort: rng.random_bool(0.5).then_some((by, rng.random())),
+            sorts_first_keys: false,
+            revision_bounds,
+        },
         count_only: rng.random_bool(0.2),
         keys_only: rng.random_bool(0.2),
-        revision_bounds,
     }
 }
 
@@ -81,7 +84,7 @@ pub fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
         assert!(answer.events.is_empty() && !answer.more);
         return;
     }
-    let (min_mod, max_mod, min_create, max_create) = query.revision_bounds;
+    let (min_mod, max_mod, min_create, max_create) = query.selection.revision_bounds;
     expected.retain(|e| {
         let envelope = e.envelope();
         let (m, c) = (envelope.revision.0, envelope.create_revision.0);
@@ -90,15 +93,15 @@ pub fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
             && (min_create == 0 || c >= min_create)
             && (max_create == 0 || c <= max_create)
     });
-    let (by, descending) = query.sort.unwrap_or((SortBy::Key, false));
+    let (by, descending) = query.selection.sort.unwrap_or((SortBy::Key, false));
     expected.sort_by_key(|e| rank(e, by));
     if descending {
         expected.reverse();
     }
-    let more = query.limit > 0 && expected.len() > query.limit;
+    let more = query.selection.limit > 0 && expected.len() > query.selection.limit;
     assert_eq!(answer.more, more, "more of {query:?}");
     if more {
-        expected.truncate(query.limit);
+        expected.truncate(query.selection.limit);
     }
     // Ties have no defined order, so compare sort keys. Each returned event must also be a live version.
     let ranks = |events: &[Arc<Event>]| events.iter().map(|e| rank(e, by)).collect::<Vec<_>>();
@@ -198,8 +201,7 @@ fn reads_that_always_need_the_source_match_the_model() {
 }
 
 pub fn page_of(range: KeyRange, revision: Option<Revision>, limit: usize) -> RangeQuery {
-    let (sort, count_only, keys_only, revision_bounds) = (None, false, false, (0, 0, 0, 0));
-    RangeQuery { range, revision, limit, sort, count_only, keys_only, revision_bounds }
+    RangeQuery::first(range, revision, limit)
 }
 
 #[test]

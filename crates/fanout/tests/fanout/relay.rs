@@ -44,15 +44,7 @@ fn live(world: &World, range: &KeyRange, at: i64) -> Vec<(Vec<u8>, i64)> {
 }
 
 fn query(range: KeyRange, revision: i64) -> RangeQuery {
-    RangeQuery {
-        range,
-        revision: Some(Revision(revision)),
-        limit: 0,
-        sort: None,
-        count_only: false,
-        keys_only: false,
-        revision_bounds: (0, 0, 0, 0),
-    }
+    RangeQuery::first(range, Some(Revision(revision)), 0)
 }
 
 /// Compares a list at a random revision with the events that were written.

@@ -27,15 +27,7 @@ fn world(term: u64, writes: usize) -> Arc<World> {
 }
 
 fn keys(fanout: &Fanout) -> Vec<String> {
-    let query = RangeQuery {
-        range: KeyRange::all(),
-        revision: None,
-        limit: 0,
-        sort: None,
-        count_only: false,
-        keys_only: true,
-        revision_bounds: (0, 0, 0, 0),
-    };
+    let query = RangeQuery { keys_only: true, ..RangeQuery::first(KeyRange::all(), None, 0) };
     let found = fanout.range_here(query).map(|answer| answer.events).unwrap_or_default();
     found.iter().map(|event| String::from_utf8(event.key().to_vec()).unwrap()).collect()
 }

@@ -19,7 +19,7 @@ use tailwater_fanout::{
 };
 use tailwater_model::{
     Cursor, DeleteSummary, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent,
-    HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk,
+    HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, Needed, Position, Revision, Source, SourceError, StateChunk,
     StateQuery, Tail, TailConfig, TailError, Term,
 };
 use tailwater_testkit::{PATIENCE, wait_until};
@@ -104,6 +104,8 @@ pub struct World {
     /// Number of keys that those reads have returned, and that they have counted.
     pub keys_sent: AtomicUsize,
     pub keys_counted: AtomicUsize,
+    /// Number of the returned keys that had their value.
+    pub values_sent: AtomicUsize,
     /// Whether those reads leave out no unchanged keys, as a source may.
     pub sends_whole_pages: AtomicBool,
 }
@@ -128,6 +130,7 @@ impl World {
             states: Default::default(),
             keys_sent: AtomicUsize::new(0),
             keys_counted: AtomicUsize::new(0),
+            values_sent: AtomicUsize::new(0),
             sends_whole_pages: AtomicBool::new(false),
         })
     }
@@ -276,12 +279,24 @@ impl World {
         let is_after = |key: &&Vec<u8>| query.after.as_ref().is_none_or(|after| after.as_ref() < key.as_slice());
         let is_between = |event: &Event, until| query.at < event.revision() && event.revision() <= until;
         let versions = state.versions.iter().skip_while(|(key, _)| !is_after(key));
-        let mut live = versions
+        let live = versions
             .filter(|(key, _)| query.range.contains(key))
             .filter(|(_, events)| changed_until.is_none_or(|until| events.iter().any(|event| is_between(event, until))))
             .filter_map(|(_, events)| events.iter().rfind(|event| event.revision() <= query.at).cloned())
-            .filter(|event| event.kind() == EventKind::Put)
-            .peekable();
+            .filter(|event| event.kind() == EventKind::Put);
+        let needed = if self.sends_whole_pages.load(Ordering::SeqCst) { &Needed::All } else { &query.needed };
+        let live: Box<dyn Iterator<Item = Arc<Event>>> = match needed {
+            Needed::All | Needed::Keys => Box::new(live),
+            Needed::Only(keys) => {
+                Box::new(live.filter(|event| keys.binary_search_by(|key| key[..].cmp(event.key())).is_ok()))
+            }
+            Needed::LastKeys(keys) => {
+                let mut all: Vec<_> = live.collect();
+                Box::new(all.split_off(all.len().saturating_sub(*keys)).into_iter())
+            }
+        };
+        let mut live =
+            live.map(|event| if needed.has_values() { event } else { Arc::new(event.without_value()) }).peekable();
         let mut chunk = StateChunk::default();
         let mut bytes = 0;
         while chunk.events.len() < query.keys_max && bytes < query.bytes_max {
@@ -293,6 +308,7 @@ impl World {
         chunk.resume_after = last.or(query.after.clone()).filter(|_| live.peek().is_some());
         chunk.rest = if query.count { live.count() } else { 0 };
         self.keys_sent.fetch_add(chunk.events.len(), Ordering::SeqCst);
+        self.values_sent.fetch_add(chunk.events.iter().filter(|event| event.is_whole()).count(), Ordering::SeqCst);
         self.keys_counted.fetch_add(chunk.rest, Ordering::SeqCst);
         Ok(chunk)
     }

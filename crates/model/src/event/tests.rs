@@ -107,8 +107,10 @@ proptest! {
         let event = Event::put(envelope, &key, &value);
         let rest = event.without_value();
         prop_assert!(event.is_whole() && !rest.is_whole());
-        prop_assert_eq!((rest.envelope(), rest.key(), rest.sub()), (event.envelope(), event.key(), event.sub()));
+        prop_assert_eq!((rest.envelope(), rest.key()), (Envelope { prev: None, ..envelope }, event.key()));
         prop_assert!(rest.value().is_empty());
+        prop_assert_eq!((rest.value_len(), rest.without_value().value_len()), (value.len(), value.len()));
+        prop_assert!((rest.whole_len()..=rest.whole_len() + 4).contains(&event.bytes().len()));
     }
 
     #[test]

@@ -34,7 +34,9 @@ impl TreeKey<'_> {
     }
 
     /// Compares this key with `other`.
-    pub(super) fn order(&self, other: &[u8]) -> Ordering {
+    #[must_use]
+    #[inline]
+    pub fn order(&self, other: &[u8]) -> Ordering {
         match other.split_at_checked(self.prefix.len()) {
             Some((begin, rest)) => self.prefix.cmp(begin).then_with(|| self.rest.cmp(rest)),
             None if other == &self.prefix[..other.len()] => Ordering::Greater,

@@ -47,7 +47,7 @@ pub(super) async fn is_stranger(other: &Found, fanout: Fanout, link: &LinkConfig
 fn first_keys(source: &dyn History, scope: &Scope, at: Revision) -> Result<BTreeSet<Bytes>, HistoryError> {
     let mut keys = BTreeSet::new();
     for range in scope.spans().iter().cloned() {
-        let query = StateQuery { range, after: None, at, keys_max: KEYS_MAX, bytes_max: BYTES_MAX, count: false };
+        let query = StateQuery { keys_max: KEYS_MAX, ..StateQuery::new(range, at, BYTES_MAX) };
         keys.extend(source.state_at(&query)?.events.iter().map(|event| event.key_value()));
     }
     Ok(keys)

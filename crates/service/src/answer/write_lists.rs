@@ -1,7 +1,6 @@
 //! Keeps the memory of a write's lists reserved until its response has been sent.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
@@ -17,11 +16,7 @@ const KEY_EXTRA_BYTES: usize = 32;
 /// The memory reserved for the lists of one response. Released on drop.
 #[derive(Default)]
 pub(crate) struct WriteLists {
-    pub(crate) permits: Vec<Arc<ListPermit>>,
-    /// Total size in bytes of the single values and small lists that have no separate memory reservation.
-    pub(crate) loose_bytes: usize,
-    /// The keys that the txn has put so far, with the sizes of their values.
-    pub(crate) puts: BTreeMap<Bytes, usize>,
+    pub(crate) permit: Option<ListPermit>,
     /// The permit held by a txn that returns one large value.
     pub(crate) _turn: Option<OwnedSemaphorePermit>,
 }
@@ -49,17 +44,32 @@ impl WriteLists {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.permits.iter().map(|permit| permit.bytes()).sum()
+        self.permit.as_ref().map_or(0, ListPermit::bytes)
+    }
+}
+
+/// Adds up the sizes of the lists in one response.
+#[derive(Default)]
+pub(crate) struct ListSizes {
+    pub(crate) bytes: usize,
+    /// The keys that the txn has put so far, with the sizes of their values.
+    pub(crate) puts: BTreeMap<Bytes, usize>,
+}
+
+impl ListSizes {
+    /// Adds a list of `keys` keys that have `bytes` bytes.
+    pub(crate) fn add(&mut self, keys: usize, bytes: usize) {
+        self.bytes += keys * KEY_EXTRA_BYTES + bytes;
     }
 
-    /// Counts the earlier puts that `read` may return. Stops counting above `bytes_max`, which bounds the work.
-    pub(crate) fn count_own_puts(&mut self, read: &pb::RangeRequest, bytes_max: usize) {
+    /// Adds the earlier puts that `read` may return. Stops above `bytes_max`, which bounds the work.
+    pub(crate) fn add_own_puts(&mut self, read: &pb::RangeRequest, bytes_max: usize) {
         let range = KeyRange::from_etcd(read.key.clone(), read.range_end.clone());
         for (key, value_bytes) in self.puts.range(read.key.clone()..).take_while(|(key, _)| range.contains(key)) {
-            if self.loose_bytes > bytes_max {
+            if self.bytes > bytes_max {
                 return;
             }
-            self.loose_bytes += key.len() + KEY_EXTRA_BYTES + if read.keys_only { 0 } else { *value_bytes };
+            self.bytes += key.len() + KEY_EXTRA_BYTES + if read.keys_only { 0 } else { *value_bytes };
         }
     }
 }

@@ -13,10 +13,12 @@ use crate::answer::range::RangeMessage;
 use crate::answer::{Answer, check_len};
 use crate::auth::Credentials;
 use crate::server::ApiServer;
-use crate::txn::{check_revision, compared, holds_for, is_serializable, named_revision, ranges};
+use crate::txn::{check_revision, holds_for, is_serializable, named_revision, ranges, revision_of};
 
 /// Maximum number of attempts per txn. If the revision being read is compacted, the txn is retried at a newer revision.
 const ATTEMPTS_MAX: usize = 8;
+/// Once a txn's lists hold this much, the others are measured before they are read, in case the answer is too large.
+const UNMEASURED_BYTES_MAX: usize = 8 << 20;
 
 impl ApiServer {
     /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
@@ -54,8 +56,17 @@ impl ApiServer {
         }
         let mut responses = Vec::with_capacity(branch.len());
         let mut held = 0;
-        for range in ranges(branch.iter()) {
-            let at = if range.revision > 0 { Revision(range.revision) } else { revision };
+        let mut is_measured = false;
+        for (number, range) in ranges(branch.iter()).enumerate() {
+            if held > UNMEASURED_BYTES_MAX && !is_measured {
+                let mut bytes: usize = responses.iter().map(RangeMessage::encoded_len).sum();
+                for later in ranges(branch[number..].iter()) {
+                    bytes += self.measure(by, later, revision_of(later, revision), held).await?.1;
+                    check_len(bytes)?;
+                }
+                is_measured = true;
+            }
+            let at = revision_of(range, revision);
             let answer = self.read(by, range, Some(at), held).await?;
             held += answer.permit.bytes();
             let header = pb::ResponseHeader { revision: revision.0, ..Default::default() };
@@ -80,17 +91,11 @@ impl ApiServer {
     }
 
     async fn holds(&self, by: &Credentials, compare: &pb::Compare, revision: Revision) -> Result<bool, Fault> {
-        let query = || RangeQuery {
-            range: KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone()),
-            revision: Some(revision),
-            limit: 0,
-            sort: None,
-            count_only: false,
-            keys_only: false,
-            revision_bounds: (0, 0, 0, 0),
-        };
+        let range = KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone());
+        let keys_only = compare.target != pb::compare::CompareTarget::Value as i32;
+        let query = || RangeQuery { keys_only, ..RangeQuery::first(range.clone(), Some(revision), 0) };
         let answer = self.range_in_turn(by, query, 0).await?;
-        Ok(holds_for(compare, answer.events.iter().map(|event| compared(event))))
+        Ok(holds_for(compare, answer.events.iter().map(|event| event.compared())))
     }
 }
 

@@ -4,7 +4,7 @@
 //! applying the command. All members must get the same result, so none may reject a list for lack of memory.
 //!
 //! Instead, the node that received the request checks that there is enough memory before it proposes the command. It
-//! reads the lists at the current revision, and reserves their share of `--list-memory-bytes` until the response has
+//! measures the lists at the current revision, and reserves their share of `--list-memory-bytes` until the response has
 //! been sent. A read also sees the txn's earlier puts, so their size is added to the reservation.
 //!
 //! Single-key results share one reservation. Kubernetes txns return at most one value, and only if their comparison
@@ -22,10 +22,10 @@ use tailwater_plane::route::Step;
 use tailwater_rpc::status::{Code, Fault};
 
 use crate::answer::check_len;
-use crate::answer::write_lists::WriteLists;
+use crate::answer::write_lists::{ListSizes, WriteLists};
 use crate::auth::Credentials;
 use crate::server::ApiServer;
-use crate::txn::{compared, deleted, holds_for, list, operations, returns_list, values_max};
+use crate::txn::{deleted, holds_for, list, operations, returns_list, revision_of, values_max};
 
 /// A single value up to this size needs no reservation.
 const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
@@ -57,7 +57,7 @@ impl ApiServer {
     /// Predicts from the keys in memory whether a txn may return a large value. The keys may change before the txn is
     /// applied; the leader accounts for that case.
     fn may_return_large_value(&self, txn: &pb::TxnRequest) -> bool {
-        let is_large = |event: Arc<Event>| !event.is_whole() || event.bytes().len() > SMALL_VALUE_BYTES_MAX;
+        let is_large = |event: Arc<Event>| event.whole_len() > SMALL_VALUE_BYTES_MAX;
         let may_return = |op: &pb::RequestOp| match &op.request {
             Some(Request::RequestTxn(inner)) => self.may_return_large_value(inner),
             Some(Request::RequestRange(range)) => {
@@ -70,7 +70,7 @@ impl ApiServer {
             if !compare.range_end.is_empty() || compare.target == CompareTarget::Value as i32 {
                 return operations(txn).any(may_return);
             }
-            if !holds_for(compare, self.fanout().newest(&compare.key).iter().map(|event| compared(event))) {
+            if !holds_for(compare, self.fanout().newest(&compare.key).iter().map(|event| event.compared())) {
                 return txn.failure.iter().any(may_return);
             }
         }
@@ -85,50 +85,45 @@ impl ApiServer {
     }
 
     async fn reserve_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
-        let mut lists = WriteLists::default();
+        let mut sizes = ListSizes::default();
         self.authorize_command(credentials, command).await?;
         let now = self.fanout().snapshot().cursor.revision;
         match command {
-            Command::Txn(request) => self.admit_txn(credentials, request, now, &mut lists).await?,
-            Command::DeleteRange(request) => self.admit_list(credentials, deleted(request), now, &mut lists).await?,
+            Command::Txn(request) => self.measure_txn(credentials, request, now, &mut sizes).await?,
+            Command::DeleteRange(request) => self.measure_list(credentials, deleted(request), now, &mut sizes).await?,
             _ => {}
         }
-        lists.puts.clear();
-        let reserve = || self.fanout().reserve_list(lists.loose_bytes, lists.bytes());
-        let permit = match reserve() {
-            Ok(permit) => permit,
-            Err(_) => self.await_list_memory(credentials, || std::future::ready(reserve())).await?,
-        };
-        lists.permits.push(Arc::new(permit));
-        check_len(lists.bytes())?;
+        let bytes = sizes.bytes;
+        drop(sizes);
         // A standalone read may exceed the limit, but a txn may not, because all other writes wait while its lists are
         // copied.
         let bytes_max = self.fanout().list_memory_bytes_max();
-        if matches!(command, Command::Txn(_)) && lists.bytes() > bytes_max {
+        if matches!(command, Command::Txn(_)) && bytes > bytes_max.max(SMALL_VALUE_BYTES_MAX) {
             let text =
                 format!("tailwater: a txn that writes may return at most {bytes_max} bytes (--list-memory-bytes)");
             return Err(Fault::Other(Code::ResourceExhausted, text));
         }
-        Ok(lists)
+        let permit = self.reserve_in_turn(credentials, bytes).await?;
+        Ok(WriteLists { permit: Some(permit), _turn: None })
     }
 
-    async fn admit_txn(
+    async fn measure_txn(
         &self,
         credentials: &Credentials,
         request: &pb::TxnRequest,
         now: Revision,
-        lists: &mut WriteLists,
+        sizes: &mut ListSizes,
     ) -> Result<(), Fault> {
         let Ok((_, branch)) = self.branch(credentials, request, now).await else { return Ok(()) };
         for op in branch {
             match &op.request {
                 Some(Request::RequestTxn(request)) => {
-                    Box::pin(self.admit_txn(credentials, request, now, lists)).await?
+                    Box::pin(self.measure_txn(credentials, request, now, sizes)).await?
                 }
                 Some(request) => {
-                    self.admit_list(credentials, list(request), now, lists).await?;
+                    self.measure_list(credentials, list(request), now, sizes).await?;
                     if let Request::RequestPut(put) = request {
-                        lists.puts.insert(put.key.clone(), put.value.len());
+                        sizes.puts.insert(put.key.clone(), put.value.len());
                     }
                 }
                 None => {}
@@ -137,30 +132,24 @@ impl ApiServer {
         Ok(())
     }
 
-    async fn admit_list(
+    async fn measure_list(
         &self,
         credentials: &Credentials,
         request: Option<pb::RangeRequest>,
         now: Revision,
-        lists: &mut WriteLists,
+        sizes: &mut ListSizes,
     ) -> Result<(), Fault> {
         let Some(request) = request else { return Ok(()) };
-        let at = if request.revision > 0 { Revision(request.revision) } else { now };
         if request.revision <= 0 {
-            lists.count_own_puts(&request, self.fanout().list_memory_bytes_max());
+            sizes.add_own_puts(&request, self.fanout().list_memory_bytes_max());
         }
-        match self.read(credentials, &request, Some(at), lists.bytes()).await {
-            Ok(answer) if answer.permit.bytes() > 0 => lists.permits.push(answer.permit),
-            Ok(answer) => {
-                for event in &answer.events {
-                    lists.loose_bytes += if request.keys_only { event.key().len() } else { event.bytes().len() };
-                }
-            }
+        match self.measure(credentials, &request, revision_of(&request, now), 0).await {
+            Ok((keys, bytes)) => sizes.add(keys, bytes),
             Err(fault) if fault.status().0 == Code::ResourceExhausted => return Err(fault),
             // Ignore other errors. Either the members will report the same error when they apply the command, or the
             // read only failed because this node doesn't hold these keys.
             Err(_) => {}
         }
-        check_len(lists.bytes())
+        check_len(sizes.bytes)
     }
 }

@@ -192,8 +192,7 @@ fn check_members(world: &World, truth: &[Record]) -> Checked {
         let at = source.tail.end().revision;
         let wanted = revision_after(truth);
         check(at.0 == wanted, Guarantee::Live, || format!("member {index} is at revision {at}, not {wanted}"))?;
-        let query =
-            StateQuery { range: KeyRange::all(), after: None, at, keys_max: 1000, bytes_max: 1 << 20, count: false };
+        let query = StateQuery { keys_max: 1000, ..StateQuery::new(KeyRange::all(), at, 1 << 20) };
         let found = source.state_at(&query).map(|chunk| chunk.events).unwrap_or_default();
         let is_equal =
             found.iter().map(|event| KeyValue::decode(event.key_value()).ok()).eq(keys.iter().cloned().map(Some));

@@ -1,7 +1,7 @@
 //! Standalone fanouts: their sources, scheduling, faults and reads.
 
 use tailwater_fanout::{Fanout, MemberSource, RangeQuery, ReadError};
-use tailwater_model::{KeyRange, MemberId, Revision, Source};
+use tailwater_model::{MemberId, Revision, Source};
 
 use super::bad_links::Flaw;
 use super::{Event, World};
@@ -458,7 +458,7 @@ impl World {
         for read in due {
             let Some(running) = &self.nodes[node].running else { return Ok(()) };
             let Kind::Read { range, at, limit, .. } = &read.operation.kind else { continue };
-            let answer = running.fanout.range_here(query(range.clone(), *at, *limit));
+            let answer = running.fanout.range_here(RangeQuery::first(range.clone(), *at, *limit));
             let shown = running.shown;
             match answer {
                 Ok(answer) => {
@@ -474,18 +474,5 @@ impl World {
             }
         }
         Ok(())
-    }
-}
-
-/// Builds a range query without sorting or filters.
-pub(super) fn query(range: KeyRange, revision: Option<Revision>, limit: usize) -> RangeQuery {
-    RangeQuery {
-        range,
-        revision,
-        limit,
-        sort: None,
-        count_only: false,
-        keys_only: false,
-        revision_bounds: (0, 0, 0, 0),
     }
 }

@@ -1,12 +1,11 @@
 //! Client reads served by members.
 
 use bytes::Bytes;
-use tailwater_fanout::{Fanout, ReadError};
+use tailwater_fanout::{Fanout, RangeQuery, ReadError};
 use tailwater_model::Revision;
 
 use super::World;
 use super::clients::State;
-use super::nodes::query;
 use crate::member::At;
 use crate::operation::{Kind, Operation};
 use crate::violation::{Checked, Guarantee, broken};
@@ -36,7 +35,7 @@ impl World {
             }
             let operation = operation.clone();
             let Kind::Read { range, at: revision, limit, .. } = &operation.kind else { continue };
-            let query = query(range.clone(), *revision, *limit);
+            let query = RangeQuery::first(range.clone(), *revision, *limit);
             let shown = running.shown;
             match fanout.range_here(query) {
                 Ok(answer) => {
@@ -68,7 +67,11 @@ impl World {
             ReadError::Compacted => at < self.oracle.truth.compacted(),
             // For a linearizable read, the node must have every revision that the client could know of.
             ReadError::FutureRevision => *serializable || at > operation.floor,
-            ReadError::History(_) | ReadError::OutOfScope | ReadError::TooManyRequests | ReadError::Stopped => false,
+            ReadError::History(_)
+            | ReadError::OutOfScope
+            | ReadError::TooManyRequests
+            | ReadError::TooLarge(_)
+            | ReadError::Stopped => false,
         };
         if fits { Ok(()) } else { broken(Guarantee::Linearizable, format!("{operation:?} failed: {error}")) }
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tailwater_fanout::RangeQuery;
 use tailwater_model::{History, HistoryPoint, KeyRange, Revision};
 
-use super::nodes::query;
 use super::{Event, World};
 use crate::node::Place;
 use crate::violation::{Checked, Guarantee, Violation, broken, check};
@@ -186,7 +186,7 @@ impl World {
             self.same_keys(&format!("member {index} stores"), &KeyRange::all(), state.revision, &live.events)?;
             let Some((fanout, _)) = &running.fanout else { continue };
             for at in [state.compacted.max(Revision(1)), state.revision] {
-                let answer = fanout.range_here(query(KeyRange::all(), Some(at), 0));
+                let answer = fanout.range_here(RangeQuery::first(KeyRange::all(), Some(at), 0));
                 let answer = answer.map_err(|error| unreadable(error.to_string()))?;
                 self.same_keys(&format!("member {index} shows"), &KeyRange::all(), at, &answer.events)?;
             }
@@ -221,9 +221,11 @@ impl World {
             for at in [truth.compacted().max(Revision(1)), truth.revision()] {
                 for span in node.scope.spans() {
                     let answer =
-                        running.fanout.range_here(query(span.clone(), Some(at), 0)).map_err(|error| Violation {
-                            guarantee: Guarantee::Sound,
-                            what: format!("node {index} at revision {at}: {error}"),
+                        running.fanout.range_here(RangeQuery::first(span.clone(), Some(at), 0)).map_err(|error| {
+                            Violation {
+                                guarantee: Guarantee::Sound,
+                                what: format!("node {index} at revision {at}: {error}"),
+                            }
                         })?;
                     self.same_keys(&format!("node {index} shows"), span, at, &answer.events)?;
                 }
@@ -239,7 +241,7 @@ impl World {
         let at = running.fanout.snapshot().cursor.revision;
         for span in node.scope.spans() {
             // Ignore errors, because values that are stored only on the source may be unreachable.
-            if let Ok(answer) = running.fanout.range_here(query(span.clone(), Some(at), 0)) {
+            if let Ok(answer) = running.fanout.range_here(RangeQuery::first(span.clone(), Some(at), 0)) {
                 self.same_keys(&format!("after its transfer, node {index} shows"), span, at, &answer.events)?;
             }
         }

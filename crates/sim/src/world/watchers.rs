@@ -9,10 +9,9 @@ use std::task::{Context, Poll, Waker};
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb;
-use tailwater_fanout::{CreateWatch, Fanout, ReadError, WatchControl, WatchFilter, WatchStream};
+use tailwater_fanout::{CreateWatch, Fanout, RangeQuery, ReadError, WatchControl, WatchFilter, WatchStream};
 use tailwater_model::{EventKind, KeyRange, Revision};
 
-use super::nodes::query;
 use super::{Event, World};
 use crate::member::{At, Thread};
 use crate::node::{Place, Spot};
@@ -309,7 +308,7 @@ impl World {
             if !fanout.scope().covers(&range) {
                 continue;
             }
-            let answer = match fanout.range_here(query(range.clone(), None, 0)) {
+            let answer = match fanout.range_here(RangeQuery::first(range.clone(), None, 0)) {
                 Ok(answer) => answer,
                 // The fanout can't serve the list request right now.
                 Err(ReadError::History(_) | ReadError::Stopped) => continue,

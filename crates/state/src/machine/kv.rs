@@ -1,10 +1,10 @@
 //! Put and DeleteRange, both standalone and within a txn.
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_api::mvccpb;
 use tailwater_eventlog::KeyMeta;
 use tailwater_model::{Envelope, Event, EventKind, KeyRange, LeaseId, Revision, StorageError};
 
+use super::found::Found;
 use super::{Machine, MachineError, Values, header};
 use crate::{Answer, ApplyError};
 
@@ -88,12 +88,14 @@ impl Machine {
                 lease = meta.lease;
             }
             if request.ignore_value || (request.prev_kv && waiting) {
-                let event = self.event(values, &meta.key, meta.mod_revision, meta.sub)?;
-                if request.ignore_value {
-                    value = bytes::Bytes::copy_from_slice(event.value());
-                }
+                let mut found = [Found::from(meta.clone())];
+                self.load_values(values, &mut found)?;
+                let [found] = found;
                 if request.prev_kv && waiting {
-                    response.prev_kv = Some(key_value(meta, Some(&event)));
+                    response.prev_kv = Some(found.key_value());
+                }
+                if request.ignore_value {
+                    value = found.value;
                 }
             }
         }
@@ -140,18 +142,16 @@ impl Machine {
         waiting: bool,
     ) -> Result<pb::DeleteRangeResponse, StorageError> {
         let range = KeyRange::from_etcd(request.key, request.range_end);
-        let found = self.index.range(&range, step.next, 0);
+        let mut found: Vec<_> = self.index.range(&range, step.next, 0).into_iter().map(Found::from).collect();
         let mut response = pb::DeleteRangeResponse::default();
         // Read before the first delete, so that a failed read leaves no partial changes.
         if request.prev_kv && waiting {
-            for meta in &found {
-                let event = self.event(values, &meta.key, meta.mod_revision, meta.sub)?;
-                response.prev_kvs.push(key_value(meta, Some(&event)));
-            }
+            self.load_values(values, &mut found)?;
+            response.prev_kvs = found.iter().map(Found::key_value).collect();
         }
         response.deleted = i64::try_from(found.len()).expect("fewer keys than i64::MAX");
-        for meta in &found {
-            self.delete_key(step, meta);
+        for found in &found {
+            self.delete_key(step, &found.meta);
         }
         Ok(response)
     }
@@ -173,17 +173,5 @@ impl Machine {
             return Some((newest.mod_revision, newest.sub));
         }
         self.index.get(&newest.key, step.begin).map(|meta| (meta.mod_revision, meta.sub))
-    }
-}
-
-/// Builds the `KeyValue` for a key version. The value is included only if `event` is given.
-pub(super) fn key_value(meta: &KeyMeta, event: Option<&Event>) -> mvccpb::KeyValue {
-    mvccpb::KeyValue {
-        key: meta.key.clone(),
-        create_revision: meta.create_revision.0,
-        mod_revision: meta.mod_revision.0,
-        version: meta.version,
-        value: event.map_or_else(bytes::Bytes::new, |event| event.bytes().slice_ref(event.value())),
-        lease: meta.lease.0,
     }
 }

@@ -24,10 +24,13 @@ const TTL_ABOVE_MAX: i64 = 9_000_000_001;
 struct Memory {
     events: HashMap<(Revision, u32), Arc<Event>>,
     state: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Number of events that were read.
+    reads: std::cell::Cell<usize>,
 }
 
 impl Values for Memory {
     fn event(&self, _key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError> {
+        self.reads.update(|reads| reads + 1);
         Ok(self.events.get(&(revision, sub)).cloned())
     }
 }
@@ -372,4 +375,35 @@ fn stored_state_rebuilds_the_same_machine() {
     assert!(loaded.compacted_at_zero);
     let torn = Machine::load(KeyIndex::default(), LogState::default(), [("lease/x".into(), "y".into())]);
     assert!(torn.is_err());
+}
+
+#[test]
+fn a_range_in_a_txn_reads_only_the_values_of_its_answer() {
+    use pb::range_request::{SortOrder, SortTarget};
+
+    let mut world = World::new();
+    for number in (0..3000).rev() {
+        let (key, value) = (format!("k{number:04}").into(), format!("v{:04}", (number + 5) % 3000).into());
+        world.run(Command::Put(pb::PutRequest { key, value, ..Default::default() })).unwrap();
+    }
+    for (target, order, first, reads) in [
+        (SortTarget::Key, SortOrder::Ascend, ("k0000", "v0005"), 2),
+        (SortTarget::Key, SortOrder::Descend, ("k2999", "v0004"), 2),
+        (SortTarget::Create, SortOrder::Ascend, ("k2999", "v0004"), 2),
+        (SortTarget::Mod, SortOrder::None, ("k0002", "v0007"), 2),
+        (SortTarget::Version, SortOrder::Descend, ("k0000", "v0005"), 2),
+        (SortTarget::Value, SortOrder::Ascend, ("k2995", "v0000"), 3000),
+    ] {
+        let mut request = pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit: 2, ..Default::default() };
+        request.set_sort_target(target);
+        request.set_sort_order(order);
+        let found = world.range(request);
+        assert_eq!((found.kvs.len(), found.more, found.count), (2, true, 3000));
+        assert_eq!(
+            (&found.kvs[0].key[..], &found.kvs[0].value[..]),
+            (first.0.as_bytes(), first.1.as_bytes()),
+            "{target:?} {order:?}"
+        );
+        assert_eq!(world.memory.reads.take(), reads, "{target:?} {order:?}");
+    }
 }

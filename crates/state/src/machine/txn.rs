@@ -4,8 +4,9 @@ use tailwater_api::compare::{Compared, holds};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::etcdserverpb::{request_op::Request, response_op::Response};
-use tailwater_model::{KeyRange, StorageError};
+use tailwater_model::{Candidate, KeyRange, StorageError};
 
+use super::found::Found;
 use super::kv::Step;
 use super::{Machine, MachineError, Values, header};
 use crate::Answer;
@@ -136,30 +137,26 @@ impl Machine {
 
     /// Whether every key of the compare's range satisfies it.
     fn holds(&self, values: &dyn Values, compare: &pb::Compare) -> Result<bool, StorageError> {
-        let (one, many);
-        let found = if compare.range_end.is_empty() {
-            one = self.index.get_shared(&compare.key, self.state.revision);
-            one.as_slice()
-        } else {
-            let range = KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone());
-            many = self.index.range(&range, self.state.revision, 0);
-            &many
-        };
         let by_value = compare.target == CompareTarget::Value as i32;
-        if found.is_empty() {
-            // A missing key has no value to compare, and its numeric fields are 0.
-            return Ok(!by_value && holds(compare, Compared::default()));
+        let all_hold = |found: &mut [Found]| {
+            if by_value {
+                self.load_values(values, found)?;
+            }
+            Ok(found.iter().all(|found| holds(compare, found.fields())))
+        };
+        // A missing key has no value to compare, and its numeric fields are 0.
+        let holds_for_none = || Ok(!by_value && holds(compare, Compared::default()));
+        if compare.range_end.is_empty() {
+            let found = self.index.get_shared(&compare.key, self.state.revision);
+            return found.map_or_else(holds_for_none, |meta| all_hold(&mut [meta.into()]));
         }
-        for meta in found {
-            let event = if by_value { Some(self.event(values, &meta.key, meta.mod_revision, meta.sub)?) } else { None };
-            let key = Compared {
-                version: meta.version,
-                create_revision: meta.create_revision.0,
-                mod_revision: meta.mod_revision.0,
-                lease: meta.lease.0,
-                value: event.as_ref().map_or(&[], |event| event.value()),
-            };
-            if !holds(compare, key) {
+        let range = KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone());
+        if self.index.count(&range, self.state.revision) == 0 {
+            return holds_for_none();
+        }
+        let mut batches = self.batches(&range, self.state.revision);
+        while let Some(mut found) = batches.next(usize::MAX) {
+            if !all_hold(&mut found)? {
                 return Ok(false);
             }
         }

@@ -11,13 +11,11 @@ use prost::Message;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_fanout::SortBy;
-use tailwater_model::{KeyRange, Revision, Slot, Slots};
+use tailwater_model::{KeyRange, Revision, Selection, Selector, Slot, Slots};
 use tailwater_rpc::answers::Answers;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
 use tailwater_service::answer::{framed, streaming};
-use tailwater_service::methods::Plan;
 
 use super::Client;
 use super::reply::Held;
@@ -52,25 +50,14 @@ impl List {
         decoded.map_err(|error| Fault::Other(Code::Internal, error.to_string()))
     }
 
-    /// Sorts the same way as a single cell: ties stay in key order, and descending order is the reverse of ascending
-    /// order.
-    fn sort(&mut self, by: SortBy, is_descending: bool, keys_only: bool) -> Result<(), Fault> {
-        let mut kvs = self.decoded()?;
-        kvs.sort_by(|one, other| {
-            let by_field = match by {
-                SortBy::Key => std::cmp::Ordering::Equal,
-                SortBy::Version => one.version.cmp(&other.version),
-                SortBy::Create => one.create_revision.cmp(&other.create_revision),
-                SortBy::Mod => one.mod_revision.cmp(&other.mod_revision),
-                SortBy::Value => one.value.cmp(&other.value),
-            };
-            by_field.then_with(|| one.key.cmp(&other.key))
-        });
-        if is_descending {
-            kvs.reverse();
-        }
+    /// Sorts and cuts the joined answers of the cells.
+    fn select(&mut self, selection: Selection, keys_only: bool) -> Result<(), Fault> {
+        let mut selector = Selector::new(selection, |_: &KeyValue| 0);
+        selector.add(self.decoded()?);
+        let (kvs, more) = selector.finish();
         let shown = |kv: KeyValue| if keys_only { KeyValue { value: Bytes::new(), ..kv } } else { kv };
         self.kvs = kvs.into_iter().map(|kv| shown(kv).encode_to_vec().into()).collect();
+        self.more |= more;
         Ok(())
     }
 }
@@ -126,30 +113,28 @@ impl Client {
         revision: Revision,
         held: &mut Held,
     ) -> Result<List, Fault> {
-        let Plan { limit, sort, sort_after } = Plan::of(request);
-        let order = sort.or(sort_after.map(|by| (by, false)));
-        let keys_only = request.keys_only && !matches!(order, Some((SortBy::Value, _)));
+        let selection = Selection::of(request);
+        let Selection { limit, sort, sorts_first_keys, .. } = selection;
+        let keys_only = request.keys_only && !selection.compares_values();
         let mut part = pb::RangeRequest { keys_only, ..at(request, revision) };
-        // With a sort target but no sort order, etcd reads the lowest `limit + 1` keys, and sorts only those.
-        let wanted = if sort_after.is_some() { limit.saturating_add(1) } else { limit };
-        if sort_after.is_some() {
+        let wanted = if sorts_first_keys { limit.saturating_add(1) } else { limit };
+        if sorts_first_keys {
             part.sort_target = pb::range_request::SortTarget::Key as i32;
         }
         let mut all = List::default();
         for (slot, range) in self.parts(request) {
-            let taken = if sort.is_some() { 0 } else { all.kvs.len() };
+            let taken = if sort.is_some() && !sorts_first_keys { 0 } else { all.kvs.len() };
             let list: List = self.unary(slot, Method::Range, &within(&part, &range, wanted, taken), &[range]).await?;
             held.grow(list.kvs.iter().map(Bytes::len).sum())?;
             all.kvs.extend(list.kvs);
             (all.header, all.more, all.count) = (list.header, all.more || list.more, all.count + list.count);
         }
-        if sort_after.is_some() {
+        if sorts_first_keys {
             all.kvs.truncate(wanted);
         }
-        if let Some((by, is_descending)) = order {
-            all.sort(by, is_descending, request.keys_only)?;
-        }
-        if limit > 0 && all.kvs.len() > limit {
+        if sort.is_some() {
+            all.select(selection, request.keys_only)?;
+        } else if limit > 0 && all.kvs.len() > limit {
             all.kvs.truncate(limit);
             all.more = true;
         }

@@ -5,11 +5,9 @@ use futures_util::future::BoxFuture;
 use http::Response;
 use prost::{Message, Oneof};
 use tailwater_api::cells::ConsultRequest;
-use tailwater_api::compare::Compared;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
-use tailwater_api::mvccpb::KeyValue;
-use tailwater_model::{Revision, Slots};
+use tailwater_model::{Candidate, Revision, Slots};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::Fault;
 use tailwater_service::txn::{check_revision, holds_for, is_read_only, is_serializable};
@@ -114,11 +112,6 @@ impl Reading<'_> {
         let range_end = compare.range_end.clone();
         let keys_only = compare.target != pb::compare::CompareTarget::Value as i32;
         let kvs = self.range(&pb::RangeRequest { key, range_end, keys_only, ..Default::default() }).await?.decoded()?;
-        Ok(holds_for(compare, kvs.iter().map(compared)))
+        Ok(holds_for(compare, kvs.iter().map(Candidate::fields)))
     }
-}
-
-fn compared(kv: &KeyValue) -> Compared<'_> {
-    let KeyValue { version, create_revision, mod_revision, lease, .. } = *kv;
-    Compared { version, create_revision, mod_revision, lease, value: &kv.value }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_api::tenants::Activity;
-use tailwater_fanout::{RangeAnswer, RangeQuery, ReadError};
+use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, ReadError};
 use tailwater_model::fair::Flow;
 use tailwater_model::readable;
 use tailwater_rpc::status::{Code, Fault};
@@ -107,17 +107,34 @@ impl ApiServer {
         beside: usize,
     ) -> Result<RangeAnswer, ReadError> {
         let read = || self.fanout().range_beside(query(), beside);
-        match read().await {
+        self.in_turn(by, read, |answer| answer.permit.bytes() > 0 && beside == 0).await
+    }
+
+    /// Reserves list memory for a response, waiting for it if necessary.
+    pub(crate) async fn reserve_in_turn(&self, by: &Credentials, bytes: usize) -> Result<ListPermit, ReadError> {
+        let reserve = || std::future::ready(self.fanout().reserve_list(bytes));
+        self.in_turn(by, reserve, |permit| permit.bytes() > 0).await
+    }
+
+    /// Runs `attempt`, and again in this client's turn if memory is short. `is_first_share` says whether its result is
+    /// the first to hold memory for its response.
+    async fn in_turn<T, F: Future<Output = Result<T, ReadError>>>(
+        &self,
+        by: &Credentials,
+        attempt: impl Fn() -> F,
+        is_first_share: impl Fn(&T) -> bool,
+    ) -> Result<T, ReadError> {
+        match attempt().await {
             Err(ReadError::TooManyRequests) => {}
             // Don't jump the queue: freed memory goes to the lists that are already waiting.
-            Ok(answer) if answer.permit.bytes() > 0 && beside == 0 && self.tenants().lists.turns.are_taken() => {}
-            answer => return answer,
+            Ok(result) if is_first_share(&result) && self.tenants().lists.turns.are_taken() => {}
+            result => return result,
         }
-        Box::pin(self.await_list_memory(by, read)).await
+        Box::pin(self.await_list_memory(by, attempt)).await
     }
 
     /// Waits for this client's turn, and then retries `attempt` until it gets the memory it needs.
-    pub(crate) async fn await_list_memory<T, F: Future<Output = Result<T, ReadError>>>(
+    async fn await_list_memory<T, F: Future<Output = Result<T, ReadError>>>(
         &self,
         by: &Credentials,
         attempt: impl Fn() -> F,

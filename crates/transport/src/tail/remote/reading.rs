@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_model::{
-    EventKind, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, StateChunk, StateQuery,
+    Event, EventKind, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, StateChunk,
+    StateQuery,
 };
 use tonic::{Code, Status};
 
@@ -148,6 +149,7 @@ async fn ask_state(
         keys_max: query.keys_max as u64,
         count: query.count,
         changed_until: changed_until.0,
+        ..query.needed.to_part()
     };
     let request = wire::HistoryRequest {
         protocol_version: PROTOCOL_VERSION,
@@ -169,7 +171,7 @@ async fn ask_state(
     loop {
         let message = tokio::time::timeout(silence_max, messages.message()).await.map_err(in_time)??;
         let message = message.ok_or(CodecError::Missing("end"))?;
-        add_live(&mut chunk, query, message.rows)?;
+        add_live(&mut chunk, query, message.rows, &message.value_lengths)?;
         let Some(end) = message.end else { continue };
         if end.compacted {
             return Err(Failed::Compacted(Revision(end.compacted_revision)));
@@ -190,20 +192,31 @@ async fn ask_state(
     }
 }
 
-fn add_live(chunk: &mut StateChunk, query: &StateQuery, rows: Vec<Bytes>) -> Result<(), CodecError> {
+fn add_live(
+    chunk: &mut StateChunk,
+    query: &StateQuery,
+    rows: Vec<Bytes>,
+    value_lengths: &[u64],
+) -> Result<(), CodecError> {
     for (at, row) in rows.into_iter().enumerate() {
-        let event = event_in(at, row)?;
+        let mut event = event_in(at, row)?;
         let last = chunk.events.last().map(|event| event.key()).or(query.after.as_ref().map(Bytes::as_ref));
         let is_next = event.kind() == EventKind::Put
             && event.revision() <= query.at
             && query.range.contains(event.key())
             && chunk.events.len() < query.keys_max
+            && (value_lengths.is_empty() || (at < value_lengths.len() && !query.needed.has_values()))
             && last.is_none_or(|last| last < event.key());
         if !is_next {
             return Err(CodecError::Order(format!(
                 "an unexpected key in a page of the state at revision {}",
                 query.at
             )));
+        }
+        if let Some(len) = value_lengths.get(at) {
+            event =
+                Event::put_without_value(event.envelope(), event.key(), usize::try_from(*len).unwrap_or(usize::MAX))
+                    .map_err(|source| CodecError::Row { at, source })?;
         }
         chunk.events.push(Arc::new(event));
     }

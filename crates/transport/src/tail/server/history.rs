@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_model::{
-    Event, HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision, Source, StateChunk, StateQuery,
+    Event, HistoryChunk, HistoryError, HistoryPoint, KeyRange, Needed, Revision, Source, StateChunk, StateQuery,
 };
 use tonic::Status;
 
@@ -34,10 +34,13 @@ pub(super) fn serve(
     let turn = sink.turn(&inner.history_turns)?;
     let sent = match request.state {
         Some(part) => match ranges.as_slice() {
-            [range] => state_at(&*source, range, from.revision, bytes_max, part).map(|chunk| {
-                drop(turn);
-                send_state(chunk, sink)
-            }),
+            [range] => {
+                let has_values = !part.keys_only && part.last_keys == 0;
+                state_at(&*source, range, from.revision, bytes_max, part).map(|chunk| {
+                    drop(turn);
+                    send_state(chunk, has_values, sink)
+                })
+            }
             _ => {
                 return Err(sink.fail(Status::invalid_argument(
                     "a request for the keys at a revision must specify exactly one key range",
@@ -65,9 +68,10 @@ fn state_at(
     range: &KeyRange,
     at: Revision,
     bytes_max: usize,
-    part: wire::StatePart,
+    mut part: wire::StatePart,
 ) -> Result<StateChunk, HistoryError> {
     let query = StateQuery {
+        needed: Needed::take_from(&mut part),
         range: range.clone(),
         after: Some(part.after).filter(|after| !after.is_empty()),
         at,
@@ -82,11 +86,20 @@ fn state_at(
     }
 }
 
-fn send_state(chunk: StateChunk, sink: &mut Sink<wire::HistoryResponse>) -> Result<wire::HistoryEnd, Gone> {
+fn send_state(
+    chunk: StateChunk,
+    has_values: bool,
+    sink: &mut Sink<wire::HistoryResponse>,
+) -> Result<wire::HistoryEnd, Gone> {
     let mut message = wire::HistoryResponse::default();
     let mut bytes = 0;
     for event in chunk.events {
-        let row = Event::to_row(&event);
+        let row = if has_values {
+            event.to_row()
+        } else {
+            message.value_lengths.push(event.value_len() as u64);
+            Event::put(event.envelope(), event.key(), b"").to_row()
+        };
         bytes += row.len();
         message.rows.push(row.into());
         if bytes >= PIECE_BYTES {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_model::{
-    History, HistoryError, HistoryPoint, KeyRange, Member, MemberId, Source, SourceError, StateQuery, TailError,
+    History, HistoryError, HistoryPoint, KeyRange, Member, MemberId, Needed, Source, SourceError, StateQuery, TailError,
 };
 use tailwater_testkit::time_limit;
 
@@ -303,10 +303,27 @@ fn a_remote_state_leaves_out_unchanged_keys() {
     let node = Node::start(&writer, TailServiceConfig::default());
     let (remote, local) = (remote(&[&node]), writer.source());
     let (at, until) = (Revision(250), Revision(253));
-    let query = StateQuery { range: KeyRange::all(), after: None, at, keys_max: 999, bytes_max: 1 << 20, count: false };
+    let query = StateQuery { keys_max: 999, ..StateQuery::new(KeyRange::all(), at, 1 << 20) };
     let changed = remote.changed_state_at(&query, until).unwrap().events;
     assert_eq!(changed, local.changed_state_at(&query, until).unwrap().events);
     assert!((1..remote.state_at(&query).unwrap().events.len()).contains(&changed.len()));
+}
+
+#[test]
+fn a_remote_state_leaves_out_what_the_reader_does_not_need() {
+    let mut writer = Writer::new();
+    writer.fill(300, 500);
+    let node = Node::start(&writer, TailServiceConfig::default());
+    let (remote, local) = (remote(&[&node]), writer.source());
+    let all = StateQuery::new(KeyRange::all(), Revision(250), 1 << 20);
+    let whole = remote.state_at(&all).unwrap().events;
+    let some = whole.iter().step_by(2).map(|event| Bytes::copy_from_slice(event.key())).collect();
+    for needed in [Needed::Keys, Needed::LastKeys(1), Needed::Only(some)] {
+        let query = StateQuery { needed, ..all.clone() };
+        let events = remote.state_at(&query).unwrap().events;
+        assert_eq!(events, local.state_at(&query).unwrap().events);
+        assert!(!events.is_empty() && events != whole);
+    }
 }
 
 #[test]
@@ -327,7 +344,7 @@ fn an_older_remote_state_matches_local_and_is_refused_if_compacted() {
         (KeyRange::all(), 177, 0, 1000),
     ] {
         let at = Revision(at);
-        let mut query = StateQuery { range, after: None, at, keys_max, bytes_max, count: true };
+        let mut query = StateQuery { keys_max, count: true, ..StateQuery::new(range, at, bytes_max) };
         loop {
             let (there, here) = (state(&remote, &query).unwrap(), state(&local, &query).unwrap());
             assert_eq!(there, here);
@@ -337,8 +354,7 @@ fn an_older_remote_state_matches_local_and_is_refused_if_compacted() {
             }
         }
     }
-    let mut query =
-        StateQuery { range: KeyRange::all(), after: None, at: Revision(99), keys_max: 9, bytes_max: 9, count: false };
+    let mut query = StateQuery { keys_max: 9, ..StateQuery::new(KeyRange::all(), Revision(99), 9) };
     let below = state(&remote, &query);
     assert!(matches!(below, Err(HistoryError::Compacted(Revision(100)))), "{below:?}");
     query.at = Revision(9999);
