@@ -167,6 +167,11 @@ impl Server {
         self.node.signal(name).unwrap();
     }
 
+    /// Resets `VmHWM` to the present resident memory.
+    pub(crate) fn forget_peak_memory(&self) {
+        std::fs::write(format!("/proc/{}/clear_refs", self.node.id().unwrap()), "5").unwrap();
+    }
+
     /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         self.node.wait_for_exit().unwrap()

@@ -20,6 +20,7 @@ mod logins;
 mod loss;
 mod lost_nodes;
 mod maintenance;
+mod memory;
 mod reads;
 mod serving;
 mod settings;
