@@ -36,7 +36,7 @@ struct Certificate {
 pub(crate) const ECHO: &str = "bare echo";
 /// The name of an earlier Tailwater build.
 pub(crate) const BEFORE: &str = "before";
-/// The name in the certificate of [`Program::with_tls`]. With auth, it is also the clients' user.
+/// The name in the certificate of [`Program::with_tls_for_a_user`]. With auth, it is also the clients' user.
 pub(crate) const COMMON_NAME: &str = "bench";
 
 impl Program {
@@ -72,12 +72,24 @@ impl Program {
         Self { has_proxies: true, ..self }
     }
 
-    /// Puts mutual TLS on every link.
+    /// Puts mutual TLS on every link. The certificate has no common name, because etcd's proxy would refuse to start.
     #[cfg(feature = "suite")]
     pub(crate) fn with_tls(self) -> anyhow::Result<Self> {
+        self.with_certificate_of(rcgen::DnType::OrganizationName)
+    }
+
+    /// Like [`Program::with_tls`], with a certificate whose common name is [`COMMON_NAME`].
+    #[cfg(feature = "suite")]
+    pub(crate) fn with_tls_for_a_user(self) -> anyhow::Result<Self> {
+        self.with_certificate_of(rcgen::DnType::CommonName)
+    }
+
+    #[cfg(feature = "suite")]
+    fn with_certificate_of(self, kind_of_name: rcgen::DnType) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("tailwater-bench-").tempdir()?;
         let mut contents = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
-        contents.distinguished_name.push(rcgen::DnType::CommonName, COMMON_NAME);
+        contents.distinguished_name = rcgen::DistinguishedName::new();
+        contents.distinguished_name.push(kind_of_name, COMMON_NAME);
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let cert = folder.path().join("cert.pem");
         let key = folder.path().join("key.pem");

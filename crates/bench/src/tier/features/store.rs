@@ -163,7 +163,7 @@ async fn start_servers(common: &Common, shape: Shape, login: Login) -> anyhow::R
             flags.push(format!("--auth-token=jwt,sign-method=ES256,ttl=1h,priv-key={}", file.display()));
         }
         Login::Certificate => {
-            program = program.with_tls()?;
+            program = program.with_tls_for_a_user()?;
             flags.push(format!("--peer-cert-allowed-cn={COMMON_NAME}"));
         }
     }
