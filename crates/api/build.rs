@@ -30,9 +30,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
     }
     let descriptors = protox::compile(files, [&root])?;
-    // For code that accesses message fields by name.
+    // For code that accesses message fields by name. Comments and line numbers would take most of its time and memory.
+    let mut without_comments = descriptors.clone();
+    for file in &mut without_comments.file {
+        file.source_code_info = None;
+    }
     let out = PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
-    std::fs::write(out, prost::Message::encode_to_vec(&descriptors))?;
+    std::fs::write(out, prost::Message::encode_to_vec(&without_comments))?;
     tonic_prost_build::configure()
         .bytes(".etcdserverpb")
         .bytes(".mvccpb")

@@ -27,7 +27,7 @@ pub mod wire;
 
 pub use command_kind::CommandKind;
 
-/// An encoded `google.protobuf.FileDescriptorSet` of all protocols.
+/// An encoded `google.protobuf.FileDescriptorSet` of all protocols, without their comments.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Generated code is exempt from the project's lints.
