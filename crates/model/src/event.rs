@@ -29,7 +29,7 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tailwater_api::compare::Compared;
 use tailwater_api::wire;
 
@@ -330,6 +330,15 @@ impl Event {
     #[must_use]
     pub fn value(&self) -> &[u8] {
         &self.bytes[Layout::of(&self.bytes).value]
+    }
+
+    /// Like [`Event::value`], but takes over the event's memory.
+    #[must_use]
+    pub fn into_value(mut self) -> Bytes {
+        let value = Layout::of(&self.bytes).value;
+        self.bytes.truncate(value.end);
+        self.bytes.advance(value.start);
+        self.bytes
     }
 
     /// Returns the stored form: a versioned, checksummed envelope followed by the event bytes.

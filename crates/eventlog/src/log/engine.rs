@@ -140,20 +140,17 @@ impl Engine {
         Ok(found.map(Bytes::from))
     }
 
-    /// Returns the values of several keys, in the order requested. If `is_scan` is set, they aren't added to the block
-    /// cache.
+    /// Returns the values of several keys, which must ascend. If `is_scan` is set, they aren't added to the block cache.
     pub(super) fn multi_get(
         &self,
         family: Family,
         keys: &[[u8; 12]],
         is_scan: bool,
     ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, StorageError> {
-        if keys.is_empty() {
-            return Ok(Vec::new());
-        }
+        debug_assert!(keys.is_sorted());
         let mut options = ReadOptions::default();
         options.fill_cache(!is_scan);
-        let found = self.db.batched_multi_get_cf_opt(self.family(family), keys, false, &options);
+        let found = self.db.batched_multi_get_cf_opt(self.family(family), keys, true, &options);
         self.unreadable.note(found.into_iter().collect())
     }
 

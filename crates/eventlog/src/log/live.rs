@@ -17,8 +17,10 @@ use crate::index::{KeyHistory, KeyMeta, counted_bytes, take_keys};
 
 /// Number of keys by which a transfer's chunk grows. With maximum-size values, that is about 50 MB.
 const KEYS_PER_LOOKUP: usize = 32;
-/// Rows are read together up to this size. RocksDB sorts them, and finds close ones with few cache misses.
+/// Rows are sorted into the log's order up to this size. RocksDB finds close ones with few cache misses.
 const LOOKUP_BYTES: u64 = 4 << 20;
+/// RocksDB is asked for this many rows at once. Its copies of them then stay in the CPU cache until they are freed.
+const ROWS_PER_READ: usize = 256;
 /// When log rows are larger than this, scans bypass the block cache to avoid evicting blocks that writes need.
 const SMALL_ROW_BYTES: usize = 1024;
 /// The size above which a store counts as large, because reading it takes seconds.
@@ -192,17 +194,14 @@ impl<'a> Lookup<'a> {
         let Self { log, merge_point, omitted, .. } = *self;
         let is_omitted = |meta: &KeyMeta| omitted.is_some_and(|omitted| omitted.covers(meta));
         let is_in_log = |meta: &KeyMeta| meta.mod_revision > merge_point && !is_omitted(meta);
-        let in_log = wanted.iter().filter(|meta| is_in_log(meta));
-        let places: Vec<_> = in_log.clone().map(|meta| format::log_key(meta.mod_revision, meta.sub)).collect();
-        // A block holds many small rows, so even a scan gains from caching it.
-        let has_small_rows = in_log.map(|meta| meta.value_bytes).sum::<usize>() < places.len() * SMALL_ROW_BYTES;
-        let mut rows = log.engine.multi_get(Family::Log, &places, self.scans_base && !has_small_rows)?.into_iter();
+        let in_log: Vec<_> = wanted.iter().copied().filter(|meta| is_in_log(meta)).collect();
+        let mut rows = self.read_log(&in_log)?.into_iter();
         for meta in wanted {
             let KeyMeta { ref key, mod_revision: revision, sub, .. } = **meta;
             let found = if is_omitted(meta) {
                 Some(meta.without_value())
             } else if is_in_log(meta) {
-                rows.next().flatten().map(|row| format::copy_log_row(revision, sub, &row)).transpose()?
+                rows.next().flatten()
             } else if self.scans_base {
                 self.find_in_base(key)?.filter(|event| (event.revision(), event.sub()) == (revision, sub))
             } else {
@@ -219,6 +218,23 @@ impl<'a> Lookup<'a> {
             events.extend(event);
         }
         Ok(())
+    }
+
+    /// Returns the log's event for each of `wanted`.
+    fn read_log(&self, wanted: &[&KeyMeta]) -> Result<Vec<Option<Event>>, StorageError> {
+        // A block holds many small rows, so even a scan gains from caching it.
+        let has_small_rows = wanted.iter().map(|meta| meta.value_bytes).sum::<usize>() < wanted.len() * SMALL_ROW_BYTES;
+        let mut places: Vec<_> = wanted.iter().zip(0..).map(|(meta, at)| (meta.mod_revision, meta.sub, at)).collect();
+        places.sort_unstable();
+        let mut events = vec![None; wanted.len()];
+        for places in places.chunks(ROWS_PER_READ) {
+            let keys: Vec<_> = places.iter().map(|(revision, sub, _)| format::log_key(*revision, *sub)).collect();
+            let rows = self.log.engine.multi_get(Family::Log, &keys, self.scans_base && !has_small_rows)?;
+            for (&(revision, sub, at), row) in places.iter().zip(rows) {
+                events[at] = row.map(|row| format::copy_log_row(revision, sub, &row)).transpose()?;
+            }
+        }
+        Ok(events)
     }
 
     fn find_in_base(&mut self, key: &[u8]) -> Result<Option<Event>, StorageError> {
@@ -238,4 +254,34 @@ fn check_superseded(log: &Generation, key: &[u8], revision: Revision, sub: u32) 
         return Err(StorageError::Inconsistent(format!("live key {key}: {place} is neither in the log nor in base")));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MergeProgress;
+    use crate::log::tests::Writer;
+
+    #[test]
+    fn scattered_rows_come_in_key_order_from_memtables_files_and_the_base() {
+        const KEYS: usize = 3 * ROWS_PER_READ + 1;
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut writer = Writer::open(dir.path());
+        for (round, count) in [KEYS, KEYS * 3 / 4, KEYS / 2].into_iter().enumerate() {
+            writer.log.flush().expect("flushed");
+            for number in 0..count {
+                let key = format!("key/{}", number * 101 % KEYS);
+                writer.record(&[(&key, Some(&format!("{round} {number}")))], None);
+            }
+        }
+        let at = writer.log.state().revision;
+        let keys = writer.index.range(&KeyRange::all(), at, 0);
+        let keys: Vec<_> = keys.iter().collect();
+        let expected: Vec<_> = writer.live_at(at).into_values().collect();
+        assert_eq!(expected.len(), KEYS);
+        assert_eq!(writer.log.events(&keys).expect("read"), expected);
+        writer.record(&[], Some(i64::try_from(KEYS + 10).expect("small")));
+        while writer.log.merge_step(100).expect("merged") == MergeProgress::More {}
+        assert_eq!(writer.log.events(&keys).expect("read"), expected);
+    }
 }

@@ -140,9 +140,10 @@ struct Reader<'a> {
     at: usize,
 }
 
+#[expect(clippy::inline_always, reason = "each call would pass its result through memory, and cost more than its work")]
 impl Reader<'_> {
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, &'static str> {
-        let begin = self.at;
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = *self.bytes.get(self.at).ok_or("a varint is truncated")?;
@@ -152,7 +153,7 @@ impl Reader<'_> {
             }
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                let shortest = self.at - begin == wire::varint_len(value);
+                let shortest = byte != 0 || shift == 0;
                 return if shortest { Ok(value) } else { Err("a varint is not minimally encoded") };
             }
         }
@@ -160,6 +161,7 @@ impl Reader<'_> {
     }
 
     /// Consumes the tag if it comes next, and returns whether it did.
+    #[inline(always)]
     fn tag(&mut self, field: u32, wire_type: u32) -> bool {
         let here = is_tag(self.bytes, self.at, field, wire_type);
         self.at += usize::from(here);
@@ -167,6 +169,7 @@ impl Reader<'_> {
     }
 
     /// Reads a varint field. Returns 0 if the field is omitted.
+    #[inline(always)]
     fn uint_field(&mut self, field: u32) -> Result<u64, &'static str> {
         if !self.tag(field, wire::VARINT) {
             return Ok(0);
@@ -178,6 +181,7 @@ impl Reader<'_> {
     }
 
     /// Reads the length of a length-delimited field. Returns `None` if the field is omitted.
+    #[inline(always)]
     fn bytes_header(&mut self, field: u32) -> Result<Option<usize>, &'static str> {
         if !self.tag(field, wire::BYTES) {
             return Ok(None);
@@ -187,6 +191,7 @@ impl Reader<'_> {
     }
 
     /// Reads a bytes field and returns its offset and length. An empty field must be omitted.
+    #[inline(always)]
     fn bytes_field(&mut self, field: u32) -> Result<(usize, usize), &'static str> {
         match self.bytes_header(field)? {
             None => Ok((self.at, 0)),

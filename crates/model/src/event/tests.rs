@@ -50,6 +50,7 @@ proptest! {
         prop_assert_eq!(event.key_value().to_vec(), kv.encode_to_vec());
         prop_assert_eq!(event.key(), key.as_slice());
         prop_assert_eq!(event.value(), value.as_slice());
+        prop_assert_eq!(event.clone().into_value(), value.as_slice());
         prop_assert_eq!(event.envelope(), envelope);
         let key_only = mvccpb::KeyValue { value: Bytes::new(), ..kv };
         prop_assert_eq!(event.key_value_without_value().concat(), key_only.encode_to_vec());
@@ -201,6 +202,18 @@ fn unknown_row_format_is_rejected_with_its_number() {
     let checksum = crc32c::crc32c(&row[..body]).to_le_bytes();
     row[body..].copy_from_slice(&checksum);
     assert_eq!(Event::from_row(row.into()), Err(RowError::Format(9)));
+}
+
+#[test]
+fn a_varint_must_be_as_short_as_possible() {
+    let with_revision = |varint: &[u8]| {
+        let bytes = [&[0x12, 1 + u8::try_from(varint.len()).expect("short"), 0x18], varint].concat();
+        Event::from_encoded(bytes.into(), 0, None).map(|event| event.revision().0)
+    };
+    assert_eq!((with_revision(&[1]), with_revision(&[0x80, 1])), (Ok(1), Ok(128)));
+    for padded in [&[0x81, 0][..], &[0x80, 0], &[0x80, 0x81, 0]] {
+        assert_eq!(with_revision(padded), Err(RowError::Malformed("a varint is not minimally encoded")));
+    }
 }
 
 #[test]

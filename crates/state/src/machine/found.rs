@@ -35,14 +35,13 @@ impl Found {
         size_of::<Self>() + self.meta.key.len() + self.value.len()
     }
 
-    pub(super) fn key_value(&self) -> KeyValue {
+    pub(super) fn into_key_value(self) -> KeyValue {
         let Compared { version, create_revision, mod_revision, lease, .. } = self.fields();
-        let (key, value) = (self.meta.key.clone(), self.value.clone());
-        KeyValue { key, create_revision, mod_revision, version, value, lease }
+        KeyValue { key: self.meta.key, create_revision, mod_revision, version, value: self.value, lease }
     }
 
-    fn set_value(&mut self, event: &Event) {
-        self.value = event.bytes().slice_ref(event.value());
+    fn set_value(&mut self, event: Arc<Event>) {
+        self.value = Arc::unwrap_or_clone(event).into_value();
     }
 }
 
@@ -89,7 +88,7 @@ impl Machine {
         let mut stored = Vec::new();
         for found in found {
             match self.fresh_event(found.meta.mod_revision, found.meta.sub) {
-                Some(event) => found.set_value(event),
+                Some(event) => found.set_value(event.clone()),
                 None => stored.push(found),
             }
         }
@@ -101,7 +100,7 @@ impl Machine {
         for found in stored {
             let KeyMeta { mod_revision, sub, .. } = found.meta;
             let event = events.next().filter(|event| (event.revision(), event.sub()) == (mod_revision, sub));
-            found.set_value(&*event.ok_or_else(|| missing(mod_revision, sub))?);
+            found.set_value(event.ok_or_else(|| missing(mod_revision, sub))?);
         }
         Ok(())
     }

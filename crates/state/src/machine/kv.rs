@@ -91,11 +91,11 @@ impl Machine {
                 let mut found = [Found::from(meta.clone())];
                 self.load_values(values, &mut found)?;
                 let [found] = found;
-                if request.prev_kv && waiting {
-                    response.prev_kv = Some(found.key_value());
-                }
                 if request.ignore_value {
-                    value = found.value;
+                    value = found.value.clone();
+                }
+                if request.prev_kv && waiting {
+                    response.prev_kv = Some(found.into_key_value());
                 }
             }
         }
@@ -144,14 +144,17 @@ impl Machine {
         let range = KeyRange::from_etcd(request.key, request.range_end);
         let mut found: Vec<_> = self.index.range(&range, step.next, 0).into_iter().map(Found::from).collect();
         let mut response = pb::DeleteRangeResponse::default();
+        let returns_keys = request.prev_kv && waiting;
         // Read before the first delete, so that a failed read leaves no partial changes.
-        if request.prev_kv && waiting {
+        if returns_keys {
             self.load_values(values, &mut found)?;
-            response.prev_kvs = found.iter().map(Found::key_value).collect();
         }
         response.deleted = i64::try_from(found.len()).expect("fewer keys than i64::MAX");
         for found in &found {
             self.delete_key(step, &found.meta);
+        }
+        if returns_keys {
+            response.prev_kvs = found.into_iter().map(Found::into_key_value).collect();
         }
         Ok(response)
     }

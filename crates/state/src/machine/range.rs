@@ -66,7 +66,7 @@ impl Machine {
         } else if !selection.compares_values() {
             self.load_values(values, &mut found)?;
         }
-        response.kvs = found.iter().map(Found::key_value).collect();
+        response.kvs = found.into_iter().map(Found::into_key_value).collect();
         response.more = more;
         Ok(response)
     }

@@ -37,6 +37,8 @@ const PACED_WRITES: &str = "strict_bytes_per_sync=true";
 /// for rows that come in key order. RocksDB keeps one such starting point for each prefix, so the prefix is empty. The
 /// Rust binding has no setter for this option.
 const SORTED_INSERTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
+/// The same for the rows that one read asks for, and with no setter either.
+const SORTED_LOOKUPS: &str = "memtable_batch_lookup_optimization=true";
 /// The format of the table files, which every release reads. RocksDB's default may rise with an update of the library,
 /// and an earlier release would then report corruption after a rollback.
 const TABLE_FORMAT_VERSION: i32 = 7;
@@ -125,10 +127,12 @@ pub(super) fn family_options(family: Family, memtable_bytes: usize, cache: &Cach
         // are for rows that exist, and heads are read in order.
         blocks.set_bloom_filter(10.0, false);
     }
-    let mut options = Options::default();
-    if matches!(family, Family::Base | Family::Heads) {
-        options = options.get_options_from_string(SORTED_INSERTS).expect("RocksDB has this option");
-    }
+    let searches = match family {
+        Family::Log => SORTED_LOOKUPS,
+        Family::Base | Family::Heads => SORTED_INSERTS,
+        Family::State => "",
+    };
+    let mut options = Options::default().get_options_from_string(searches).expect("RocksDB has these options");
     options.set_block_based_table_factory(&blocks);
     // The caller flushes at `memtable_bytes`. RocksDB flushes on its own only if the caller falls behind.
     options.set_write_buffer_size(memtable_bytes.saturating_mul(2).max(64 << 10));
@@ -170,6 +174,12 @@ mod tests {
     #[test]
     fn no_file_is_rewritten_periodically() {
         assert_eq!(values_of("periodic_compaction_seconds"), ["0"; 5]);
+    }
+
+    #[test]
+    fn one_column_family_searches_from_its_last_lookup() {
+        let values = values_of("memtable_batch_lookup_optimization");
+        assert_eq!(values.iter().filter(|value| *value == "true").count(), 1, "{values:?}");
     }
 
     #[test]
