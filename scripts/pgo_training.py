@@ -32,6 +32,21 @@ BUSY_LOADS = [
     "keepalive --clients=20",
     "kube --nodes=2000",
 ]
+# These run in order on a new cluster, each with its standard input. They visit many keys, so the compiler must not take
+# their code for rarely used.
+BULK_COMMANDS = [
+    ("bench put --clients=30 --key-space=7000 --total=7000 --val-size=400", ""),
+    ("bench put --clients=30 --key-space=3000 --total=5000 --val-size=150", ""),
+    ("get --prefix /bench/ --keys-only --rev=7000", ""),
+    ("get --prefix /bench/ --rev=7000", ""),
+    ("get --prefix /bench/ --keys-only", ""),
+    ("get --prefix /bench/ --sort-by=CREATE --limit=30", ""),
+    ("txn", "\nget --prefix /bench/\nput /key value\n\n\n"),
+    ("endpoint hashkv", ""),
+    ("compaction --physical 11000", ""),
+    ("endpoint hashkv", ""),
+    ("del --prefix /bench/ --prev-kv", ""),
+]
 LOAD_SECONDS = 2
 START_SECONDS_MAX = 60
 # So small that the busy loads fill it. Then the window is packed, and late watches need the members.
@@ -88,13 +103,13 @@ class Cluster:
     def start_follower(self, name: str, role: str, *flags: str) -> str:
         return self.start(name, f"--roles={role}", "--upstream=" + ",".join(self.peers), *flags)
 
-    def client(self, line: str, urls: list[str]) -> subprocess.CompletedProcess[str]:
+    def client(self, line: str, urls: list[str], stdin: str = "") -> subprocess.CompletedProcess[str]:
         command = [str(self.program), *line.split(), f"--endpoints={','.join(urls)}", *self.client_flags]
         variables = {"LLVM_PROFILE_FILE": os.devnull}
-        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        return subprocess.run(command, env=variables, input=stdin, capture_output=True, errors="replace", check=False)
 
-    def command(self, line: str, urls: list[str]) -> None:
-        done = self.client(line, urls)
+    def command(self, line: str, urls: list[str], stdin: str = "") -> None:
+        done = self.client(line, urls, stdin)
         if done.returncode != 0:
             sys.exit(f"the training step `{line}` failed: {done.stdout}{done.stderr}")
 
@@ -132,6 +147,12 @@ def train(program: Path, work: Path, loads: list[str]) -> list[Path]:
         cluster.run(loads, [cluster.start_follower("gateway", "gateway")])
         # This fanout has to copy the keys.
         cluster.wait_for([cluster.start_follower("f2", "fanout")])
+
+    with new_cluster(program, work / "bulk", has_tls=False) as cluster:
+        members = cluster.start_members()
+        cluster.wait_for(members)
+        for line, stdin in BULK_COMMANDS:
+            cluster.command(line, members, stdin)
 
     with new_cluster(program, work / "passwords", has_tls=False) as cluster:
         members = cluster.start_members()
