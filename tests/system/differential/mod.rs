@@ -7,6 +7,7 @@
 //! * `DIFF_REFERENCE`, `DIFF_SUBJECT`: URLs of running servers to use instead of starting new ones.
 //! * `DIFF_SEEDS`: number of runs (default 3, or 50 with `ACCEPTANCE=1`).
 //! * `DIFF_OPS`: operations per run (default 300, or 2000 with `ACCEPTANCE=1`).
+//! * `DIFF_FIRST`: the seed of the first run (default 0).
 //! * `SEED=n`: replays one run.
 //! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH.
 //! * `CELLS=1`: the subject is three cells, whose revisions are compared by rank. Writes that they refuse because they
@@ -42,12 +43,15 @@ use tailwater_tests::{Kind, Options, Server, program};
 use crate::mirror::secured::{Secured, Site};
 
 const MIRRORED_RIGHTS: &str = "access_rights_through_a_mirror";
+/// The subject of this test keeps only a few events in memory, so old reads and late watches need its disk.
+const TINY_WINDOW: &str = "tiny_window";
 /// Number of concurrent runs.
 const LANES: usize = 3;
 
 fn seeds() -> std::ops::Range<u64> {
     let count = number("DIFF_SEEDS").unwrap_or(if acceptance() { 50 } else { 3 });
-    number("SEED").map_or(0..count, |seed| seed..seed + 1)
+    let first = number("DIFF_FIRST").unwrap_or(0);
+    number("SEED").map_or(first..first + count, |seed| seed..seed + 1)
 }
 
 fn operations() -> usize {
@@ -106,6 +110,9 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
         flags.push("--reported-version=3.6.16".into());
         // This is etcd's default, and adds headers to each JSON answer.
         flags.push("--cors=*".into());
+        if test == TINY_WINDOW {
+            flags.push("--window-bytes=2000".into());
+        }
         if test == MIRRORED_RIGHTS {
             return Ok(secured_mirror(&flags).await);
         }
@@ -162,13 +169,13 @@ async fn streams_of_garbage_end_as_in_etcd() {
 }
 
 /// Runs `seeds` in sequence on two servers. Returns the differences, each with a replay command.
-async fn differences(seeds: Vec<u64>) -> Vec<String> {
-    let Some([(reference, etcd), (subject, server)]) = servers("answers").await else { return Vec::new() };
+async fn differences(test: &'static str, seeds: Vec<u64>) -> Vec<String> {
+    let Some([(reference, etcd), (subject, server)]) = servers(test).await else { return Vec::new() };
     let operations = operations();
     let mut differences = Vec::new();
     for seed in seeds {
         let Err(error) = run::run(&reference, &subject, seed, operations).await else { continue };
-        let replay = format!("replay: SEED={seed} DIFF_OPS={operations} make test ONLY=differential::answers");
+        let replay = format!("replay: SEED={seed} DIFF_OPS={operations} make test ONLY=differential::{test}");
         differences.push(format!("{error:#}\n{replay}"));
         if !error.is::<Difference>() {
             // A server is down, so all further runs would fail too.
@@ -186,6 +193,15 @@ fn last_lines(log: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_as_etcd_does() {
+    compare_answers("answers").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tiny_window_changes_no_answer() {
+    compare_answers(TINY_WINDOW).await;
+}
+
+async fn compare_answers(test: &'static str) {
     // Runs are mostly idle, so run several concurrently on separate servers.
     let is_given = ["DIFF_REFERENCE", "DIFF_SUBJECT"].iter().any(|variable| std::env::var(variable).is_ok());
     let lanes = if is_given { 1 } else { LANES };
@@ -193,7 +209,7 @@ async fn answers_as_etcd_does() {
     for lane in 0..lanes {
         let seeds: Vec<u64> = seeds().skip(lane).step_by(lanes).collect();
         if !seeds.is_empty() {
-            runs.spawn(differences(seeds));
+            runs.spawn(differences(test, seeds));
         }
     }
     let differences = runs.join_all().await.concat();
