@@ -136,6 +136,7 @@ impl Fanout {
                 shared.history.run(&shared);
             });
         }
+        hub.page_threads.start(|body| spawn("fanout-pages", body));
         Self { has_threads: true, ..fanout }
     }
 

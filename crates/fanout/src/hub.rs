@@ -12,6 +12,7 @@ use crate::load::census::Census;
 use crate::load::large_events::LargeEvents;
 use crate::metrics::Flow;
 use crate::read::admission::ListMemory;
+use crate::read::page_threads::PageThreads;
 use crate::read::pages::Pages;
 use crate::store::Published;
 use crate::store::backfill::Backfill;
@@ -54,6 +55,7 @@ pub(crate) struct Hub {
     pub(crate) times: CommitTimes,
     pub(crate) lists: ListMemory,
     pub(crate) pages: Pages,
+    pub(crate) page_threads: PageThreads,
     /// Written by the census thread.
     pub(crate) census: Census,
     /// The keys that this fanout holds.
@@ -109,6 +111,7 @@ impl Hub {
             census: Census::default(),
             lists: ListMemory::new(config.list_memory_bytes_max),
             pages: Pages::default(),
+            page_threads: PageThreads::default(),
             has_read_past: AtomicBool::new(false),
             is_memory_short: AtomicBool::new(false),
             resumes_quiet_watches: AtomicBool::new(true),

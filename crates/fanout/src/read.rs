@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod copies;
 pub(crate) mod list;
 pub(crate) mod load;
+pub(crate) mod page_threads;
 pub(crate) mod pages;
 pub(crate) mod range;
 pub(crate) mod state;

@@ -146,7 +146,7 @@ impl RelaySource {
         refuse(self.check_read(std::slice::from_ref(&query.range), query.at)?)?;
         let published = self.hub.published.load_full();
         let changed_until = changed_until.filter(|until| *until <= published.revision());
-        let state = StateRead { hub: &self.hub, published: &published, limits_only_copies: false, changed_until };
+        let state = StateRead { hub: &self.hub, published: &published, is_unary: false, changed_until };
         let chunk = fill_chunk(&state, query)?;
         refuse(self.hub.published.load().snapshot.compacted)?;
         Ok(chunk)

@@ -9,6 +9,7 @@ mod deletes;
 pub(crate) mod demand;
 pub(crate) mod keys;
 mod packed;
+pub(crate) mod prefetch;
 pub(crate) mod version;
 pub(crate) mod window;
 

@@ -258,7 +258,7 @@ impl ListStream {
             if published.snapshot.history_number != history_number {
                 return Err(ReadError::Stopped);
             }
-            let state = StateRead { hub: &hub, published: &published, limits_only_copies: false, changed_until: None };
+            let state = StateRead { hub: &hub, published: &published, is_unary: false, changed_until: None };
             Found::step(&state, &query)
         }));
         cx.waker().wake_by_ref();

@@ -119,7 +119,7 @@ impl Plan {
     }
 
     fn select_and_load(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
-        let state = StateRead { hub, published: &self.published, limits_only_copies: true, changed_until: None };
+        let state = StateRead { hub, published: &self.published, is_unary: true, changed_until: None };
         let mut permit = hub.lists.begin(self.beside);
         let mut selected = match self.select_in_memory(hub) {
             Some(selected) => selected,

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tailwater_model::{Event, EventKind, HistoryError, KeyRange, Needed, Revision, StateChunk, StateQuery};
+use tailwater_model::{Event, EventKind, HistoryError, KeyRange, Needed, Revision, Source, StateChunk, StateQuery};
 
 use crate::hub::Hub;
 use crate::metrics;
 use crate::read::copies::{is_copy, trimmed};
 use crate::read::load::load_values;
 use crate::store::Published;
+use crate::store::prefetch::prefetched;
 use crate::store::version::KeyNode;
 
 /// Maximum number of keys that one step visits. It also bounds the source's work for that step.
@@ -33,8 +34,9 @@ pub(crate) const ENTRY_BYTES: usize = 40;
 pub(crate) struct StateRead<'a> {
     pub(crate) hub: &'a Hub,
     pub(crate) published: &'a Published,
-    /// Whether [`StateQuery::bytes_max`] limits only copies, and not the events that are shared with the store.
-    pub(crate) limits_only_copies: bool,
+    /// Whether the answer is one message. [`StateQuery::bytes_max`] then limits only copies, and not the events that are
+    /// shared with the store.
+    pub(crate) is_unary: bool,
     /// If set, keys that are still unchanged at this published revision are left out.
     pub(crate) changed_until: Option<Revision>,
 }
@@ -53,7 +55,7 @@ impl StateRead<'_> {
     /// Like [`StateRead::step`], but the keys from memory have their values only with [`Needed::Only`].
     fn find(&self, query: &StateQuery) -> Result<StateChunk, HistoryError> {
         let Some(known) = self.walk(query) else {
-            let mut chunk = self.hub.source.state_at(query)?;
+            let mut chunk = self.ask_source(query.clone(), |source, query| source.state_at(query))?;
             restore(self.hub, &mut chunk.events);
             return Ok(chunk);
         };
@@ -68,12 +70,28 @@ impl StateRead<'_> {
             Some(last) => KeyRange::Span(query.range.start().clone(), successor(last)),
             None => query.range.clone(),
         };
-        let mut changed = self.hub.source.changed_state_at(&StateQuery { range, ..query.clone() }, floor)?;
+        let span = StateQuery { range, ..query.clone() };
+        let mut changed = self.ask_source(span, move |source, query| source.changed_state_at(query, floor))?;
         if self.hub.published.load().snapshot.history_number != self.published.snapshot.history_number {
             return Err(HistoryError::Unavailable("the source has a different history now".into()));
         }
         changed.events = changed.events.into_iter().map(|event| trimmed(event, query.needed.has_values())).collect();
         Ok(merge(known, changed, query.keys_max))
+    }
+
+    /// Calls `ask` with the source. If a unary list needs several values, that happens on the threads for pages.
+    fn ask_source(
+        &self,
+        query: StateQuery,
+        ask: impl FnOnce(&dyn Source, &StateQuery) -> Result<StateChunk, HistoryError> + Send + 'static,
+    ) -> Result<StateChunk, HistoryError> {
+        let has_several_values = match &query.needed {
+            Needed::Only(keys) => keys.len() > 1,
+            needed => needed.has_values() && !matches!(query.range, KeyRange::Key(_)),
+        };
+        let source = self.hub.source.clone();
+        let ask = move || ask(&*source, &query);
+        if self.is_unary && has_several_values { self.hub.page_threads.run(ask) } else { ask() }
     }
 
     /// Counts the keys in `range` that were live at `at`.
@@ -122,7 +140,7 @@ impl StateRead<'_> {
                     }
                     Some(event) => {
                         let event = trimmed(event, wants_values);
-                        if is_copy(&event) || (wants_values && !event.is_whole()) || !self.limits_only_copies {
+                        if is_copy(&event) || (wants_values && !event.is_whole()) || !self.is_unary {
                             bytes += held(&event, !wants_values);
                         }
                         chunk.events.push(event);
@@ -196,9 +214,9 @@ pub(crate) fn nodes<'a>(
     at: Revision,
 ) -> Box<dyn Iterator<Item = &'a Arc<KeyNode>> + 'a> {
     if at == published.revision() {
-        Box::new(published.keys.live_range_after(range, after))
+        Box::new(prefetched(published.keys.live_range_after(range, after), at))
     } else {
-        Box::new(published.keys.range_after(range, after))
+        Box::new(prefetched(published.keys.range_after(range, after), at))
     }
 }
 

@@ -7,8 +7,9 @@
 //! A superseded version may be packed against the next one, and is then unpacked for each read. The head never is.
 //! Unpacking fails only if a later version has been evicted, which the reader notices by the same check of the floor.
 //!
-//! Each link has its own lock, which is held only to copy or swap one pointer. `ArcSwap` would need no lock, but it
-//! visits every thread in the process on each write and drop, which would be the tail thread's largest cost.
+//! Each link has its own lock, which is held only to copy, follow or swap a pointer. Nested locks go from newer to older
+//! versions. `ArcSwap` would need no lock, but it visits every thread in the process on each write and drop, which would be
+//! the tail thread's largest cost.
 
 use std::sync::{Arc, Weak};
 
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use tailwater_model::{Event, EventKind, HistoryPoint, Revision};
 
 use crate::store::packed::Packed;
+use crate::store::prefetch::{prefetch_event, prefetch_shared};
 
 /// Every version of this many is packed without the next one, so that unpacking takes at most this many steps.
 const PACKED_RUN_MAX: u8 = 8;
@@ -168,6 +170,19 @@ impl Version {
                 Arc::strong_count(event) ^ usize::from(bytes[0] ^ bytes[bytes.len() - 1])
             }
             Content::Packed(packed) => packed.bytes(),
+        }
+    }
+
+    /// Like [`KeyNode::prefetch`]. Depth 0 is this version itself.
+    fn prefetch(self: &Arc<Self>, at: Revision, depth: usize) -> bool {
+        let Some(depth) = depth.checked_sub(1) else {
+            prefetch_shared(self);
+            return true;
+        };
+        match &*self.state.lock() {
+            State { older: Some(older), .. } if self.revision > at => older.prefetch(at, depth),
+            State { content: Content::Plain(event), .. } => prefetch_event(event, depth),
+            State { content: Content::Packed(_), .. } => false,
         }
     }
 
@@ -349,6 +364,14 @@ impl KeyNode {
             }
         }
         Some(())
+    }
+
+    /// Prefetches what [`KeyNode::live_at`] reaches after `depth` pointers. Returns whether a greater depth has more.
+    pub(super) fn prefetch(&self, at: Revision, depth: usize) -> bool {
+        match &*self.0.lock() {
+            Newest::Single { event, .. } => prefetch_event(event, depth),
+            Newest::Chain { head, .. } => head.prefetch(at, depth),
+        }
     }
 
     /// Returns the revision of [`KeyNode::live_at`], without unpacking.

@@ -33,10 +33,10 @@ pub(crate) fn link_workers() -> usize {
 pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     // The number of threads that each role needs to start, in addition to one client thread per CPU.
     let own = match config.roles {
-        Roles::All => 19 + link_workers(),
+        Roles::All => 23 + link_workers(),
         Roles::Consensus => 13 + link_workers(),
-        Roles::Fanout if config.is_relay() => 8 + link_workers(),
-        Roles::Fanout => 8,
+        Roles::Fanout if config.is_relay() => 12 + link_workers(),
+        Roles::Fanout => 12,
         Roles::Gateway => 1,
     };
     let needed = own + cpus();

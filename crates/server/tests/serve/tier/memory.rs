@@ -20,8 +20,8 @@ const VALUE_BYTES: usize = 256 << 10;
 const ALL_BYTES: usize = KEYS * VALUE_BYTES;
 const CONNECTIONS: usize = 16;
 const LIMITS: [&str; 2] = ["--watch-memory-bytes=16MiB", "--list-memory-bytes=16MiB"];
-/// What readers may add by the sizing page: both limits, shared history, and the connections' buffers.
-const READERS_BYTES: usize = (16 + 16 + 16) * MIB + CONNECTIONS * (256 << 10);
+/// What readers may add by the sizing page: both limits, shared history, and the buffers of pages and connections.
+const READERS_BYTES: usize = (16 + 16 + 16 + 8) * MIB + CONNECTIONS * (256 << 10);
 const CACHE_BYTES: usize = 32 * MIB;
 
 /// One kind of call.
@@ -146,6 +146,7 @@ async fn check(server: &Server, kinds: Vec<Kind>, allowed: usize) {
         // Lists that don't fit would wait for their turn.
         let calls = channels.map(|channel| tokio::time::timeout(Duration::from_secs(1), kind.begin(channel)));
         let unread = join_all(calls).await;
+        // Nothing tells a client that the node has stopped making copies for it.
         tokio::time::sleep(Duration::from_millis(300)).await;
         drop(unread);
         eventually(&format!("a client gets the {}", kind.name), async || kind.read(server).await).await;
