@@ -44,7 +44,7 @@ use crate::mirror::secured::{Secured, Site};
 
 const MIRRORED_RIGHTS: &str = "access_rights_through_a_mirror";
 /// The subject of this test keeps only a few events in memory, so old reads and late watches need its disk.
-const TINY_WINDOW: &str = "tiny_window";
+const TINY_WINDOW: &str = "timed_tiny_window";
 /// Number of concurrent runs.
 const LANES: usize = 3;
 
@@ -196,8 +196,9 @@ async fn answers_as_etcd_does() {
     compare_answers("answers").await;
 }
 
+/// On a busy machine a late watcher may still be reading the disk when the next compaction cancels it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tiny_window_changes_no_answer() {
+async fn timed_tiny_window_changes_no_answer() {
     compare_answers(TINY_WINDOW).await;
 }
 
