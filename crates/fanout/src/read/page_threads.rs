@@ -3,6 +3,7 @@
 //! Each step of a list allocates about 2 MiB, and glibc keeps that in the arena of the allocating thread. Any of hundreds of
 //! blocking threads may run a list, so their arenas would add up to more than the limit for lists.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,18 +31,24 @@ impl Job {
 
 /// The threads, which end when this is dropped. A simulation never starts them.
 #[derive(Default)]
-pub(crate) struct PageThreads(OnceLock<SyncSender<Arc<Job>>>);
+pub(crate) struct PageThreads {
+    jobs: OnceLock<SyncSender<Arc<Job>>>,
+    /// Whether a caller has waited in vain since a thread last took a job. A list then doesn't wait again at each step.
+    are_stuck: Arc<AtomicBool>,
+}
 
 impl PageThreads {
     /// Starts the threads with `spawn`.
     pub(crate) fn start(&self, spawn: impl Fn(Box<dyn FnOnce() + Send>)) {
-        self.0.get_or_init(|| {
+        self.jobs.get_or_init(|| {
             let (jobs, queue) = sync_channel::<Arc<Job>>(QUEUED_MAX);
             let queue = Arc::new(Mutex::new(queue));
             for queue in std::iter::repeat_n(queue, THREADS) {
+                let are_stuck = self.are_stuck.clone();
                 spawn(Box::new(move || {
                     let next = || queue.lock().recv();
                     while let Ok(job) = next() {
+                        are_stuck.store(false, Relaxed);
                         job.run_unless_taken();
                     }
                 }));
@@ -50,15 +57,22 @@ impl PageThreads {
         });
     }
 
+    fn wait(&self) -> Duration {
+        if self.are_stuck.load(Relaxed) { Duration::ZERO } else { WAIT_MAX }
+    }
+
     /// Runs `work`, and waits for its result.
     pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let Some(jobs) = self.0.get() else { return work() };
+        let Some(jobs) = self.jobs.get() else { return work() };
         let (answer, answered) = sync_channel(1);
         let job = Arc::new(Job(Mutex::new(Some(Box::new(move || drop(answer.send(work())))))));
+        let wait = self.wait();
         if jobs.try_send(job.clone()).is_err() {
             job.run_unless_taken();
         }
-        answered.recv_timeout(WAIT_MAX).unwrap_or_else(|_| {
+        answered.recv_timeout(wait).unwrap_or_else(|_| {
+            // Only a real wait sets this. Otherwise it could be set again each time that a thread has cleared it.
+            self.are_stuck.fetch_or(!wait.is_zero(), Relaxed);
             job.run_unless_taken();
             answered.recv().expect("the work has not panicked")
         })
@@ -90,8 +104,10 @@ mod tests {
             }
             all.wait();
             let is_on_the_caller = runs_on_the_caller(&threads);
+            let next_wait = threads.wait();
             all.wait();
             assert!(is_on_the_caller, "all threads hang");
+            assert_eq!(next_wait, Duration::ZERO);
         });
         drop(threads);
         assert!(started.into_inner().into_iter().all(|thread| thread.join().is_ok()));
