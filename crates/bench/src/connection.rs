@@ -28,6 +28,8 @@ use crate::messages::{self, Messages};
 
 /// The header in which etcd's clients send the auth token.
 const TOKEN: &str = "token";
+/// The header that asks a server to end a call when it has no leader.
+const HAS_LEADER: &str = "hasleader";
 
 /// TLS files and login credentials.
 #[derive(Args, Clone, Debug, Default)]
@@ -50,6 +52,11 @@ impl Access {
     /// `user` is NAME:PASSWORD.
     pub(crate) fn as_user(user: String) -> Self {
         Self { user: Some(user), ..Self::default() }
+    }
+
+    /// Keeps the TLS files, and logs in as another user. `user` is NAME:PASSWORD.
+    pub(crate) fn with_user(&self, user: String) -> Self {
+        Self { user: Some(user), ..self.clone() }
     }
 
     /// Uses a certificate that is its own CA.
@@ -145,6 +152,7 @@ pub(crate) struct Connection {
     link: Arc<Link>,
     open: Open,
     token: Option<HeaderValue>,
+    requires_leader: bool,
 }
 
 /// Builds the headers of a gRPC request.
@@ -174,13 +182,22 @@ impl Connection {
         let authority = self.link.authority.clone();
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(path).build()?;
         let mut sender = open.sender.ready().await?;
-        let (response, mut stream) = sender.send_request(head(uri, self.token.as_ref()), false)?;
+        let mut request = head(uri, self.token.as_ref());
+        if self.requires_leader {
+            request.headers_mut().insert(HAS_LEADER, HeaderValue::from_static("true"));
+        }
+        let (response, mut stream) = sender.send_request(request, false)?;
         stream.send_data(messages::framed(requests), false)?;
         let (head, answers) = response.await?.into_parts();
         if head.headers.contains_key("grpc-status") {
             return Err(messages::ended(&head.headers));
         }
         Ok(Messages::new(answers, stream))
+    }
+
+    /// Returns a clone on which [`Connection::stream`] sends `hasleader`, as an API server does for its watches.
+    pub(crate) fn requiring_leader(&self) -> Self {
+        Self { requires_leader: true, ..self.clone() }
     }
 
     /// `user` is NAME:PASSWORD.
@@ -196,7 +213,12 @@ impl Connection {
         let open = dial(&authority, tls.as_ref()).await?;
         let current = Mutex::new(open.clone());
         let redial = tokio::sync::Mutex::default();
-        Ok(Self { link: Arc::new(Link { scheme, authority, tls, current, redial }), open, token: None })
+        Ok(Self {
+            link: Arc::new(Link { scheme, authority, tls, current, redial }),
+            open,
+            token: None,
+            requires_leader: false,
+        })
     }
 }
 

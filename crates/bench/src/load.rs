@@ -76,6 +76,18 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
+/// Checks that no key exists under a run's random prefix, and returns the store's revision.
+pub(crate) async fn check_unused(channel: &Connection, root: &str) -> anyhow::Result<i64> {
+    let (key, range_end) = (root.to_owned().into(), prefix_end(root.as_bytes()));
+    let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    let found = answered(kv(channel).range(request)).await.with_context(|| format!("reading {root}"))?.into_inner();
+    anyhow::ensure!(
+        found.count == 0,
+        "keys already exist under {root}; run the command again to use a new random prefix"
+    );
+    Ok(found.header.context("a response has no header")?.revision)
+}
+
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Wraps a watch for its stream.

@@ -9,6 +9,7 @@ mod reads;
 mod record;
 mod renewals;
 pub(crate) mod replay;
+mod tenants;
 mod watches;
 pub(crate) mod writes;
 
@@ -117,6 +118,9 @@ enum Workload {
     Lagging(watches::Lagging),
     /// Simulate the load from a Kubernetes cluster's API servers.
     Kube(kube::Kube),
+    /// Simulate the idle API servers of many hosted control planes. With auth on, it needs root and gives each a user
+    /// and a role. These and the keys are deleted afterwards.
+    Tenants(tenants::Tenants),
     /// Save the keys and their changes for `replay`, until Ctrl-C. The file holds every Secret; only its owner can read
     /// it.
     Record(record::Record),
@@ -161,6 +165,7 @@ pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
         Workload::Stalled(stalled) => stalled.run(&common).await?,
         Workload::Lagging(lagging) => lagging.run(&common).await?,
         Workload::Kube(kube) => kube.run(&common).await?,
+        Workload::Tenants(tenants) => Box::pin(tenants.run(&common)).await?,
         Workload::Record(record) => Box::pin(record.run(&common)).await?,
         Workload::Replay(replay) => Box::pin(replay.run(&common)).await?,
     })

@@ -8,6 +8,7 @@ mod replay;
 use std::process::Output;
 
 use anyhow::Context;
+use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::{PATIENCE, command, left_out, until};
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server, program};
@@ -194,6 +195,45 @@ async fn kubernetes_makes_every_write_although_they_conflict() -> anyhow::Result
     let server = Server::start(Kind::Tailwater, &Options::default()).await?;
     let report = passes(server.url(), &[&kube[..], &["--api-servers=1", "--validate"]].concat()).await?;
     anyhow::ensure!(count(&report, "events/s")? == 40.0, "{report}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn tenants_get_users_if_auth_is_on_and_leave_the_store_as_it_was() -> anyhow::Result<()> {
+    // Each of three tenants has two rounds, so it renews both of its leader leases.
+    let tenants = ["tenants", "--tenants=3", "--rate=50", "--total=24", "--validate"];
+    for kind in kinds("tenants_get_users_if_auth_is_on_and_leave_the_store_as_it_was") {
+        let server = Server::start(kind, &Options::default()).await?;
+        let channel = tonic::transport::Endpoint::from_shared(server.url().to_owned())?.connect().await?;
+        let mut kv = pb::kv_client::KvClient::new(channel.clone());
+        let mut auth = pb::auth_client::AuthClient::new(channel);
+        passes(server.url(), &["put", "--prefix=/bench/tenants/", "--total=5"]).await?;
+        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let before = kv.range(all.clone()).await?.into_inner().kvs;
+        let without_auth = passes(server.url(), &tenants).await?;
+
+        let (name, password) = ("root".to_owned(), "secret".to_owned());
+        let root = pb::AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() };
+        auth.user_add(root).await?;
+        auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() }).await?;
+        auth.auth_enable(pb::AuthEnableRequest {}).await?;
+        let with_auth = passes(server.url(), &[&tenants[..], &["--user=root:secret"]].concat()).await?;
+        for (report, users) in [(without_auth, 0.0), (with_auth, 3.0)] {
+            for (name, expected) in [("users", users), ("watches", 180.0), ("events received", 6.0)] {
+                anyhow::ensure!(figure(&report, name)? == expected, "{kind:?}, {name}: {report}");
+            }
+        }
+
+        let token = auth.authenticate(pb::AuthenticateRequest { name, password }).await?.into_inner().token;
+        let mut disable = tonic::Request::new(pb::AuthDisableRequest {});
+        disable.metadata_mut().insert("token", token.parse()?);
+        auth.auth_disable(disable).await?;
+        let users = auth.user_list(pb::AuthUserListRequest {}).await?.into_inner().users;
+        let roles = auth.role_list(pb::AuthRoleListRequest {}).await?.into_inner().roles;
+        anyhow::ensure!(users == ["root"] && roles == ["root"], "{kind:?}: {users:?}, {roles:?}");
+        anyhow::ensure!(kv.range(all).await?.into_inner().kvs == before, "{kind:?}: keys were changed or left");
+    }
     Ok(())
 }
 

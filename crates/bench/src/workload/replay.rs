@@ -21,10 +21,10 @@ use self::plan::{Plan, Turn, Turns};
 use self::watchers::{Tally, Watchers};
 use self::writer::Writer;
 use super::Common;
-use super::interrupt::Interrupt;
+use super::interrupt::with_clean_up;
 use crate::drive::Measured;
 use crate::history;
-use crate::load::{answered, micros, micros_between};
+use crate::load::{answered, check_unused, micros, micros_between};
 use crate::report::Report;
 
 /// Default number of transactions in flight, used unless `--clients` is given.
@@ -84,30 +84,20 @@ impl Replay {
             self.file.display()
         );
         let root = format!("{}{:08x}/", self.prefix, rand::random::<u32>());
-        let writer = Writer::new(&plan, common.channels().await?, root.clone(), self.copies.into());
-        let revision = writer.check_unused().await?;
-        // Don't catch signals in an experiment: its servers need no cleanup, and Ctrl-C must still end it.
-        let mut interrupt = if common.meter.is_some() { Interrupt::default() } else { Interrupt::catch()? };
+        let channels = common.channels().await?;
+        let revision = check_unused(&channels[0], &root).await?;
+        let writer = Writer::new(&plan, channels, root.clone(), self.copies.into());
         let turns = Turns::new(&plan, self.copies.into());
         let stop = SetOnce::new();
-        let mut play =
-            Box::pin(self.play(Player { common, plan: &plan, writer: &writer, turns, stop: &stop, revision }));
-        let played = interrupt.or(&mut play).await;
-        if played.is_none() {
+        let play = Box::pin(self.play(Player { common, plan: &plan, writer: &writer, turns, stop: &stop, revision }));
+        let on_interrupt = || {
             eprintln!("Deleting the keys under {root}");
             _ = stop.set(());
-            // Wait for the writes in flight, which could otherwise arrive after the cleanup.
-            interrupt.or(&mut play).await;
-        }
-        drop(play);
-        let played = played.unwrap_or_else(|| Err(anyhow!("interrupted")));
+        };
         // Log in again, because the token may have expired.
         let clean_up = async { writer.clean_up(&answered(common.channels_of(1)).await?[0]).await };
-        let Err(error) = interrupt.or(clean_up).await.unwrap_or_else(|| Err(anyhow!("interrupted"))) else {
-            return played;
-        };
-        eprintln!("{}", played.map_or_else(|error| format!("{error:#}"), |report| report.text()));
-        Err(error.context(format!("some keys may remain; delete them with `etcdctl del --prefix {root}`")))
+        let advice = format!("some keys may remain; delete them with `etcdctl del --prefix {root}`");
+        with_clean_up(common, play, on_interrupt, clean_up, advice).await
     }
 
     async fn play(&self, mut player: Player<'_>) -> anyhow::Result<Report> {

@@ -45,21 +45,6 @@ impl<'a> Writer<'a> {
         copied_key(&self.root, &self.plan.keys[key], copy)
     }
 
-    /// Checks that no key exists under the root prefix, and returns the store's revision.
-    pub(super) async fn check_unused(&self) -> anyhow::Result<i64> {
-        let key = self.root.clone().into();
-        let range_end = prefix_end(self.root.as_bytes());
-        let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-        let found = answered(kv(&self.channels[0]).range(request)).await;
-        let found = found.with_context(|| format!("reading {}", self.root))?.into_inner();
-        ensure!(
-            found.count == 0,
-            "keys already exist under {}; run the command again to use a new random prefix",
-            self.root
-        );
-        Ok(found.header.context("a response has no header")?.revision)
-    }
-
     /// Sends one transaction. Returns its revision, and the total size of its key and value.
     pub(super) async fn write(&self, turn: Turn) -> anyhow::Result<(i64, u64)> {
         let step = &self.plan.steps[turn.step];
