@@ -51,6 +51,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tailwater.write.v1.WriteRequest.request.journal")
         .boxed(".tailwater.write.v1.WriteResponse.response.journal")
         .boxed(".tailwater.write.v1.Command.command.quotas")
+        .boxed(".tailwater.write.v1.Command.command.restore")
         .boxed(".tailwater.write.v1.WriteRequest.request.tenants")
         .boxed(".tailwater.write.v1.WriteResponse.response.tenants")
         .btree_map(".tailwater")

@@ -55,6 +55,7 @@ impl Command {
             | Self::MemberReplace(_)
             | Self::Clock(_)
             | Self::Quotas(_)
+            | Self::Restore(_)
             | Self::Bootstrap(_)
             | Self::PublishMember(_)
             | Self::ForceNewCluster(_)

@@ -27,6 +27,8 @@ pub const OWN_URLS: &str = "tailwater-own-urls";
 /// Metadata that makes Snapshot return something other than the cluster's current state: `stale`, `memory` or
 /// `detached`.
 pub const SNAPSHOT: &str = "tailwater-snapshot";
+/// Metadata that marks the writes of a restore. If root sends it, they pass the quotas of prefixes.
+pub const RESTORING: &str = "tailwater-restoring";
 
 /// Appends the prefix of an uncompressed message of `len` bytes.
 ///

@@ -408,8 +408,18 @@ impl<S> Replayed<S> {
         table_of(&self.rows)
     }
 
-    fn quotas(&self) -> Result<Vec<Quota>, StorageError> {
+    /// Returns the quotas.
+    ///
+    /// # Errors
+    /// Fails if one of their rows can't be decoded.
+    pub fn quotas(&self) -> Result<Vec<Quota>, StorageError> {
         let mut quotas = quotas_in(&self.rows).map_err(unreadable)?;
+        // The target of a move gets the range's quotas just before the switch.
+        if let Some(table) = self.table()?
+            && let Ok(own) = table.named(&table.message().part)
+        {
+            quotas.retain(|quota| quota.prefix.is_empty() || table.owners_of_quota(&quota.prefix).sole() == Some(own));
+        }
         quotas.extend(self.merged.iter().flat_map(|merged| merged.quotas.clone()));
         Ok(quotas)
     }

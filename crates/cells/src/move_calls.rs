@@ -51,6 +51,12 @@ impl Coordinator {
         self.ask_task(table, slot, Some(Task::Propose(step_for(table, change)))).await
     }
 
+    /// Seals the target's copy, and gives it the quotas of the source's report.
+    pub(crate) async fn seal(&self, table: &CellTable, target: Slot, source: &CopyReport) -> Result<(), Failure> {
+        let seal = MoveStep { quotas: source.quotas.clone(), ..step_for(table, Change::Seal(source.revision)) };
+        self.ask_task(table, target, Some(Task::Propose(seal))).await.map(drop)
+    }
+
     /// Proposes a step in the home. It is refused unless the home still has `table`.
     pub(crate) async fn step_move(&self, table: &CellTable, change: Change) -> Result<(), ProposeError> {
         self.step(step::Change::Moving(step_for(table, change))).await.map(drop)
@@ -67,7 +73,7 @@ impl Coordinator {
         let mut restarts = 0;
         while restarts < RESTARTS_MAX {
             let reached = base.as_ref().and_then(|base| base.rest.clone());
-            let task = Task::Measure(Measure { span: Some(Span::from(range)), base });
+            let task = Task::Measure(Measure { span: Some(Span::from(range)), base, moves_quotas: true });
             let report = self.ask_task(table, slot, Some(task)).await?.report.unwrap_or_default();
             if report.rest.is_none() {
                 return Ok(report);
@@ -106,5 +112,5 @@ impl Coordinator {
 }
 
 fn step_for(table: &CellTable, change: Change) -> MoveStep {
-    MoveStep { step: table.message().step, change: Some(change) }
+    MoveStep { step: table.message().step, change: Some(change), quotas: Vec::new() }
 }

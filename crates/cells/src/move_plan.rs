@@ -49,13 +49,19 @@ impl Coordinator {
         let Some((source, first)) = parts.first() else { return Ok(planned([], false)) };
         CellTable::new(table.with_moved(first, target, Revision(0))).map_err(refused)?;
 
-        let plan = self.check_parts(request, table, &parts, target).await?;
+        let (plan, with_quotas) = self.check_parts(request, table, &parts, target).await?;
         if !allows(request, &plan)? {
             return Ok(plan);
         }
         let move_id = table.message().step + 1;
         self.note_accepted(request, move_id);
-        let upgrade = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare { upgrade: true })));
+        let upgrade = |slot| {
+            self.ask_task(
+                table,
+                slot,
+                Some(Task::Prepare(Prepare { upgrade: true, has_quotas: with_quotas.contains(&slot) })),
+            )
+        };
         try_join_all(table.all().iter().map(upgrade)).await?;
         let number = |slot: Slot| u32::try_from(slot.0).expect("slots are small");
         let span = Some(Span::from(first));
@@ -66,14 +72,14 @@ impl Coordinator {
     }
 
     /// Checks that all cells support moves, and that `parts` can leave their cells and fit into `target`. Returns the
-    /// plan.
+    /// plan, and the cells that give or get a quota.
     async fn check_parts(
         &self,
         request: &RepairRequest,
         table: &CellTable,
         parts: &[(Slot, KeyRange)],
         target: Slot,
-    ) -> Repaired {
+    ) -> Result<(RepairResponse, Vec<Slot>), ProposeError> {
         let prepare = |slot| self.ask_task(table, slot, Some(Task::Prepare(Prepare::default())));
         let prepared = try_join_all(table.all().iter().map(prepare)).await?;
         let prepared: BTreeMap<_, _> = table.all().iter().zip(prepared).collect();
@@ -82,6 +88,7 @@ impl Coordinator {
         let mut plan = Vec::new();
         let mut findings = Findings { accepted: request.accepted.clone(), ..Findings::default() };
         let mut needed = 0;
+        let mut with_quotas = Vec::new();
         for (source, range) in parts {
             let report = self.measure(table, *source, range, None).await?;
             let contents = report.contents.unwrap_or_default();
@@ -95,6 +102,23 @@ impl Coordinator {
                 report.keys,
                 size::binary(report.bytes)
             ));
+            for quota in &report.quotas {
+                plan.push(format!("The quota of \"{}\" moves along.", tailwater_model::readable(&quota.prefix)));
+            }
+            if !report.quotas.is_empty() {
+                with_quotas.extend([*source, target]);
+            }
+        }
+        let is_behind = |slot: &&Slot| !side(**slot).conditions.is_some_and(|conditions| conditions.moves_quotas);
+        if let Some(slot) = with_quotas.iter().find(is_behind) {
+            return Err(refused(format!(
+                "every member of the cell {} must be up and running a release that has {}",
+                table[*slot].name,
+                crate::move_tasks::MOVING_QUOTAS
+            )));
+        }
+        if !with_quotas.is_empty() {
+            plan.push("Cells that give or get a quota go to format level 12, which 0.6.0 can't open.".into());
         }
         if let Some(room) = prepared[&target].room.filter(|room| *room < needed) {
             return Err(refused(format!(
@@ -109,7 +133,7 @@ impl Coordinator {
         }
         plan.extend(findings.lines);
         let risks = findings.risks.into_iter().map(str::to_owned);
-        Ok(RepairResponse { risks: risks.collect(), ..planned(plan, false) })
+        Ok((RepairResponse { risks: risks.collect(), ..planned(plan, false) }, with_quotas))
     }
 
     fn note_accepted(&self, request: &RepairRequest, move_id: u64) {

@@ -5,7 +5,7 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tailwater_api::cells::{Backlog, Conditions, CopyReport, move_request::Task, move_step, step::Change};
+use tailwater_api::cells::{Backlog, Conditions, CopyReport, Prepare, move_request::Task, move_step, step::Change};
 use tailwater_api::cells::{Carry, EventPlace, Measure, MoveRequest, MoveResponse, MoveStep, ReadChanges, Span};
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_eventlog::{EventLog, counted_bytes};
@@ -14,7 +14,7 @@ use tailwater_model::{
 };
 use tailwater_plane::ProposeError;
 use tailwater_state::ApplyError;
-use tailwater_state::machine::{MOVES_LEVEL, Machine, RangeCopy};
+use tailwater_state::machine::{MOVES_LEVEL, Machine, RangeCopy, TENANTS_LEVEL, quota_in_the_way};
 
 use crate::{Coordinator, refused};
 
@@ -26,6 +26,9 @@ const CARRY_BYTES_MAX: usize = 8 * CARRY_BYTES;
 const MEASURED_KEYS: usize = 100_000;
 /// Carries leave the quota divided by this number free, so that they never cause a NOSPACE alarm.
 const RESERVED_PART: u64 = 10;
+
+/// Completes "a release that has".
+pub(crate) const MOVING_QUOTAS: &str = "moves of quotas";
 
 type Answered = Result<MoveResponse, ProposeError>;
 
@@ -39,7 +42,7 @@ impl Coordinator {
         }
         match task {
             None => Ok(MoveResponse::default()),
-            Some(Task::Prepare(prepare)) => self.prepare_move(prepare.upgrade).await,
+            Some(Task::Prepare(prepare)) => self.prepare_move(prepare).await,
             Some(Task::Measure(measure)) => self.report_copy(measure).await,
             Some(Task::ReadKeys(span)) => self.read_keys(span).await,
             Some(Task::ReadChanges(read)) => self.read_changes(read).await,
@@ -60,9 +63,12 @@ impl Coordinator {
         }
     }
 
-    async fn prepare_move(&self, upgrade: bool) -> Answered {
+    async fn prepare_move(&self, Prepare { upgrade, has_quotas }: Prepare) -> Answered {
         if upgrade {
             self.reach_moves().await?;
+        }
+        if upgrade && has_quotas {
+            self.reach_level(TENANTS_LEVEL, MOVING_QUOTAS).await?;
         }
         self.check_level(MOVES_LEVEL, "`cells move`")?;
         let alarms: Vec<_> = self.read_machine(|machine| machine.alarms().map(|alarm| alarm.kind).collect()).await?;
@@ -73,6 +79,7 @@ impl Coordinator {
             has_no_space: alarms.contains(&AlarmKind::NoSpace)
                 || self.space().is_some_and(|(size, quota)| size >= quota),
             is_corrupt: alarms.contains(&AlarmKind::Corrupt),
+            moves_quotas: self.check_level(TENANTS_LEVEL, MOVING_QUOTAS).is_ok(),
         };
         Ok(MoveResponse { room: self.room_for_carries(), conditions: Some(conditions), ..MoveResponse::default() })
     }
@@ -81,14 +88,23 @@ impl Coordinator {
         self.space().map(|(counted, quota)| (quota - quota / RESERVED_PART).saturating_sub(counted))
     }
 
-    async fn report_copy(&self, Measure { span, base }: Measure) -> Answered {
+    async fn report_copy(&self, Measure { span, base, moves_quotas }: Measure) -> Answered {
         let span = span.unwrap_or_default();
         let range = KeyRange::from(&span);
-        let (copy, quotas) = self.read_machine(move |it| (it.range_copy(), it.check_no_quota(&range))).await?;
-        if let Err(error) = quotas {
-            return Ok(obstacle(error.to_string()));
+        let read = move |it: &Machine| {
+            // The plan of a move raises the level if there are quotas, but one may have been set since.
+            let is_too_late = it.level() < TENANTS_LEVEL && it.table().is_some_and(|table| table.frozen().is_some());
+            (it.range_copy(), it.quotas_moving_with(&range), is_too_late)
+        };
+        let (copy, quotas, is_too_late) = self.read_machine(read).await?;
+        let quotas = match quotas {
+            Ok(quotas) => quotas,
+            Err(error) => return Ok(obstacle(error.to_string())),
+        };
+        if let Some(quota) = quotas.first().filter(|_| is_too_late || !moves_quotas) {
+            return Ok(obstacle(quota_in_the_way(&quota.prefix)));
         }
-        let report = self.read_log(move |log| measured(log, &copy, &span, base)).await?;
+        let report = CopyReport { quotas, ..self.read_log(move |log| measured(log, &copy, &span, base)).await? };
         Ok(MoveResponse { report: Some(report), ..MoveResponse::default() })
     }
 
@@ -177,6 +193,9 @@ impl Coordinator {
             if !unknown.is_empty() && !self.is_home() {
                 self.hear_home(unknown).await?;
             }
+        }
+        if !step.quotas.is_empty() {
+            self.reach_level(TENANTS_LEVEL, MOVING_QUOTAS).await?;
         }
         let is_sweep = matches!(step.change, Some(move_step::Change::Sweep(_)));
         match self.step(Change::Moving(step)).await {

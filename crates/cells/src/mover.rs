@@ -282,8 +282,13 @@ impl Coordinator {
         if has_locks && self.work.breaks_locks.load(Ordering::Relaxed) != open.id {
             return Err(refused(NEW_LOCK).into());
         }
-        self.step_move_at(frozen, open.target, Change::Seal(source.revision)).await?;
+        self.seal(frozen, open.target, &source).await?;
         let target = self.measure(frozen, open.target, &open.range, copying.target.clone()).await?;
+        if source.quotas != target.quotas {
+            return Err(Failure::Obstacle(
+                "the target didn't take the quotas of these keys; upgrade its members".into(),
+            ));
+        }
         // The home refuses the switch in that case. Only a new copy can find the difference.
         if source.digest != target.digest {
             *copying = Copying::new(open);
@@ -346,7 +351,7 @@ impl Coordinator {
 
 /// Leaves out what format level 10 doesn't have.
 fn for_command(report: CopyReport) -> CopyReport {
-    CopyReport { contents: None, ..report }
+    CopyReport { contents: None, quotas: Vec::new(), ..report }
 }
 
 /// Returns the progress at the start of a copy or a sweep of `keys` keys.

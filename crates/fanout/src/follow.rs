@@ -322,11 +322,12 @@ impl Follower {
     }
 
     /// Publishes the store. If the set of cells has changed, ends all streams, so that their watchers are routed again.
-    /// After a step of a move, each stream checks its own watchers.
+    /// After a step of a move or a jump, each stream checks its own watchers.
     fn publish(&mut self) {
         let published = Arc::new(self.store.publish());
         let ownership = published.snapshot.ownership();
         let move_step = published.snapshot.move_step();
+        let jumped_to = published.snapshot.jumps.newest();
         let compacted = published.snapshot.compacted;
         let leader = published.snapshot.leader;
         let auth = Arc::clone(&published.snapshot.auth);
@@ -334,15 +335,17 @@ impl Follower {
             *self.hub.leader_lost_at.lock() = Some(self.hub.now());
         }
         let before = self.hub.published.swap(published);
-        if before.snapshot.leader.is_some() != leader.is_some() || !Arc::ptr_eq(&before.snapshot.auth, &auth) {
+        if before.snapshot.leader.is_some() != leader.is_some() || before.snapshot.auth.enabled != auth.enabled {
             self.hub.wakeups.review();
+        } else if !Arc::ptr_eq(&before.snapshot.auth, &auth) {
+            self.hub.wakeups.review_users(&before.snapshot.auth.users_changed_in(&auth));
         }
         if before.snapshot.compacted != compacted {
             self.hub.wakeups.compacted();
         }
         if before.serves && before.snapshot.ownership() != ownership {
             self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into()));
-        } else if before.snapshot.move_step() != move_step {
+        } else if before.snapshot.move_step() != move_step || before.snapshot.jumps.newest() != jumped_to {
             self.hub.wakeups.wake_all();
         }
     }

@@ -7,8 +7,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use tailwater_model::{
-    Alarm, AuthFacts, Background, CellTable, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Revision, Scope,
-    Slot, Source, Term,
+    Alarm, AuthFacts, Background, CellTable, Cursor, Jumps, KeyRange, Member, MemberId, NodeLoad, Position, Revision,
+    Scope, Slot, Source, Term,
 };
 use tokio::sync::watch;
 
@@ -55,6 +55,8 @@ pub struct ReadSnapshot {
     pub downgrade: String,
     /// The table of cells, or `None` if the cluster has only one cell.
     pub cells: Option<Arc<CellTable>>,
+    /// The jumps that restores from other clusters have made.
+    pub jumps: Arc<Jumps>,
 }
 
 impl ReadSnapshot {
@@ -76,11 +78,16 @@ impl ReadSnapshot {
         self.cells.as_ref().map_or(0, |table| table.message().step)
     }
 
-    /// See [`CellTable::moved_at`].
-    pub(crate) fn moved_at(&self, range: &KeyRange) -> Revision {
-        let Some(table) = &self.cells else { return Revision(0) };
+    /// Returns the revision at which any key of `range` last came from another cell or cluster, or 0. The range's history
+    /// below that counts as compacted.
+    #[must_use]
+    pub fn moved_at(&self, range: &KeyRange) -> Revision {
+        if self.cells.is_none() && self.jumps.newest() == Revision(0) {
+            return Revision(0);
+        }
         let (key, range_end) = range.to_etcd();
-        table.moved_at(&key, &range_end)
+        let between_cells = self.cells.as_ref().map(|table| table.moved_at(&key, &range_end));
+        self.jumps.since(&key, &range_end).max(between_cells.unwrap_or_default())
     }
 }
 

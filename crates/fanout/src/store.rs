@@ -243,6 +243,8 @@ impl Store {
             // After catching up from the log, this fanout may have a table that is newer than its position. Ignore the
             // older tables that another source may then send.
             Fact::Cells(table) if snapshot.cells.as_ref().is_some_and(|known| table.lacks_steps_of(known)) => {}
+            Fact::Jumps(jumps) if jumps.newest() <= snapshot.jumps.newest() => {}
+            Fact::Jumps(jumps) => snapshot.jumps = jumps.clone(),
             Fact::Cells(table) => {
                 let before = snapshot.cells.replace(table.clone());
                 // A different table ID means that this cell has left its cluster. That cluster has since advanced to
@@ -268,6 +270,7 @@ impl Store {
             Fact::Downgrade(downgrade.clone()),
         ];
         facts.extend(cells.clone().map(Fact::Cells));
+        facts.extend((self.snapshot.jumps.newest() > Revision(0)).then(|| Fact::Jumps(self.snapshot.jumps.clone())));
         facts.extend(self.deletes.lock().summary().reuse_fact(*compacted));
         // Term 0 means that no leader has been reported yet.
         if *term > Term(0) {

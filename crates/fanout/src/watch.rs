@@ -215,6 +215,11 @@ impl WatchControl {
         self.shared.hub.wakeups.require_leader(self.shared.inbox.stream());
     }
 
+    /// Names the user whose permissions the stream's watchers depend on.
+    pub fn set_user(&self, name: &str) {
+        self.shared.hub.wakeups.set_user(self.shared.inbox.stream(), name);
+    }
+
     /// Whether a running watcher has this ID and exactly this range.
     #[must_use]
     pub fn is_watching(&self, watch_id: i64, range: &KeyRange) -> bool {

@@ -37,7 +37,7 @@ pub(crate) fn batch() -> CommandBatch {
         sent(Command::AuthUserGrantRole(granted)),
         sent(Command::AuthEnable(write::AuthEnable { token_secret: "secret".into() })),
         Sent {
-            caller: Some(Caller { user: "root".into(), auth_revision: 5 }),
+            caller: Some(Caller { user: "root".into(), auth_revision: 5, is_restoring: false }),
             command: Some(put("b", 0)),
             ..Default::default()
         },

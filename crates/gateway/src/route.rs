@@ -29,7 +29,7 @@ use metrics::{Counter, counter, gauge};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use tailwater_api::grpc;
-use tailwater_api::tenants::{Activity, NodeActivity};
+use tailwater_api::tenants::Activity;
 use tailwater_fanout::SocketShare;
 use tailwater_model::{ForwardingSecret, KeyRange, defaults};
 use tailwater_plane::settling::{KnownLog, OUTCOME_LABELS, RequestIds, SETTLED_WRITES};
@@ -469,7 +469,7 @@ impl Forwarder {
 
     /// Tells the leader how many connections each address has. See [`ApiServer::report_activity`].
     pub async fn report_activity(&self, node_id: u64, clients: Vec<Activity>) {
-        let message: Bytes = NodeActivity { node_id, clients, ..NodeActivity::default() }.encode_to_vec().into();
+        let message: Bytes = tailwater_service::server::tenants::report_of(node_id, clients).encode_to_vec().into();
         let (head, _) = call_of(Method::Report.path(), Body::empty()).into_parts();
         let answer = match self.routes() {
             Some(routes) => routes.route(Method::Report, &head, with_prefix(&message).into()).await,

@@ -9,8 +9,11 @@ use tailwater_api::tenants::Activity;
 
 /// How often a node reports its clients' activity to the leader.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The number of clients that are counted in full. A thousand tenants with two API servers each have 4,000 rows, because
+/// connections are counted by address.
+pub const CLIENTS_MAX: usize = 4096;
 /// When a ranking reaches this many rows, it keeps only the busiest half.
-const ROWS_MAX: usize = 1024;
+const ROWS_MAX: usize = 2 * CLIENTS_MAX;
 
 /// Activity totals by name and address.
 #[derive(Debug, Default)]

@@ -10,6 +10,7 @@ use tailwater_api::cells::{Cell, Detached, Span, Table};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
 
 use crate::{KeyRange, Revision};
+pub(crate) use moves::overlaps;
 pub use moves::{Keys, OpenMove};
 
 /// The maximum number of cells. A cell's revisions equal its slot modulo this number, so no two cells share a revision.

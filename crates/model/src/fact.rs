@@ -1,11 +1,14 @@
 //! Facts: changes that are ordered with the events but have no revision, such as a new leader or an alarm.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::authpb;
 use tailwater_api::tail::AuthState;
 
-use crate::{CellTable, MemberId, Revision, Term};
+use crate::{CellTable, Jumps, MemberId, Revision, Term};
 
 /// A change that isn't a key event, but that tail readers must still see in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub enum Fact {
         /// Each compaction raises the floor until this Unix time, in seconds.
         until: u64,
     },
+    /// All jumps that restores from other clusters have made.
+    Jumps(Arc<Jumps>),
 }
 
 impl Fact {
@@ -48,15 +53,17 @@ impl Fact {
             Self::Members(members) => members.iter().map(Member::memory_bytes).sum(),
             Self::ClusterVersion(version) | Self::Downgrade(version) => version.len(),
             Self::Cells(table) => table.cells().len() * 1024,
+            Self::Jumps(jumps) => jumps.0.jumps.len() * 256,
         };
         size_of::<Self>() + held
     }
 
     /// Keeps those of a source's current facts that belong in every frame that it reads from history. Without the table
-    /// of cells, a reader would send the deletes that clean up after a move to its watchers.
+    /// of cells, a reader would send the deletes that clean up after a move to its watchers. Without the jumps, it would
+    /// take a restored key's watchers past them.
     #[must_use]
     pub fn for_catch_up(mut facts: Vec<Self>) -> Vec<Self> {
-        facts.retain(|fact| matches!(fact, Self::Cells(table) if table.has_moves()));
+        facts.retain(|fact| matches!(fact, Self::Cells(table) if table.has_moves()) || matches!(fact, Self::Jumps(_)));
         facts
     }
 }
@@ -65,7 +72,7 @@ impl Fact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatestFacts {
     /// One slot per variant of [`Fact`], in declaration order.
-    places: [Option<Fact>; 9],
+    places: [Option<Fact>; 10],
 }
 
 impl LatestFacts {
@@ -82,14 +89,14 @@ impl LatestFacts {
                 Fact::Downgrade(_) => 6,
                 Fact::Cells(_) => 7,
                 Fact::Reused { .. } => 8,
+                Fact::Jumps(_) => 9,
             };
-            // Ignore an older table of cells. A newer one may have arrived early; see `Fact::for_catch_up`.
-            if let (Fact::Cells(table), Some(Fact::Cells(known))) = (fact, &self.places[place])
-                && table.lacks_steps_of(known)
-            {
-                continue;
+            // A newer fact of these kinds may have arrived early; see `Fact::for_catch_up`.
+            match (fact, &self.places[place]) {
+                (Fact::Cells(table), Some(Fact::Cells(known))) if table.lacks_steps_of(known) => {}
+                (Fact::Jumps(jumps), Some(Fact::Jumps(known))) if jumps.newest() < known.newest() => {}
+                _ => self.places[place] = Some(fact.clone()),
             }
-            self.places[place] = Some(fact.clone());
         }
     }
 
@@ -128,6 +135,27 @@ pub struct AuthFacts {
     /// Whether the password hashes and the token secret are redacted. A redacted secret is a digest that changes with
     /// the secret but doesn't reveal it.
     pub is_redacted: bool,
+}
+
+impl AuthFacts {
+    /// Returns the names of the users who may have lost a right in the state `later`: those whose own record, or one of
+    /// whose roles, has changed or is gone.
+    #[must_use]
+    pub fn users_changed_in(&self, later: &Self) -> Vec<Vec<u8>> {
+        let [users, roles] = [&later.users, &later.roles].map(HashSet::<&Bytes>::from_iter);
+        let changed_roles = self.roles.iter().filter(|role| !roles.contains(role));
+        let changed_roles: HashSet<_> =
+            changed_roles.filter_map(|role| Some(authpb::Role::decode(&role[..]).ok()?.name)).collect();
+        let changed = |encoded: &Bytes| {
+            let is_same = users.contains(encoded);
+            if is_same && changed_roles.is_empty() {
+                return None;
+            }
+            let user = authpb::User::decode(&encoded[..]).ok()?;
+            (!is_same || user.roles.iter().any(|role| changed_roles.contains(role.as_bytes()))).then_some(user.name)
+        };
+        self.users.iter().filter_map(changed).collect()
+    }
 }
 
 impl From<AuthState> for AuthFacts {
@@ -179,5 +207,34 @@ impl Member {
     fn memory_bytes(&self) -> usize {
         let urls: usize = self.peer_urls.iter().chain(&self.client_urls).map(|url| url.len() + 24).sum();
         size_of::<Self>() + self.name.len() + urls
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(users: &[(&str, &str)], roles: &[(&str, &str)]) -> AuthFacts {
+        let user = |&(name, role): &(&str, &str)| {
+            authpb::User { name: name.into(), roles: vec![role.into()], ..Default::default() }.encode_to_vec().into()
+        };
+        let role = |&(name, key): &(&str, &str)| {
+            let key_permission = vec![authpb::Permission { key: key.into(), ..Default::default() }];
+            authpb::Role { name: name.into(), key_permission }.encode_to_vec().into()
+        };
+        AuthFacts {
+            users: users.iter().map(user).collect(),
+            roles: roles.iter().map(role).collect(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_change_affects_only_its_user_or_the_holders_of_its_role() {
+        let before = facts(&[("a", "r"), ("b", "s")], &[("r", "1"), ("s", "2")]);
+        let added = facts(&[("a", "r"), ("b", "s"), ("c", "t")], &[("r", "1"), ("s", "2"), ("t", "3")]);
+        assert!(before.users_changed_in(&added).is_empty());
+        assert_eq!(added.users_changed_in(&before), [b"c"]);
+        assert_eq!(before.users_changed_in(&facts(&[("a", "r"), ("b", "s")], &[("r", "1"), ("s", "9")])), [b"b"]);
     }
 }

@@ -70,6 +70,13 @@ impl Scope {
         at > 0 && self.spans[at - 1].contains(key)
     }
 
+    /// Whether any key of `range` is in the scope.
+    #[must_use]
+    pub fn meets(&self, range: &KeyRange) -> bool {
+        !range.is_empty()
+            && self.spans().iter().any(|span| span.contains(range.start()) || range.contains(span.start()))
+    }
+
     /// Whether every key of `range` is in the scope.
     #[must_use]
     pub fn covers(&self, range: &KeyRange) -> bool {

@@ -125,6 +125,8 @@ methods! {
     Top => "/tailwater.tenants.v1.Tenants/Top", Unary;
     Usage => "/tailwater.tenants.v1.Tenants/Usage", Unary;
     Quotas => "/tailwater.tenants.v1.Tenants/Quotas", Unary;
+    Export => "/tailwater.tenants.v1.Tenants/Export", Unary;
+    Restore => "/tailwater.tenants.v1.Tenants/Restore", Unary;
     Report => "/tailwater.tenants.v1.Tenants/Report", Unary;
 }
 

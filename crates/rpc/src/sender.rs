@@ -67,6 +67,7 @@
 //! | `tailwater-node` | a health check is answered with the node's ID |
 //! | `tailwater-progress-on-close` | a watch stream gets progress before it ends |
 //! | `tailwater-member`, `tailwater-own-urls`, `tailwater-snapshot`, `tailwater-without-cell`, `tailwater-ignore-certificate` | options of our commands, which need the same rights as the call without them |
+//! | `tailwater-restoring` | if the caller is root, its write passes the quotas of prefixes |
 //!
 //! # Response headers
 //! A node believes them because it has checked who answers on the connection, in `gateway/src/route/identify.rs`.

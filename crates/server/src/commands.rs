@@ -11,6 +11,7 @@ pub(crate) mod connection;
 pub(crate) mod dev;
 mod endpoints;
 pub(crate) mod history;
+mod keys;
 pub(crate) mod moving;
 mod prefix;
 pub(crate) mod print;

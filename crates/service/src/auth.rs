@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, request};
+use tailwater_api::grpc::RESTORING;
 use tailwater_model::{AuthFacts, Stages};
 use tailwater_plane::route::Step;
 use tailwater_rpc::identity::{certificate_name, token_of};
@@ -49,6 +50,8 @@ pub struct Credentials {
     pub(crate) notes: Option<Arc<AuditNotes>>,
     /// Set if a gateway has given the write a request ID.
     pub(crate) step: Option<Box<Step>>,
+    /// Whether the call has the header [`RESTORING`].
+    pub(crate) is_restoring: bool,
 }
 
 impl Credentials {
@@ -70,6 +73,7 @@ impl Credentials {
             stages: Stages::default(),
             notes: None,
             step: head.extensions.get().copied().map(Box::new),
+            is_restoring: head.headers.keys().any(|name| name.as_str() == RESTORING),
         }
     }
 

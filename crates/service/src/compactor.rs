@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_model::{MemberId, Revision, stride};
+use tailwater_model::{Jumps, MemberId, Revision, stride};
 use tailwater_plane::{Plane, Proposal, ProposeError};
 use tailwater_state::ApplyError;
 
@@ -21,13 +21,15 @@ const PERIOD_MAX: Duration = Duration::from_secs(3600);
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Compacts as configured whenever this member, whose ID is `own`, is the leader. Runs until dropped. `newest` returns
-/// the newest revision known to this node, and `has_cells` returns whether the node has a table of cells.
-pub async fn auto_compact(
+/// the newest revision known to this node, `has_cells` whether the node has a table of cells, and `jumps` the gaps
+/// that restores have left.
+pub async fn auto_compact<J: Future<Output = Option<Arc<Jumps>>>>(
     mode: AutoCompaction,
     write_plane: Arc<dyn Plane>,
     own: MemberId,
     newest: impl Fn() -> Revision,
     has_cells: impl Fn() -> bool,
+    jumps: impl Fn() -> J,
 ) {
     let (mut plan, interval) = match mode {
         AutoCompaction::Off => return std::future::pending().await,
@@ -38,7 +40,13 @@ pub async fn auto_compact(
         tokio::time::sleep(interval).await;
         let status = write_plane.status();
         plan.stride = stride(has_cells());
-        let Some(revision) = plan.tick(newest().0, status.leader == own) else { continue };
+        // Read the revision first, so that no jump below it is missed.
+        let current = newest().0;
+        if matches!(mode, AutoCompaction::Revisions(_)) {
+            let Some(jumps) = jumps().await else { continue };
+            plan.jumps = jumps;
+        }
+        let Some(revision) = plan.tick(current, status.leader == own) else { continue };
         let request = pb::CompactionRequest { revision, physical: false };
         match write_plane.propose(Proposal::internal(Command::Compact(request))).await {
             Ok(_) => {
@@ -64,6 +72,7 @@ struct Plan {
     compacted: i64,
     /// The maximum amount by which one write can raise the revision.
     stride: i64,
+    jumps: Arc<Jumps>,
 }
 
 #[derive(Debug)]
@@ -86,18 +95,23 @@ impl Plan {
         let samples = period.as_nanos() / interval.as_nanos() + 1;
         // Cap the period at about 11 years to bound the number of samples.
         let samples_max = usize::try_from(samples).unwrap_or(usize::MAX).min(1_000_000);
-        Self { mode: Mode::Periodic { samples: VecDeque::new(), samples_max, ticks: 0 }, compacted: 0, stride: 1 }
+        Self {
+            mode: Mode::Periodic { samples: VecDeque::new(), samples_max, ticks: 0 },
+            compacted: 0,
+            stride: 1,
+            jumps: Arc::default(),
+        }
     }
 
     fn revisions(kept: i64) -> Self {
-        Self { mode: Mode::Revisions { kept }, compacted: 0, stride: 1 }
+        Self { mode: Mode::Revisions { kept }, compacted: 0, stride: 1, jumps: Arc::default() }
     }
 
     /// Returns the revision to compact at, if a compaction is due and this member `leads`. `current` is the newest
     /// revision.
     fn tick(&mut self, current: i64, leads: bool) -> Option<i64> {
         let revision = match &mut self.mode {
-            Mode::Revisions { kept } => current - kept.saturating_mul(self.stride),
+            Mode::Revisions { kept } => self.jumps.back_from(current, kept.saturating_mul(self.stride)),
             Mode::Periodic { samples, samples_max, ticks } => {
                 samples.push_back(current);
                 *ticks = ticks.saturating_add(1);
@@ -135,6 +149,14 @@ mod tests {
         assert_eq!(plan.tick(150, true), None);
         assert_eq!(plan.tick(151, false), None);
         assert_eq!(plan.tick(151, true), Some(51));
+    }
+
+    #[test]
+    fn revision_mode_ignores_the_gap_of_a_restore() {
+        let mut plan = Plan::revisions(100);
+        let jump = tailwater_api::tenants::Jump { before: 150, since: 1_000_000_000, spans: Vec::new() };
+        Arc::make_mut(&mut plan.jumps).add(jump);
+        assert_eq!(plan.tick(1_000_000_010, true), Some(60));
     }
 
     #[test]

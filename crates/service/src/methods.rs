@@ -2,6 +2,8 @@
 //!
 //! This file has the dispatcher. Most modules below implement one of etcd's services.
 
+use std::time::Duration;
+
 use std::net::SocketAddr;
 
 use axum::body::Body;
@@ -114,7 +116,12 @@ impl ApiServer {
                 if is_interrupted && !method.is_about_the_node() && !observation.request().is_empty() {
                     response.extensions_mut().insert(Interrupted(observation.request().clone()));
                 }
-                observation.end(Some(fault));
+                let pause = observation.end(Some(fault));
+                if !pause.is_zero() {
+                    // The client must still get the refusal. After a timeout, it wouldn't know what has happened.
+                    let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(observation.elapsed()));
+                    Box::pin(tokio::time::sleep(pause.min(left / 2))).await;
+                }
                 response
             }
         };
@@ -313,6 +320,8 @@ impl ApiServer {
             Method::Top => Answer::message(&self.top(decode(message)?).await?)?,
             Method::Usage => Answer::message(&self.usage(by, decode(message)?).await?)?,
             Method::Quotas => Answer::message(&self.quotas(decode(message)?).await?)?,
+            Method::Export => Answer::message(&self.export(decode(message)?).await?)?,
+            Method::Restore => Answer::message(&self.restore(by, decode(message)?).await?)?,
             Method::Report => Answer::message(&self.report(by, decode(message)?).await?)?,
         })
     }

@@ -30,12 +30,14 @@ mod facts;
 pub(crate) mod memory;
 mod merged;
 mod moved;
+mod part;
 mod restore;
 
 pub use asked::{Asked, refused, unconfirmed};
 use facts::{check_names, facts};
 pub use merged::merge;
 use moved::Omitted;
+pub use part::Part;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 use tailwater_state::StoredState;
 use tailwater_state::machine::quotas_in;
@@ -118,9 +120,11 @@ impl SnapshotThread {
     fn start(send: impl FnOnce(&Self) -> Result<u64, Ended> + Send + 'static) -> Result<SnapshotChunks, Fault> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
         let thread = Self { pieces, runtime: Handle::current() };
+        // A command may have turned the log off.
+        let log = tracing::dispatcher::get_default(Clone::clone);
         let spawned = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
             Background::Transfer.lower_this_thread();
-            thread.run(send);
+            tracing::dispatcher::with_default(&log, || thread.run(send));
         });
         spawned.map_err(|error| {
             Fault::Other(Code::ResourceExhausted, format!("can't start a thread for the snapshot: {error}"))

@@ -26,6 +26,7 @@ mod mirror;
 mod new_history;
 pub mod quota;
 mod range;
+mod restore;
 pub(crate) mod rows_of;
 mod tenants;
 mod txn;
@@ -43,8 +44,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_eventlog::{EventLog, KeyIndex, KeyMeta, LogState, WriteBatch};
 use tailwater_model::{
-    Alarm, AuthFacts, Event, Fact, HistoryId, KeyRange, LeaseId, Member, MemberId, Position, Revision, StorageError,
-    Term, TermTable,
+    Alarm, AuthFacts, Event, Fact, HistoryId, Jumps, KeyRange, LeaseId, Member, MemberId, Position, Revision,
+    StorageError, Term, TermTable,
 };
 
 use crate::revision_clock::PendingRaise;
@@ -61,11 +62,11 @@ pub(crate) use lease::LeaseRecord;
 pub use lease::{EndedLease, LeaseChange};
 pub use level::{
     CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, JOURNAL_LEVEL, MIRROR_AUTH_LEVEL, MOVES_LEVEL, ORDER_LEVEL, QUOTAS_LEVEL,
-    REPAIRS_LEVEL, USUAL_LEVEL,
+    REPAIRS_LEVEL, TENANTS_LEVEL, USUAL_LEVEL,
 };
 pub use members::{Cell, conf_state_of, member_message};
 pub use rows_of::{part_rows, quota_rows, quotas_in, raise_row, table_in};
-pub use tenants::{ANY_USER, quota_in_the_way};
+pub use tenants::{ANY_USER, history_bytes_of_put, quota_in_the_way, settings_within};
 
 /// The machine's read access to storage: events are located through the key index.
 pub trait Values {
@@ -167,6 +168,7 @@ pub struct Machine {
     cells: cells::Cells,
     journal: journal::Journal,
     tenants: tenants::Tenants,
+    jumps: Arc<Jumps>,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
     /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
@@ -218,6 +220,7 @@ impl Machine {
             cells: cells::Cells { membership: None, delta: state.applied.into() },
             journal: journal::Journal::default(),
             tenants: tenants::Tenants::default(),
+            jumps: Arc::default(),
             output: Output::default(),
             output_bytes: 0,
         };
@@ -325,6 +328,7 @@ impl Machine {
         }
         facts.push(Fact::Downgrade(self.downgrade.clone()));
         facts.extend(self.table().cloned().map(Fact::Cells));
+        facts.extend((self.jumps.newest() > Revision(0)).then(|| Fact::Jumps(self.jumps.clone())));
         facts
     }
 
@@ -380,6 +384,7 @@ impl Machine {
         if let Some(caller) = caller {
             self.check_caller(caller, &command)?;
         }
+        self.tenants.is_restoring = caller.is_some_and(|caller| self.may_pass_quotas(caller));
         match command {
             Command::Put(request) => self.put(values, request, waiting),
             Command::DeleteRange(request) => self.delete_range(values, request, waiting),
@@ -395,6 +400,7 @@ impl Machine {
             Command::RaiseLevel(request) => self.raise_level(&request),
             Command::Clock(clock) => Ok(self.set_clock(clock)),
             Command::Quotas(request) => Ok(self.change_quota(*request)?),
+            Command::Restore(request) => Ok(self.restore(*request)?),
             Command::Mirror(step) => self.mirror_step(values, *step),
             Command::Cells(step) => self.cells_step(*step),
             Command::Bootstrap(request) => Ok(self.bootstrap(request)?),

@@ -16,10 +16,10 @@ use tailwater_model::Revision;
 
 /// Safety margin for revisions that clients have seen but that aren't in any backup. It is far larger than the number
 /// of such revisions.
-const MARGIN: u64 = 1_000_000_000;
+pub const MARGIN: u64 = 1_000_000_000;
 /// Some clients store revisions as floating-point numbers, which are exact only below 2^53. This limit leaves room for
 /// 10^15 more revisions.
-const REVISION_MAX: u64 = (1 << 53) - 1_000_000_000_000_000;
+pub(crate) const REVISION_MAX: u64 = (1 << 53) - 1_000_000_000_000_000;
 
 /// The lowest revision that Lua rounds.
 pub const LONG_REVISION_MIN: u64 = 100_000_000_000_000;

@@ -48,6 +48,7 @@ const EXCEPTIONS: &[Exception] = &[
             "Auth/RoleGrantPermission",
             "Auth/RoleRevokePermission",
             "Tenants/Quotas, remove",
+            "Tenants/Restore",
             "Tenants/Report",
         ],
         applies: |_| true,

@@ -5,22 +5,24 @@
 //! node within one `REPORT_INTERVAL`.
 
 mod clients;
+mod restore;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_api::tenants::{
-    Activity, LeaderRequest, LeaderResponse, NodeActivity, QuotaStatus, QuotasRequest, QuotasResponse, TopResponse,
-    UsageResponse, leader_request::Request,
+    Activity, Amounts, LeaderRequest, LeaderResponse, NodeActivity, QuotaStatus, QuotasRequest, QuotasResponse,
+    TopResponse, UsageResponse, leader_request::Request, quotas_request::Change,
 };
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::Background;
-use tailwater_model::activity::{REPORT_INTERVAL, Ranking};
+use tailwater_model::activity::{CLIENTS_MAX, REPORT_INTERVAL, Ranking};
 use tailwater_plane::{Proposal, ProposeError};
-use tailwater_state::machine::{Machine, QUOTAS_LEVEL};
+use tailwater_state::ApplyError;
+use tailwater_state::machine::{Machine, QUOTAS_LEVEL, TENANTS_LEVEL};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -30,6 +32,9 @@ use crate::replica::question::Question;
 /// The time window that `top` covers.
 const WINDOW: Duration = Duration::from_secs(10);
 const REPORTS_MAX: usize = 2048;
+/// The number of clients' rows in all reports that are kept.
+const KEPT_ROWS_MAX: usize = 200_000;
+/// The number of prefixes, and of keys, that `top` shows.
 const ROWS_MAX: usize = 50;
 
 impl Consensus {
@@ -39,6 +44,8 @@ impl Consensus {
         match &asked.request {
             Some(Request::Usage(request)) => response.usage = Some(self.own_usage(request.prefix.clone()).await?),
             Some(Request::Quotas(request)) => response.quotas = Some(self.quotas(request).await?),
+            Some(Request::Export(request)) => response.export = Some(self.export(request).await?),
+            Some(Request::Restore(request)) => response.restore = Some(self.restore(request).await?),
             Some(Request::Top(_)) => response.top = Some(self.ask_home(asked).await.top.unwrap_or_else(|| self.top())),
             Some(Request::Report(report)) => {
                 // A report with no clients is just a request for the limits.
@@ -67,6 +74,20 @@ impl Consensus {
             both.any(|((_, limit), (_, used))| limit.is_some() && used >= limit).then_some(quota.prefix)
         });
         full.collect()
+    }
+
+    /// Whether a node has just reported that it denied a compaction. Only a leader hears of that.
+    #[must_use]
+    pub fn has_denied_compaction(&self) -> bool {
+        self.reports().iter().any(|(report, _)| report.has_denied_compaction)
+    }
+
+    /// Returns the bytes that a compaction would free. Visits every key.
+    ///
+    /// # Errors
+    /// Fails if another measurement takes too long.
+    pub async fn history_bytes(&self) -> Result<u64, ProposeError> {
+        Ok(self.usage(Bytes::new(), |_| true).await?.total.unwrap_or_default().history_bytes)
     }
 
     pub(super) fn may_have_quotas(&self) -> bool {
@@ -111,20 +132,17 @@ impl Consensus {
     async fn quotas(&self, request: &QuotasRequest) -> Result<QuotasResponse, ProposeError> {
         self.barrier().await?;
         if let Some(change) = request.change.clone() {
+            if matches!(&change, Change::Set(quota) if quota.limits.unwrap_or_default() == Amounts::default()) {
+                return Err(ApplyError::TableRefused("a quota needs at least one limit".into()).into());
+            }
             // A refused change must not raise the format level, because that would prevent a rollback.
             self.read_machine(move |machine| machine.check_quota(&change)).await??;
-            self.reach_level(QUOTAS_LEVEL, "quotas").await?;
+            // A quota gets the newest rules that all members know. Removing one needs none.
+            let is_set = matches!(request.change, Some(Change::Set(_)));
+            let has_newest = is_set && self.check_level(TENANTS_LEVEL, "quotas").is_ok();
+            self.reach_level(if has_newest { TENANTS_LEVEL } else { QUOTAS_LEVEL }, "quotas").await?;
             self.execute(Proposal::internal(Command::Quotas(request.clone().into()))).await?;
-            while self.read_machine(Machine::is_counting).await? {
-                // The change is already applied, so don't return `NoLeader`. That would tell the caller that the change
-                // had no effect and is safe to retry.
-                self.execute(Proposal::internal(Command::Quotas(Box::default()))).await.map_err(
-                    |error| match error {
-                        ProposeError::NoLeader => ProposeError::LeaderChanged,
-                        error => error,
-                    },
-                )?;
-            }
+            self.finish_counting().await?;
             self.hasten_level().await;
         }
         let mut quotas = self.read_machine(Machine::quotas).await?;
@@ -134,6 +152,19 @@ impl Consensus {
             });
         }
         Ok(QuotasResponse { quotas: self.with_watches(quotas).await? })
+    }
+
+    /// Adds entries to the log until every new quota has counted its keys.
+    async fn finish_counting(&self) -> Result<(), ProposeError> {
+        while self.read_machine(Machine::is_counting).await? {
+            // The change is already applied, so don't return `NoLeader`. That would tell the caller that the change
+            // had no effect and is safe to retry.
+            self.execute(Proposal::internal(Command::Quotas(Box::default()))).await.map_err(|error| match error {
+                ProposeError::NoLeader => ProposeError::LeaderChanged,
+                error => error,
+            })?;
+        }
+        Ok(())
     }
 
     /// Adds the watch usage, which is only known from the nodes' reports.
@@ -168,7 +199,11 @@ impl Consensus {
 
     fn forget_old_reports(&self) {
         let mut reports = self.shared.activity.lock();
-        while reports.len() >= REPORTS_MAX || reports.front().is_some_and(|(tick, _)| self.age(*tick) >= WINDOW) {
+        let mut rows: usize = reports.iter().map(|(_, report)| report.clients.len()).sum();
+        while let Some((tick, oldest)) = reports.front()
+            && (reports.len() >= REPORTS_MAX || rows > KEPT_ROWS_MAX || self.age(*tick) >= WINDOW)
+        {
+            rows -= oldest.clients.len();
             reports.pop_front();
         }
     }
@@ -208,7 +243,9 @@ impl Consensus {
                 list.extend(rows.iter().cloned().map(|row| if is_current { row } else { past(row) }));
             }
         }
-        let [clients, prefixes, keys] = lists.map(|rows| clients::busiest(rows, ROWS_MAX));
+        let [clients, prefixes, keys] = lists;
+        let clients = clients::busiest(clients, CLIENTS_MAX);
+        let [prefixes, keys] = [prefixes, keys].map(|rows| clients::busiest(rows, ROWS_MAX));
         let seconds = WINDOW.as_secs();
         let nodes = nodes.len() as u64;
         let is_partial = !self.is_home();
@@ -219,12 +256,13 @@ impl Consensus {
 /// Attributes connections to users. Connections are reported by address only, so they are added to a user's row only if
 /// that user is the only one at the address.
 fn with_named_connections(clients: &[Activity]) -> Vec<Activity> {
-    let rows = clients.iter().map(|row| {
-        let mut users = clients.iter().filter(|other| other.address == row.address && !other.name.is_empty());
-        match (users.next(), users.next()) {
-            (Some(user), None) if row.calls + row.watches == 0 => Activity { name: user.name.clone(), ..row.clone() },
-            _ => row.clone(),
-        }
+    let mut users = BTreeMap::<&str, Vec<&Bytes>>::new();
+    for row in clients.iter().filter(|row| !row.name.is_empty()) {
+        users.entry(&row.address).or_default().push(&row.name);
+    }
+    let rows = clients.iter().map(|row| match users.get(&*row.address).map(Vec::as_slice) {
+        Some(&[name]) if row.calls + row.watches == 0 => Activity { name: name.clone(), ..row.clone() },
+        _ => row.clone(),
     });
-    rows.collect::<Ranking>().busiest(ROWS_MAX)
+    rows.collect::<Ranking>().busiest(CLIENTS_MAX)
 }

@@ -84,6 +84,8 @@ pub fn salvage(data_dir: &Path) -> Result<Salvaged, StartError> {
     let mut machine = Machine::open(&events, index)?;
     let found = read_log(data_dir).and_then(|found| check_continues(&found.view(), events.state()).map(|()| found));
     let damage = match found {
+        // A restored member that has never run has no log yet.
+        Err(_) if !machine.bootstrapped() => None,
         Ok(found) => {
             let log = found.view();
             replay(&mut machine, &events, &log, log.last_index(), false)?;

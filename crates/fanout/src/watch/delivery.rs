@@ -33,6 +33,7 @@ use crate::{CreateWatch, StreamEnd, WatchFilter};
 mod cells;
 mod diverged;
 mod fetch;
+mod jumps;
 mod large;
 mod progress;
 pub(crate) mod quiet;
@@ -158,6 +159,8 @@ pub(crate) struct Delivery {
     ownership: crate::handle::Ownership,
     /// The last step of a move after which this cell was found to serve all of the stream's watchers.
     move_step: u64,
+    /// The newest jump of the revision for which the stream's watchers were checked.
+    jumped_to: Revision,
     /// Watchers that ended because the fanout discarded its state, and whose cancel responses haven't been sent yet.
     given_up: Vec<i64>,
     closed: bool,
@@ -185,6 +188,7 @@ impl Delivery {
             history_number: snapshot.history_number,
             ownership: snapshot.ownership(),
             move_step: snapshot.move_step(),
+            jumped_to: snapshot.jumps.newest(),
             given_up: Vec::new(),
             closed: false,
         }
@@ -230,7 +234,7 @@ impl Delivery {
         self.add(watch_id, create, resumes_at, &published);
     }
 
-    /// Cancels a watch as compacted, instead of adding its watcher.
+    /// Cancels a watch that has no watcher as compacted.
     fn cancel_new(&mut self, watch_id: i64, compacted: Revision, published: &Published) {
         self.hub.flow.ended(Ended::Compacted, 1);
         self.keep_id(watch_id);
@@ -453,6 +457,7 @@ impl Delivery {
             self.close(Ended::by(&end));
             return Next::Ended(end);
         }
+        self.cancel_restored(&published);
         if mail.tick && !has_lost_keys {
             self.tick(&published);
         }

@@ -1,7 +1,7 @@
 //! The delivery worker. It passes the streams affected by a published batch to the [`Sweep`], so that the tail thread
 //! doesn't have to. The tail thread wakes a few watchers itself, which is cheaper, and puts them ahead of any crowd.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tailwater_model::Revision;
+use tailwater_model::fair::Flow;
 
 use crate::StreamEnd;
 use crate::watch::Shared;
@@ -32,8 +33,10 @@ struct Work {
     published: bool,
     /// Whether the compacted revision has advanced.
     compacted: bool,
-    /// Whether the leader or the permissions have changed.
+    /// Whether the leader has changed, or auth was turned on or off.
     reviews: bool,
+    /// The users whose permissions have changed.
+    users: BTreeSet<Flow>,
     /// Whether all streams must be woken.
     wakes_all: bool,
     /// If set, all streams must end with this status.
@@ -43,8 +46,11 @@ struct Work {
 
 impl Work {
     fn is_empty(&self) -> bool {
-        let Self { groups, published, compacted, reviews, wakes_all, end, stopped } = self;
-        groups.is_empty() && end.is_none() && !(*published || *compacted || *reviews || *wakes_all || *stopped)
+        let Self { groups, published, compacted, reviews, users, wakes_all, end, stopped } = self;
+        groups.is_empty()
+            && users.is_empty()
+            && end.is_none()
+            && !(*published || *compacted || *reviews || *wakes_all || *stopped)
     }
 }
 
@@ -63,8 +69,10 @@ struct Stream {
     next_tick: Instant,
     /// Whether the stream gets progress after each compaction.
     follows_compactions: bool,
-    /// Whether the stream is woken when the leader or the permissions change.
+    /// Whether the stream is woken when the leader or its user's permissions change.
     requires_leader: bool,
+    /// A hash of the name of the stream's user.
+    user: Flow,
 }
 
 /// The delivery worker's state: work queued by the tail thread, and all open streams.
@@ -82,9 +90,17 @@ pub(crate) struct Wakeups {
 
 impl Wakeups {
     pub(crate) fn add_stream(&self, id: u64, inbox: Arc<Inbox>, shared: Weak<Shared>, next_tick: Instant) {
-        self.streams
-            .lock()
-            .insert(id, Stream { inbox, shared, next_tick, follows_compactions: false, requires_leader: false });
+        self.streams.lock().insert(
+            id,
+            Stream {
+                inbox,
+                shared,
+                next_tick,
+                follows_compactions: false,
+                requires_leader: false,
+                user: Flow::default(),
+            },
+        );
         let mut queued = self.queued.lock();
         self.ticks.lock().insert((next_tick, id), ());
         if queued.sleeps_until.take_if(|until| next_tick < *until).is_some() {
@@ -146,6 +162,20 @@ impl Wakeups {
     pub(crate) fn review(&self) {
         self.queued.lock().work.reviews = true;
         self.changed.notify_one();
+    }
+
+    /// Like [`Wakeups::review`], but only for the streams of these users.
+    pub(crate) fn review_users(&self, names: &[Vec<u8>]) {
+        if !names.is_empty() {
+            self.queued.lock().work.users.extend(names.iter().map(|name| Flow::new(name, 0)));
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn set_user(&self, id: u64, name: &str) {
+        if let Some(stream) = self.streams.lock().get_mut(&id) {
+            stream.user = Flow::new(name.as_bytes(), 0);
+        }
     }
 
     /// Queues wake-ups for all streams.
@@ -254,8 +284,10 @@ impl Wakeups {
                 round.wake(&stream.inbox);
             }
         }
-        if work.reviews || work.wakes_all {
-            for stream in self.streams.lock().values().filter(|stream| work.wakes_all || stream.requires_leader) {
+        if work.reviews || work.wakes_all || !work.users.is_empty() {
+            let is_reviewed =
+                |stream: &Stream| stream.requires_leader && (work.reviews || work.users.contains(&stream.user));
+            for stream in self.streams.lock().values().filter(|stream| work.wakes_all || is_reviewed(stream)) {
                 round.wake(&stream.inbox);
             }
         }

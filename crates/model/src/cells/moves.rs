@@ -171,7 +171,7 @@ impl CellTable {
 
 /// Whether a span overlaps a range, given as etcd's `key` and `range_end`. An empty range is treated as its start key,
 /// as in routing.
-fn overlaps(span: &Span, key: &[u8], range_end: &[u8]) -> bool {
+pub(crate) fn overlaps(span: &Span, key: &[u8], range_end: &[u8]) -> bool {
     let reaches_start = key >= &span.start[..] || range_end == [0] || range_end > &span.start[..];
     reaches_start && (span.end.is_empty() || key < &span.end[..])
 }

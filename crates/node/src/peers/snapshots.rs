@@ -43,6 +43,14 @@ pub fn of_store(log: EventLog, table: Option<Table>) -> anyhow::Result<SnapshotM
     Snapshots::new(log).open(table).map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
 }
 
+/// Starts a snapshot of some keys.
+///
+/// # Errors
+/// Fails if no thread can be started.
+pub fn of_part(part: tailwater_service::snapshot::Part) -> anyhow::Result<SnapshotMessages> {
+    part.open().map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
+}
+
 /// Fetches snapshots from the other nodes in the directory.
 #[derive(Clone)]
 pub(crate) struct Elsewhere {

@@ -1,6 +1,7 @@
 //! The observers and checks that give each kind of node its conditions; see [`tailwater_report::health`]. This file
 //! has those that several kinds share.
 
+pub(super) mod compaction;
 pub(super) mod disk_space;
 pub(super) mod kept_data;
 pub(super) mod lag;

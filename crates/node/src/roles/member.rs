@@ -23,6 +23,7 @@ use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
 use tailwater_plane::{Plane, Proposal, ProposeError};
 use tailwater_report::health::{Condition, Health};
 use tailwater_service::compactor::auto_compact;
+use tailwater_state::machine::Machine;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -154,10 +155,12 @@ impl MemberNode {
                 };
                 let mode = self.config.auto_compaction;
                 let has_cells = || self.consensus.table().borrow().is_some();
-                let compaction = auto_compact(mode, self.write_plane.clone(), own, newest, has_cells);
+                let jumps = || async { self.consensus.read_machine(Machine::jumps).await.ok() };
+                let compaction = auto_compact(mode, self.write_plane.clone(), own, newest, has_cells, jumps);
                 let keeping = async {
                     tokio::join!(
                         compaction,
+                        checks::compaction::watch(mode, &self.health, &self.consensus),
                         self.keep_members(),
                         self.keep_alarm(),
                         self.keep_mirror_led(),

@@ -74,6 +74,7 @@ impl Condition {
                 | Self::LeaderChanges
                 | Self::CellAway
                 | Self::TenantQuota
+                | Self::NoCompaction
         )
     }
 }
@@ -348,6 +349,14 @@ conditions! {
         summary: "this member's store is near its quota",
         remedy: "writes stop at the quota. Delete keys and compact, or raise --quota-backend-bytes on all members",
         section: "A store is near its quota",
+    }
+    NoCompaction {
+        kind: "no-compaction",
+        effect: Warns,
+        logged: Warning,
+        summary: "nothing compacts this store",
+        remedy: "its history grows until writes stop. Set --auto-compaction-retention on all members, such as 10m",
+        section: "Nothing compacts the store",
     }
     QuotaAllowance {
         kind: "quota-allowance",

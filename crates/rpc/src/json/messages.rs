@@ -54,12 +54,12 @@ impl Codec {
     }
 
     /// Converts the first value in `json` to a protobuf request. Empty input means an empty message. Unknown fields and
-    /// unknown enum names are ignored.
+    /// unknown enum names are ignored, as in etcd. But a misspelt change of a quota must not look like a success.
     pub(super) fn request(&self, json: &[u8]) -> Result<Vec<u8>, String> {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Vec::new());
         }
-        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let options = DeserializeOptions::new().deny_unknown_fields(self.request.name() == "QuotasRequest");
         let mut input = serde_json::Deserializer::from_slice(json);
         let message = DynamicMessage::deserialize_with_options(self.request.clone(), &mut input, &options);
         match message.and_then(|message| strict::check(json, &self.request).map(|()| message)) {

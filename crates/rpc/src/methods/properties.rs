@@ -57,7 +57,7 @@ impl Method {
             // These call other methods, with the same credentials.
             Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock => Access::Own,
             // These require a routing header or proof that the caller is a node.
-            Report | Consult => Access::Own,
+            Restore | Report | Consult => Access::Own,
             LeaseGrant | LeaseRevoke | LeaseTimeToLive | LeaseLeases | MemberList | Status => Access::Known,
             // This applies to listing alarms. Raising and disarming them requires root.
             Alarm => Access::Known,
@@ -65,7 +65,7 @@ impl Method {
             Compact | MemberRemove | MemberPromote | Defragment | Hash | HashKv | Snapshot | MoveLeader | Downgrade
             | AuthEnable | AuthDisable | UserAdd | UserList | UserDelete | UserChangePassword | UserGrantRole
             | UserRevokeRole | RoleAdd | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Move
-            | Repair | Steer | Top | Quotas => Access::Root,
+            | Repair | Steer | Top | Quotas | Export => Access::Root,
         }
     }
 
@@ -81,10 +81,10 @@ impl Method {
             // The creation of each watcher is audited separately.
             Watch => Audited::Never,
             LeaseKeepAlive | Status | Consult | Report | HealthCheck | HealthWatch => Audited::Never,
-            Compact | MemberAdd | MemberRemove | MemberUpdate | MemberPromote | Defragment | Hash | HashKv
-            | Snapshot | MoveLeader | Downgrade | AuthEnable | AuthDisable | Authenticate | UserAdd | UserGet
-            | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
-            | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => Audited::AsAdmin,
+            Export | Restore | Compact | MemberAdd | MemberRemove | MemberUpdate | MemberPromote | Defragment
+            | Hash | HashKv | Snapshot | MoveLeader | Downgrade | AuthEnable | AuthDisable | Authenticate | UserAdd
+            | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd
+            | RoleGet | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => Audited::AsAdmin,
         }
     }
 
@@ -94,12 +94,12 @@ impl Method {
         match self {
             Range | RangeStream | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKv | Snapshot
             | AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList | Leader | Observe | Consult
-            | Top | Usage | HealthCheck | HealthWatch => true,
+            | Top | Usage | Export | HealthCheck | HealthWatch => true,
             Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive | MemberAdd
             | MemberRemove | MemberUpdate | MemberPromote | Alarm | Defragment | MoveLeader | Downgrade
             | AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole
             | RoleAdd | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Resign
-            | Lock | Unlock | Move | Repair | Steer | Quotas | Report => false,
+            | Lock | Unlock | Move | Repair | Steer | Quotas | Restore | Report => false,
         }
     }
 
@@ -113,7 +113,7 @@ impl Method {
             | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
             | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
             | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | HealthCheck
-            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Export | Restore | Report => false,
         }
     }
 
@@ -127,7 +127,7 @@ impl Method {
             | Authenticate | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole
             | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission
             | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock | HealthCheck
-            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+            | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Export | Restore | Report => false,
         }
     }
 
@@ -150,7 +150,7 @@ impl Method {
     /// anyway.
     pub fn is_for_leader(self) -> bool {
         match self {
-            Top | Usage | Quotas | Report => true,
+            Top | Usage | Quotas | Export | Restore | Report => true,
             Range | RangeStream | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke
             | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList
             | MemberPromote | Alarm | Status | Defragment | Hash | HashKv | Snapshot | MoveLeader | Downgrade
@@ -172,7 +172,7 @@ impl Method {
             | UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole
             | RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign
             | Proclaim | Leader | Observe | Resign | Lock | Unlock | Move | Repair | Consult | Steer | Top | Usage
-            | Quotas | Report => false,
+            | Quotas | Export | Restore | Report => false,
         }
     }
 
@@ -186,7 +186,7 @@ impl Method {
             | AuthDisable | AuthStatus | Authenticate | UserAdd | UserGet | UserList | UserDelete
             | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet | RoleList | RoleDelete
             | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Leader | Observe | Resign | Lock
-            | Unlock | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => false,
+            | Unlock | Move | Repair | Consult | Steer | Top | Usage | Quotas | Export | Restore | Report => false,
         }
     }
 
@@ -201,7 +201,8 @@ impl Method {
             | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | AuthEnable | AuthDisable | UserAdd | UserGet
             | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | Campaign | Proclaim | Leader
-            | Observe | Resign | Lock | Unlock | Move | Consult | Steer | Top | Usage | Quotas | Report => false,
+            | Observe | Resign | Lock | Unlock | Move | Consult | Steer | Top | Usage | Quotas | Export | Restore
+            | Report => false,
         }
     }
 
@@ -209,9 +210,8 @@ impl Method {
     pub(crate) fn header_at(self) -> HeaderAt {
         match self {
             RangeStream => HeaderAt::Nested,
-            Snapshot | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Report => {
-                HeaderAt::Nowhere
-            }
+            Snapshot | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Top | Usage | Quotas | Export
+            | Restore | Report => HeaderAt::Nowhere,
             Range | Put | DeleteRange | Txn | Compact | Watch | LeaseGrant | LeaseRevoke | LeaseKeepAlive
             | LeaseTimeToLive | LeaseLeases | MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote
             | Alarm | Status | Defragment | Hash | HashKv | MoveLeader | Downgrade | AuthEnable | AuthDisable
@@ -275,7 +275,9 @@ impl Method {
             Top => &["tailwater/top"],
             Usage => &["tailwater/usage"],
             Quotas => &["tailwater/quotas"],
-            RangeStream | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Report => &[],
+            RangeStream | HealthCheck | HealthWatch | Move | Repair | Consult | Steer | Export | Restore | Report => {
+                &[]
+            }
         }
     }
 }
@@ -293,7 +295,7 @@ mod tests {
     fn these_methods_require_root() {
         let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
                         AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
-                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Repair Steer Top Quotas";
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Repair Steer Top Quotas Export";
         assert_eq!(names(|method| method.access() == Access::Root), expected);
     }
 

@@ -21,7 +21,7 @@ use super::print::{escaped, remark, say};
 use crate::commands::connection::flags::ClusterFlags;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const AFTER_A_MOVE: &str = "If some of these keys have moved between cells, the others may have more history; \
+pub(super) const AFTER_A_MOVE: &str = "If some of these keys came from another cell or cluster, the others may have more history; \
     choose them by their own prefixes";
 const BACKUPS: &str = "use a snapshot, or `tailwater archive history` and `tailwater archive diff`";
 

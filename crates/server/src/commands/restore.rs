@@ -1,10 +1,12 @@
 //! `tailwater restore`: finds the earlier state of some keys, which `put_back` then writes.
 
+mod checks;
 pub(crate) mod flags;
-mod origin;
+pub(super) mod origin;
 pub(super) mod plan;
 pub(super) mod put_back;
 mod rescue;
+mod steps;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,18 +18,21 @@ use bytes::Bytes;
 use tailwater_api::errors::COMPACTED;
 use tailwater_api::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_api::tenants::Settings;
 use tailwater_config::log::LogConfig;
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Scope};
 use tailwater_report::telemetry;
 use tailwater_snapshot::{Change, Shape, UNKNOWN_TTL};
+use tailwater_state::machine::settings_within;
 use tokio::time::timeout;
 
-use self::origin::Origin;
+use self::origin::{FileOrigin, Origin};
 use self::plan::Version;
 use self::put_back::{Earlier, PutBack};
 use super::connection::plain;
 use super::history::AFTER_A_MOVE;
 use super::history::replay::replay_all;
+use super::keys::each_key;
 use super::print::{escaped, remark};
 use super::snapshot::{Partial, SnapshotFile};
 use crate::commands::restore::flags::{KeysFlags, PutBackFlags};
@@ -52,11 +57,14 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
             let file = SnapshotFile::open(path, false)?;
             let (earlier, origin) = of_snapshot(&file, revision, &put_back.scope, &flags.keys)?;
             let mut plan = put_back.preview(earlier).await?;
-            // Only a file from a fanout's memory names no members.
-            if origin.members.is_empty() {
-                rescue::warn_of_later_writes(&origin, &put_back, &mut plan).await;
+            if file.reader.facts()?.is_from_memory() {
+                ensure!(
+                    !flags.keys.with_users_and_quotas,
+                    "a snapshot from a fanout's memory has no passwords or quotas"
+                );
+                rescue::warn_of_later_writes(&origin.origin, &put_back, &mut plan).await;
             } else {
-                origin.warn_if_foreign(&put_back, &mut plan).await;
+                origin.judge(&put_back, &mut plan).await;
             }
             if let Err(lack) = file.check_is_newest() {
                 plan.warn(&format!("{lack:#}"));
@@ -64,18 +72,20 @@ async fn restore(flags: &PutBackFlags) -> anyhow::Result<()> {
             plan
         }
         (None, Some(revision)) => {
+            ensure!(!flags.keys.with_users_and_quotas, "--with-users-and-quotas requires --snapshot or --archive");
             let earlier = of_history(&put_back, revision).await?;
             let deleted = deleted_until(&put_back, &flags.keys.prefix, revision).await;
             put_back.preview(Earlier { deleted, ..earlier }).await?
         }
         (None, None) => bail!("--time requires --archive"),
     };
-    put_back.finish(&plan).await
+    put_back.finish(plan).await
 }
 
 async fn of_history(put_back: &PutBack<'_>, revision: i64) -> anyhow::Result<Earlier> {
     let mut keys = BTreeMap::new();
-    let read = put_back.each_key(revision, |found| drop(keys.insert(found.key.clone(), found.into()))).await;
+    let keep = |found: &KeyValue| drop(keys.insert(found.key.clone(), found.into()));
+    let read = each_key(&put_back.client, &put_back.scope, revision, keep).await;
     ensure!(
         !read.as_ref().is_err_and(|error| error.reason() == COMPACTED),
         "the cluster has compacted revision {revision}; use --snapshot or --archive to restore the keys from a backup. \
@@ -113,7 +123,7 @@ fn of_snapshot(
     revision: Option<i64>,
     scope: &Scope,
     flags: &KeysFlags,
-) -> anyhow::Result<(Earlier, Origin)> {
+) -> anyhow::Result<(Earlier, FileOrigin)> {
     file.check()?;
     let (name, reader) = (file.name(), &file.reader);
     let mut incomplete = None;
@@ -149,7 +159,8 @@ fn of_snapshot(
     }
     let shape = Shape::of(reader, &facts)?;
     let revision = revision.unwrap_or(shape.revision);
-    let oldest = shape.compacted.max(1);
+    // In our own files, a gap in the revisions is a jump, and no sign that history is missing.
+    let oldest = if facts.history == 0 { shape.compacted } else { facts.compacted().unwrap_or(0) }.max(1);
     ensure!(
         (oldest..=shape.revision).contains(&revision),
         "{name} contains only revisions {oldest} to {}",
@@ -195,9 +206,12 @@ fn of_snapshot(
             ttls.insert(lease.id, lease.ttl);
         }
     }
-    let earlier = Earlier { name: format!("revision {revision} of {name}"), keys, ttls, incomplete, deleted };
+    let all = Settings { users: facts.auth.users, roles: facts.auth.roles, quotas: reader.quotas()? };
+    let settings = settings_within(scope, all);
+    let earlier = Earlier { name: format!("revision {revision} of {name}"), keys, ttls, incomplete, deleted, settings };
     let cells = reader.cells()?.unwrap_or_default().cells;
-    Ok((earlier, Origin { name, revision, members: facts.members, cells }))
+    let origin = Origin { name, revision, history_id: facts.history };
+    Ok((earlier, FileOrigin { origin, newest: shape.revision, members: facts.members, cells }))
 }
 
 /// Returns the held move if a snapshot with this table has its leftover copy instead of the owner's keys.

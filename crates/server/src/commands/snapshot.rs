@@ -12,6 +12,7 @@ mod etcd_log;
 mod export;
 mod file;
 pub(crate) mod flags;
+pub(super) mod part;
 mod partial;
 mod restore;
 mod save;

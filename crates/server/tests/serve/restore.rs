@@ -127,6 +127,6 @@ fn deletes_make_room_in_a_quota_and_a_refused_restore_leaves_no_lease() {
             .contains("none of the selected keys can be restored")
     );
     let refusal = server.command(&format!("restore --snapshot={file} --prefix=/")).unwrap_err();
-    assert!(refusal.contains("make room in the quota"), "{refusal}");
+    assert!(refusal.contains("nothing was written: / would have 2 keys"), "{refusal}");
     assert!(server.command("lease list").unwrap().contains("found 0 leases"));
 }

@@ -78,7 +78,7 @@ fn variables_give_a_script_a_login_but_never_another_cluster() {
     assert_eq!(ask(&server, "get /b --user=root:secret"), "");
 
     let (code, errors) = run(&format!("--endpoints={}", address(&other)), &[]);
-    assert!(code == Some(1) && errors.contains("warning: the archive belongs to cluster"), "{errors}");
+    assert!(code == Some(1) && errors.contains("the archive belongs to cluster"), "{errors}");
     assert_eq!(ask(&other, "get /a"), "");
 }
 
@@ -118,10 +118,13 @@ fn a_lagging_archive_an_unused_prefix_and_missing_rights_are_named() {
         outcome(tailwater(&[&restore, flags].concat())).1
     };
     assert!(run(&["--prefix=/typo"]).contains("no key has this prefix"));
-    let errors = run(&["--prefix=/new"]);
-    assert!(errors.contains("get --rev=4") && errors.contains("or add --yes"), "{errors}");
-    let errors = run(&["--prefix=/new", "--yes"]);
-    assert!(errors.contains("cannot write /new, so nothing was written"), "{errors}");
+    for more in ["--yes", "--dry-run"] {
+        let errors = run(&["--prefix=/new", more]);
+        assert!(
+            errors.contains("get --rev=4") && errors.contains("nothing was written: cannot write /new"),
+            "{errors}"
+        );
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod audit;
 mod batches;
+mod hosted;
 mod locks;
 mod new_fanouts;
 mod rebalancing;

@@ -180,7 +180,7 @@ impl Claimed {
 
     /// Returns the user, whatever the time.
     pub(super) fn user(&self) -> Caller {
-        Caller { user: self.username.clone(), auth_revision: whole(self.revision) }
+        Caller { user: self.username.clone(), auth_revision: whole(self.revision), is_restoring: false }
     }
 }
 

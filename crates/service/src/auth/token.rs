@@ -47,7 +47,7 @@ impl Tokens {
             Self::Delegated(tokens) => tokens.caller(token),
             Self::Simple(tokens) => {
                 let user = tokens.user(rules, token, tokens.now())?;
-                Some(Caller { user, auth_revision: rules.revision() })
+                Some(Caller { user, auth_revision: rules.revision(), is_restoring: false })
             }
         }
     }
@@ -109,6 +109,11 @@ impl Tokens {
             }
             _ => false,
         }
+    }
+
+    /// Whether a token names the auth revision of its login, and so ends with any change of users or roles, as in etcd.
+    pub(crate) fn name_revisions(&self) -> bool {
+        matches!(self, Self::Jwt(_) | Self::Delegated(_))
     }
 
     /// Whether only a member can issue tokens.

@@ -128,10 +128,12 @@ impl ApiServer {
         id: Option<LeaseId>,
     ) -> Result<(), Fault> {
         let Some(caller) = self.limited_caller(credentials).await? else { return Ok(()) };
+        let caller = self.for_leader(caller, credentials, false);
         match self.write_plane().ask_leader(plane::Request::CheckLease(caller, right, id)).await.map(drop) {
             Err(error) if is_stale(&error) => {
                 self.settle(false).await?;
-                let (caller, _) = self.authorize(credentials, Auth::check_known).await?;
+                let caller =
+                    self.for_leader(self.authorize(credentials, Auth::check_known).await?.0, credentials, true);
                 Ok(self.write_plane().ask_leader(plane::Request::CheckLease(caller, right, id)).await.map(drop)?)
             }
             checked => Ok(checked?),

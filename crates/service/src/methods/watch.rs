@@ -6,11 +6,12 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::request::Parts;
 use prost::Message;
 use tailwater_api::cells::WatchFloor;
@@ -20,7 +21,7 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{FrameError, RequestStream};
 use tailwater_api::write::Caller;
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
-use tailwater_model::{KeyRange, Keys, Revision};
+use tailwater_model::{AuthFacts, KeyRange, Keys, Revision};
 use tailwater_rpc::marks::{FIRST_SWAPPED, WatchMarks};
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::open_watches::{Entered, OpenWatches};
@@ -33,7 +34,7 @@ use tailwater_state::{Auth, Right};
 use tokio::time::{Instant, Sleep};
 
 use crate::answer::Chunks;
-use crate::auth::{AuthView, Credentials};
+use crate::auth::Credentials;
 use crate::server::ApiServer;
 use crate::server::stall::for_stream;
 use crate::server::tenants::WatchCount;
@@ -47,8 +48,8 @@ const RAISE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct WatchCall {
     server: ApiServer,
     credentials: Credentials,
-    /// The auth state that all watchers were last checked against.
-    view: Arc<AuthView>,
+    /// The auth state that all watchers were last checked against. An idle stream must not keep an old one in memory.
+    checked: Weak<AuthFacts>,
     /// The user that the stream's watchers were authorized for. The token only has to be valid when a watcher is
     /// created.
     caller: Option<Caller>,
@@ -58,8 +59,8 @@ pub(crate) struct WatchCall {
     control: WatchControl,
     count: WatchCount,
     stream: Pin<Box<WatchStream>>,
-    /// A request that is waiting either for this node to reach the highest position that clients have seen, or for the
-    /// watch limits.
+    /// A request that is waiting for this node to reach the highest position that clients have seen, for the watch
+    /// limits, or for its refusal to be due.
     waiting: Option<Waiting>,
     /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
     has_floors: bool,
@@ -92,6 +93,8 @@ struct Waiting {
 enum Deferred {
     /// A new watcher, and the ID of the one that it replaces.
     Create(CreateWatch, Option<i64>),
+    /// A watcher that is refused, and why.
+    Refusal(CreateWatch, String),
     Progress,
 }
 
@@ -122,7 +125,7 @@ impl WatchCall {
         }
         Self {
             requests: RequestStream::new(ReadAhead::new(body), server.config().message_bytes_max()),
-            view: server.auth(),
+            checked: Arc::downgrade(&server.auth().facts),
             count: WatchCount::new(server.clone(), &credentials),
             server,
             credentials,
@@ -160,13 +163,14 @@ impl WatchCall {
     /// Reads and handles the available requests.
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         for _ in 0..REQUESTS_PER_TURN {
-            if let Some(waiting) = &mut self.waiting {
+            while let Some(waiting) = &mut self.waiting {
                 match waiting.reached.as_mut().poll(cx) {
                     Poll::Pending => return Ok(()),
                     Poll::Ready(reached) => reached?,
                 }
                 match self.waiting.take().map(|waiting| waiting.request) {
                     Some(Deferred::Create(create, replaces)) => self.begin(create, replaces)?,
+                    Some(Deferred::Refusal(create, reason)) => self.control.create(create, Some(reason)),
                     Some(Deferred::Progress) => self.progress(),
                     None => {}
                 }
@@ -295,11 +299,20 @@ impl WatchCall {
             return Ok(());
         }
         let may = |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &key, &range_end);
-        let authorized =
-            self.server.authorize_here(&self.credentials, may).map(|(caller, _)| &*self.caller.insert(caller));
+        let authorized = self.server.authorize_here(&self.credentials, may).map(|(caller, _)| {
+            if !caller.user.is_empty() && self.caller.as_ref().is_none_or(|known| known.user != caller.user) {
+                self.control.set_user(&caller.user);
+            }
+            &*self.caller.insert(caller)
+        });
         self.count.set(self.control.watchers());
-        let denied = self.count.admit(&self.credentials, &create, authorized)?;
-        self.control.create(create, denied);
+        match self.count.admit(&self.credentials, &create, authorized)? {
+            Some((reason, pause)) if !pause.is_zero() => {
+                let reached = Box::pin(tokio::time::sleep(pause).map(Ok));
+                self.waiting = Some(Waiting { reached, request: Deferred::Refusal(create, reason) });
+            }
+            denied => self.control.create(create, denied.map(|(reason, _)| reason)),
+        }
         Ok(())
     }
 
@@ -313,13 +326,18 @@ impl WatchCall {
     /// Cancels watchers that have lost read permission, before they receive more events. Uses the auth state that is
     /// currently visible on this node. etcd lets such watchers continue.
     fn recheck(&mut self) {
-        if self.server.is_auth_at(&self.view) {
+        if std::ptr::eq(self.checked.as_ptr(), Arc::as_ptr(&self.server.fanout().peek().auth)) {
             return;
         }
-        self.view = self.server.auth();
+        let view = self.server.auth();
+        self.checked = Arc::downgrade(&view.facts);
         let Some(caller) = &mut self.caller else { return };
-        let rules = &self.view.rules;
-        self.server.refresh_caller(&self.view, &self.credentials, caller);
+        let rules = &view.rules;
+        let was_anonymous = caller.user.is_empty();
+        self.server.refresh_caller(&view, &self.credentials, caller);
+        if was_anonymous {
+            self.control.set_user(&caller.user);
+        }
         self.control.deny(&|range| {
             let (key, range_end) = range.to_etcd();
             let checked = rules.check_range(caller, Right::Read, &key, &range_end);

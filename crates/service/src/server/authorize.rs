@@ -48,7 +48,8 @@ impl ApiServer {
             return self.holder_of(rules, token, credentials.token_use).ok_or(Fault::InvalidAuthToken);
         }
         let user = credentials.common_name.as_ref();
-        let known = |user: &Arc<str>| Caller { user: user.to_string(), auth_revision: rules.revision() };
+        let known =
+            |user: &Arc<str>| Caller { user: user.to_string(), auth_revision: rules.revision(), is_restoring: false };
         Ok(user.map(known).unwrap_or_default())
     }
 
@@ -66,6 +67,18 @@ impl ApiServer {
         })?;
         self.token_uses().on_accepted(key);
         Some(caller)
+    }
+
+    /// Returns `caller` as the leader should get it. The leader refuses a caller from before its last change of users or
+    /// roles, whoever that was about. This lifts that rule where it protects nothing. Rights are checked there in any case.
+    ///
+    /// No change voids a certificate. A new password voids a simple token, so that must have been checked against a state
+    /// that `is_settled`: it has all changes from before the call.
+    pub(crate) fn for_leader(&self, mut caller: Caller, credentials: &Credentials, is_settled: bool) -> Caller {
+        if !caller.user.is_empty() && (credentials.token.is_none() || is_settled && !self.tokens().name_revisions()) {
+            caller.auth_revision = u64::MAX;
+        }
+        caller
     }
 
     /// Updates a running stream's `caller` after the auth state has changed to `view`.

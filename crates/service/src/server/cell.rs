@@ -1,7 +1,6 @@
 //! The replica side of a multi-cell cluster: a node serves only its cell's keys, and raises the cell's revision before
 //! responding at a higher one. The other side is the gateway crate's `Cells`, which routes calls to the cells.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures_util::FutureExt as _;
@@ -13,7 +12,7 @@ use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::etcdserverpb::{RangeRequest, TxnRequest};
 use tailwater_api::write::command::Command;
 use tailwater_fanout::ReadSnapshot;
-use tailwater_model::{CellTable, Keys, Position, Revision, Slot, Slots};
+use tailwater_model::{CellTable, KeyRange, Keys, Position, Revision, Slot, Slots};
 use tailwater_plane as plane;
 use tailwater_rpc::methods::Method;
 use tailwater_rpc::status::{Code, Fault};
@@ -68,8 +67,8 @@ impl ApiServer {
 
     /// Fails if a request names a revision from before its keys last moved. Call this after the read.
     pub(crate) fn check_not_moved(&self, request: &RangeRequest) -> Result<(), Fault> {
-        let is_lost = |table: &Arc<CellTable>| request.revision < table.moved_at(&request.key, &request.range_end).0;
-        let is_compacted = request.revision > 0 && self.fanout().peek().cells.as_ref().is_some_and(is_lost);
+        let range = || KeyRange::from_etcd(request.key.clone(), request.range_end.clone());
+        let is_compacted = request.revision > 0 && request.revision < self.fanout().peek().moved_at(&range()).0;
         if is_compacted { Err(Fault::Compacted) } else { Ok(()) }
     }
 

@@ -11,7 +11,9 @@ mod names;
 mod observation;
 mod outcome;
 mod record;
+mod repeats;
 mod request_log;
+mod restore;
 mod watch_limits;
 mod watches;
 
@@ -25,6 +27,7 @@ use tailwater_api::tenants::{
 use tailwater_model::KeyRange;
 use tailwater_plane as plane;
 use tailwater_state::Right;
+use tailwater_state::machine::FORMAT_LEVEL;
 
 pub use self::audit::{AUDIT_LOG_TARGET, AuditLevel, Auditor};
 pub use self::call_notes::{log_untaken_note, take_note};
@@ -44,9 +47,16 @@ pub(crate) struct Tenants {
     activity: activity::Counts,
     log: request_log::RequestLog,
     lists: lists::Lists,
+    repeats: repeats::Repeats,
     watches: watches::Watches,
     watch_limits: watch_limits::WatchLimits,
     auditor: OnceLock<Arc<dyn Auditor>>,
+}
+
+/// Returns a node's report to the leader, with only its `clients`.
+#[must_use]
+pub fn report_of(node_id: u64, clients: Vec<Activity>) -> NodeActivity {
+    NodeActivity { node_id, clients, format_level: FORMAT_LEVEL, ..NodeActivity::default() }
 }
 
 impl ApiServer {

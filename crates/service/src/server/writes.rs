@@ -60,10 +60,11 @@ impl ApiServer {
         command: &Command,
         (history_number, leases): (u64, Vec<i64>),
     ) -> Result<Answer, Fault> {
+        caller = self.for_leader(caller, credentials, false);
         let mut proposed = self.send_to_leader(credentials, caller.clone(), command).await;
         if proposed.as_ref().is_err_and(is_stale) {
             self.settle(false).await?;
-            (caller, _) = self.authorize_command(credentials, command).await?;
+            caller = self.for_leader(self.authorize_command(credentials, command).await?.0, credentials, true);
             proposed = self.send_to_leader(credentials, caller.clone(), command).await;
         }
         if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
@@ -78,7 +79,7 @@ impl ApiServer {
             command: Cow::Borrowed(command),
             flow: flow_of(command, by.flow(&caller.user)),
             stages: Some(&by.stages),
-            caller: Some(caller),
+            caller: Some(Caller { is_restoring: by.is_restoring, ..caller }),
             floor: self.seen().get(),
             id: None,
         };
@@ -134,6 +135,12 @@ impl ApiServer {
                 }
             }
         }
+    }
+
+    /// Returns the size of the largest put request that is accepted.
+    pub(crate) fn put_bytes_max(&self) -> usize {
+        let limit = self.shared.config.request_bytes_max();
+        (0..limit).rfind(|bytes| self.raft_bytes(*bytes) <= limit).unwrap_or(0)
     }
 
     /// Returns the size of the raft request that etcd would build: the client's request as a field, plus a header whose

@@ -35,7 +35,11 @@ const PUT_EXTRA_BYTES: u64 = 48;
 pub(super) fn proposal(operation: u64, command: Command) -> Proposal<'static> {
     let user = format!("u{}", operation % 2);
     let flow = flow_of(&command, Flow::new(user.as_bytes(), (operation % 3) as u32));
-    let caller = matches!(command, Command::LeaseGrant(_)).then_some(Caller { user, auth_revision: u64::MAX });
+    let caller = matches!(command, Command::LeaseGrant(_)).then_some(Caller {
+        user,
+        auth_revision: u64::MAX,
+        is_restoring: false,
+    });
     Proposal { flow, caller, ..Proposal::internal(command) }
 }
 
@@ -76,7 +80,7 @@ impl World {
                 },
             ),
         };
-        Quota { prefix: prefix.into(), user: user.into(), limits: Some(limits) }
+        Quota { prefix: prefix.into(), user: user.into(), limits: Some(limits), format_level: 0 }
     }
 
     pub(super) fn change_quotas(&mut self, gateway: At) -> Checked {

@@ -85,7 +85,13 @@ impl Facts {
     /// Whether the snapshot was taken from a fanout's memory, which knows neither passwords nor the TTLs of leases.
     #[must_use]
     pub fn is_from_memory(&self) -> bool {
-        self.members.is_empty()
+        self.members.is_empty() && self.history == 0
+    }
+
+    /// Whether the snapshot was saved of some prefixes on purpose. It then names no members.
+    #[must_use]
+    pub fn is_of_prefixes(&self) -> bool {
+        !self.ranges.is_empty() && !self.is_from_memory()
     }
 
     /// Returns the metadata as database rows. Includes every bucket in [`bucket::FACTS`], even if empty.

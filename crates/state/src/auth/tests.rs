@@ -26,7 +26,7 @@ fn auth(permissions: &[authpb::Permission]) -> Auth {
 }
 
 fn caller(user: &str) -> Caller {
-    Caller { user: user.into(), auth_revision: 1 }
+    Caller { user: user.into(), auth_revision: 1, is_restoring: false }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::TXN_LEVELS_MAX;
 use crate::machine::fuzzing::nested_txn;
 
 fn command(levels: usize) -> write::Command {
-    let caller = Some(Caller { user: "somebody".into(), auth_revision: 3 });
+    let caller = Some(Caller { user: "somebody".into(), auth_revision: 3, is_restoring: false });
     write::Command {
         request_id: None,
         proposal_id: 1,

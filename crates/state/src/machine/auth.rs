@@ -217,7 +217,7 @@ impl Machine {
 
     /// Returns the auth revision to store with a new password. It makes a password change detectable even if the hash
     /// stays the same.
-    fn password_revision(&self) -> u64 {
+    pub(super) fn password_revision(&self) -> u64 {
         if self.level() < PASSWORDS_LEVEL { 0 } else { self.auth.revision() + 1 }
     }
 
@@ -240,7 +240,7 @@ impl Machine {
     }
 
     /// Completes a change: increments the auth revision, and queues the new state for storage and readers.
-    fn auth_changed(&mut self) {
+    pub(super) fn auth_changed(&mut self) {
         self.auth.set_revision(self.auth.revision() + 1);
         self.store_auth();
     }

@@ -14,6 +14,7 @@ mod repair;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::cells::{self, Add, Cell, Init, Join, Point, Table, step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
@@ -21,7 +22,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Fact, HistoryId, KeyRange, Keys, Position, Revision, Slot};
 
-use super::{LeaseChange, Machine, MachineError, REPAIRS_LEVEL, encode};
+use super::{LeaseChange, Machine, MachineError, REPAIRS_LEVEL, TENANTS_LEVEL, encode, quota_in_the_way};
 use crate::{Answer, ApplyError};
 use home_state::Delta;
 pub use identity::Verdict;
@@ -117,7 +118,7 @@ impl Machine {
             Command::Txn(txn) => serves(Keys::Txn(txn)),
             Command::Quotas(request) => {
                 let prefix = request.changed().map(|quota| &quota.prefix);
-                prefix.map_or(Ok(()), |prefix| moving::check_not_moving(table, prefix, request))?;
+                prefix.map_or(Ok(()), |prefix| self.check_not_moving(table, prefix, request))?;
                 prefix.map(|prefix| table.owners_of_quota(prefix)).unwrap_or_default().is_within(*slot)
             }
             // The end of a lease would delete keys of the frozen range. Both commands are retried.
@@ -147,7 +148,9 @@ impl Machine {
             Change::Attach(attach) => self.attach_to(attach)?,
             Change::Retire(retire) => self.retire(retire)?,
             Change::Leave(init) => self.leave(init)?,
-            Change::Moving(step) => self.move_step(step.step, step.change.ok_or(MachineError::Unknown)?)?,
+            Change::Moving(step) => {
+                self.move_step(step.step, step.change.ok_or(MachineError::Unknown)?, step.quotas)?
+            }
             Change::Order(order) => self.set_table(checked_table(Table { order, ..self.home_table()? })?),
         }
         Ok(Answer::Done)
@@ -241,7 +244,15 @@ impl Machine {
         if let Some(key) = others.find_map(|(_, range)| self.first_key(&range)) {
             return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
         }
-        self.check_quotas_stay(planned, slot)
+        if self.level < TENANTS_LEVEL {
+            return self.check_quotas_stay(planned, slot);
+        }
+        // The quota of keys that have moved away, or were moving here, is dropped with the new table.
+        let stays = |prefix: &&Bytes| {
+            let is_copied = planned.open_move().is_some_and(|open| open.range.contains(prefix));
+            !is_copied && planned.moved_at(prefix, &[]) == Revision(0)
+        };
+        self.foreign_quotas(planned, slot).find(stays).map_or(Ok(()), |prefix| Err(refused(quota_in_the_way(prefix))))
     }
 
     fn stop_lease_timers(&mut self) {
@@ -263,7 +274,7 @@ impl Machine {
         Ok(if newest > Revision(1) { newest.next() } else { Revision(0) })
     }
 
-    fn checked(&self, floor: Revision) -> Result<Revision, ApplyError> {
+    pub(super) fn checked(&self, floor: Revision) -> Result<Revision, ApplyError> {
         let is_near = floor.0.saturating_sub(self.state.revision.0) <= FLOOR_STEP_MAX;
         if is_near { Ok(floor) } else { Err(ApplyError::FutureRevision) }
     }
@@ -296,6 +307,11 @@ impl Machine {
         // Each step of a move starts at a revision of its own, above all that this cell has served under the old table.
         if slot.is_some() && before.as_ref().is_some_and(|it| it.table.message().step != table.message().step) {
             self.state.revision = self.state.revision.next().max(table.last_moved_at());
+        }
+        // A sealed target has the quotas of a range that it doesn't own yet. That ends with the step of the seal.
+        let is_sealed = before.as_ref().is_some_and(|it| table.frozen().is_some() && it.sealed == table.message().step);
+        if let Some(own) = slot.filter(|_| self.level >= TENANTS_LEVEL && !is_sealed) {
+            self.drop_foreign_quotas(&table, own);
         }
         self.output.facts.push(Fact::Cells(table.clone()));
         let mut cells = match before {

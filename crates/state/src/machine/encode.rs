@@ -37,7 +37,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
 use tailwater_api::{archive, authpb, cells, mirror, tail, tenants};
-use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Revision, Term};
+use tailwater_model::{Alarm, AlarmKind, Jumps, LeaseId, Member, MemberId, Position, Revision, Term};
 
 use super::cells::Membership;
 use super::members::{member as decode_member, member_message};
@@ -62,6 +62,7 @@ pub(super) const LAYOUT: &[u8] = b"layout";
 pub const NOTE: &[u8] = b"note/";
 pub(crate) const QUOTA: &[u8] = b"quota/";
 pub(super) const COUNTING: &[u8] = b"counting/";
+pub(super) const JUMPS: &[u8] = b"jumps";
 const PIECE: &[u8] = b"piece/";
 const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
@@ -75,7 +76,7 @@ const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
 /// The key prefixes of all the rows that the machine loads.
-pub(crate) const PREFIXES: [&[u8]; 18] = [
+pub(crate) const PREFIXES: [&[u8]; 19] = [
     LEASE,
     MEMBER,
     REMOVED,
@@ -94,6 +95,7 @@ pub(crate) const PREFIXES: [&[u8]; 18] = [
     NOTE,
     QUOTA,
     COUNTING,
+    JUMPS,
 ];
 
 /// The prefixes of the rows that an archive keeps, in key order.
@@ -217,6 +219,8 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         let granted = Position(value.try_get_u64().unwrap_or(0));
         let owner = std::str::from_utf8(value).ok()?.into();
         machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, owner });
+    } else if key == JUMPS {
+        machine.jumps = Jumps(tenants::Jumps::decode(value).ok()?).into();
     } else if key.starts_with(QUOTA) {
         machine.tenants.load(tenants::Quota::decode(value).ok()?);
     } else if let Some(prefix) = key.strip_prefix(COUNTING) {

@@ -78,7 +78,12 @@ impl Machine {
             return Err(ApplyError::LeaseExists.into());
         }
         let granted = if self.cells.membership.is_some() { self.state.applied } else { Position(0) };
-        let lease = LeaseRecord { ttl: request.ttl, granted, owner: self.charge_lease(caller)?, ..Default::default() };
+        let lease = LeaseRecord {
+            ttl: request.ttl,
+            granted,
+            owner: self.charge_lease(caller, request.ttl)?,
+            ..Default::default()
+        };
         self.store(encode::lease_key(id), Some(encode::lease(&lease)));
         self.leases.insert(id, lease);
         self.output.leases.push(LeaseChange::Granted(id, request.ttl));
@@ -116,7 +121,7 @@ impl Machine {
     /// exist.
     pub(super) fn revoke(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
-        self.tenants.count_lease(&lease.owner, -1);
+        self.tenants.count_lease(&lease.owner, lease.ttl, -1);
         let mut step = self.begin();
         let mut keys = self.attached.take(id);
         for key in &keys {

@@ -14,9 +14,10 @@
 //! | 9 | ceilings for the exceptions of quotas, and limits on history for all puts |
 //! | 10 | moves of key ranges between cells: their steps, and their fields in the table of cells |
 //! | 11 | the order in the table of cells, and the step that changes it |
+//! | 12 | restores from other clusters, writes that pass quotas, quotas that move between cells, and the reserve for keys with short leases |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`], or
-//! to level 9 if the cell has quotas. A mirror starts at level 3, and a restored or forced cluster at level 4. A cell
+//! to level 9 if the cell has quotas, or to the level at which they were set. A mirror starts at level 3, and a restored or forced cluster at level 4. A cell
 //! moves to a higher level when it first uses a feature that requires it.
 //! The level never decreases, and a binary refuses to open a state whose level it doesn't
 //! support.
@@ -33,7 +34,9 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this build supports.
-pub const FORMAT_LEVEL: u32 = 11;
+pub const FORMAT_LEVEL: u32 = 12;
+/// The level that introduced what it takes to restore, move and limit one of many tenants.
+pub const TENANTS_LEVEL: u32 = 12;
 /// The level that introduced the choice of a weaker order between cells.
 pub const ORDER_LEVEL: u32 = 11;
 /// The level that introduced moves of key ranges between cells.
@@ -98,7 +101,7 @@ impl Machine {
 
     /// The level that the cell reaches automatically, once all members support it.
     pub fn due_level(&self) -> u32 {
-        if self.tenants.is_empty() { USUAL_LEVEL } else { CEILINGS_LEVEL }
+        if self.tenants.is_empty() { USUAL_LEVEL } else { self.tenants.level.clamp(CEILINGS_LEVEL, FORMAT_LEVEL) }
     }
 
     /// Raises the level by one. A duplicate proposal changes nothing.

@@ -25,7 +25,8 @@ impl Machine {
             compacted => compacted,
         };
         let moved_at = self.table().map_or(0, |table| table.moved_at(&request.key, &request.range_end).0);
-        if request.revision < compacted || (1..moved_at).contains(&request.revision) {
+        let is_lost = |revision| revision < moved_at.max(self.jumps.since(&request.key, &request.range_end).0);
+        if request.revision < compacted || (request.revision > 0 && is_lost(request.revision)) {
             return Err(ApplyError::Compacted.into());
         }
         Ok(())

@@ -9,19 +9,22 @@
 mod effect;
 mod enforce;
 mod rules;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message as _;
+use tailwater_api::authpb;
 use tailwater_api::tenants::{
     Amounts, Counting, Quota, QuotaStatus, QuotasRequest, WatchLimits, quotas_request::Change,
 };
 use tailwater_eventlog::KeyIndex;
 use tailwater_model::{CellTable, KeyRange, Revision, Slot, readable};
 
-use super::level::CEILINGS_LEVEL;
+pub use self::settings::settings_within;
+use super::level::{CEILINGS_LEVEL, TENANTS_LEVEL};
 use super::{Machine, encode};
 use crate::{Answer, ApplyError};
 
@@ -43,11 +46,19 @@ pub(super) struct Tenants {
     users: BTreeMap<String, (Amounts, u64)>,
     /// The number of leases per owner.
     leases: BTreeMap<String, u64>,
+    /// The same for [short](rules::is_short) leases.
+    short_leases: BTreeMap<String, u64>,
+    /// The highest format level at which a quota was set, or 0 if that was below [`TENANTS_LEVEL`].
+    pub(super) level: u32,
+    /// Whether the command that is being applied passes the quotas of prefixes.
+    pub(super) is_restoring: bool,
 }
 
 #[derive(Debug, Default)]
 struct Prefix {
     limits: Amounts,
+    /// See [`Quota::format_level`].
+    format_level: u32,
     counting: Counting,
     bytes: u64,
     keys: u64,
@@ -59,15 +70,22 @@ struct Prefix {
 
 impl Tenants {
     pub(super) fn is_empty(&self) -> bool {
-        self.prefixes.is_empty() && self.users.is_empty()
+        self.len() == 0
+    }
+
+    fn len(&self) -> usize {
+        self.prefixes.len() + self.users.len()
     }
 
     pub(super) fn load(&mut self, quota: Quota) {
         let limits = quota.limits.unwrap_or_default();
+        self.level = self.level.max(quota.format_level);
         if quota.prefix.is_empty() {
             self.users.entry(quota.user).or_default().0 = limits
         } else {
-            self.prefixes.entry(Bytes::copy_from_slice(&quota.prefix)).or_default().limits = limits
+            let prefix = self.prefixes.entry(Bytes::copy_from_slice(&quota.prefix)).or_default();
+            prefix.limits = limits;
+            prefix.format_level = quota.format_level;
         }
     }
 
@@ -76,10 +94,13 @@ impl Tenants {
     }
 
     /// Updates the owner's lease count when a lease is granted (1) or ends (-1).
-    pub(super) fn count_lease(&mut self, owner: &str, change: i64) {
-        let count = self.leases.remove(owner).unwrap_or(0).saturating_add_signed(change);
-        if count > 0 && !owner.is_empty() {
-            self.leases.insert(owner.to_owned(), count);
+    pub(super) fn count_lease(&mut self, owner: &str, ttl: i64, change: i64) {
+        let short_leases = rules::is_short(ttl).then_some(&mut self.short_leases);
+        for counts in short_leases.into_iter().chain([&mut self.leases]) {
+            let count = counts.remove(owner).unwrap_or(0).saturating_add_signed(change);
+            if count > 0 && !owner.is_empty() {
+                counts.insert(owner.to_owned(), count);
+            }
         }
     }
 
@@ -120,8 +141,15 @@ impl Prefix {
         });
         if self.limits.history_bytes.is_some() {
             let since = compacted.max(Revision(self.counting.history_since));
-            self.history_bytes = index.bytes_put(range, since) + put_extra_bytes * index.count_puts(range, since);
+            let written = index.bytes_put(range, since) + put_extra_bytes * index.count_puts(range, since);
+            self.history_bytes = written.saturating_sub(self.counting.restored_bytes);
         }
+    }
+
+    fn restart_history(&mut self, revision: Revision) {
+        self.history_bytes = 0;
+        self.counting.history_since = revision.0;
+        self.counting.restored_bytes = 0;
     }
 }
 
@@ -129,22 +157,28 @@ impl Machine {
     /// Returns the quotas and their usage. User quotas apply only in the home cell.
     pub fn quotas(&self) -> Vec<QuotaStatus> {
         let Tenants { prefixes, users, leases, .. } = &self.tenants;
-        let of_prefixes = prefixes.iter().map(|(prefix, it)| QuotaStatus {
-            quota: Some(Quota { prefix: prefix.clone(), user: String::new(), limits: Some(it.limits) }),
-            used: Some(Amounts {
-                bytes: Some(it.bytes),
-                keys: Some(it.keys),
-                history_bytes: it.limits.history_bytes.and(Some(it.history_bytes)),
-                ..Amounts::default()
-            }),
-            is_counting: it.counting.counted_through.is_some(),
-            refusals: it.refusals,
-        });
+        let of_prefixes =
+            prefixes.iter().filter(|(prefix, _)| self.is_own_quota(prefix)).map(|(prefix, it)| QuotaStatus {
+                quota: Some(Quota {
+                    prefix: prefix.clone(),
+                    limits: Some(it.limits),
+                    format_level: it.format_level,
+                    ..Quota::default()
+                }),
+                used: Some(Amounts {
+                    bytes: Some(it.bytes),
+                    keys: Some(it.keys),
+                    history_bytes: it.limits.history_bytes.and(Some(it.history_bytes)),
+                    ..Amounts::default()
+                }),
+                is_counting: it.counting.counted_through.is_some(),
+                refusals: it.refusals,
+            });
         let of_users = users.iter().filter(|_| self.is_home()).map(|(user, &(limits, refusals))| {
             let others = leases.iter().filter(|(owner, _)| self.lease_quota_of(owner) == Some(ANY_USER));
             let used = if user == ANY_USER { others.map(|(_, count)| count).max() } else { leases.get(user) };
             QuotaStatus {
-                quota: Some(Quota { prefix: Bytes::new(), user: user.clone(), limits: Some(limits) }),
+                quota: Some(Quota { user: user.clone(), limits: Some(limits), ..Quota::default() }),
                 used: Some(Amounts { leases: Some(*used.unwrap_or(&0)), ..Amounts::default() }),
                 is_counting: false,
                 refusals,
@@ -166,6 +200,11 @@ impl Machine {
 
     /// Validates a quota change without applying it.
     pub fn check_quota(&self, change: &Change) -> Result<(), ApplyError> {
+        self.check_quota_with(change, &[])
+    }
+
+    /// Like [`Machine::check_quota`], for a command that also adds the users `added`.
+    fn check_quota_with(&self, change: &Change, added: &[authpb::User]) -> Result<(), ApplyError> {
         let (Change::Set(quota) | Change::Remove(quota)) = change;
         let Quota { prefix, user, .. } = quota;
         let tenants = &self.tenants;
@@ -193,9 +232,10 @@ impl Machine {
             (_, Some(other)) => {
                 refused(format!("\"{name}\" overlaps the quota of \"{}\"; remove that one first", readable(other)))
             }
-            _ if is_new && tenants.prefixes.len() + tenants.users.len() >= QUOTAS_MAX => {
+            _ if is_new && tenants.len() >= QUOTAS_MAX => {
                 refused(format!("too many quotas: a cell can have at most {QUOTAS_MAX}"))
             }
+            _ if added.iter().any(|added| added.name == user.as_bytes()) => Ok(()),
             _ if prefix.is_empty() && user != ANY_USER && self.auth.user(user).is_none() => {
                 refused(format!("there is no user \"{name}\"; see `tailwater user list`"))
             }
@@ -205,7 +245,7 @@ impl Machine {
 
     /// Rejects a table of cells that would move keys covered by one of this cell's quotas to another cell.
     pub(super) fn check_quotas_stay(&self, table: &CellTable, own: Slot) -> Result<(), ApplyError> {
-        let lost = self.tenants.prefixes.keys().find(|prefix| table.owners_of_quota(prefix).sole() != Some(own));
+        let lost = self.foreign_quotas(table, own).next();
         lost.map_or(Ok(()), |prefix| Err(ApplyError::TableRefused(quota_in_the_way(prefix))))
     }
 
@@ -213,19 +253,22 @@ impl Machine {
         request.change.iter().try_for_each(|change| self.check_quota(change))?;
         match request.change {
             Some(Change::Set(quota)) => self.set_quota(Quota { limits: Some(self.tenants.merged(&quota)), ..quota }),
-            Some(Change::Remove(quota)) => {
-                self.tenants.users.remove(&quota.user);
-                self.tenants.prefixes.remove(&quota.prefix);
-                self.tenants.unfinished.remove(&quota.prefix);
-                self.store(encode::quota(&quota).0, None);
-                self.store_counting(&quota.prefix);
-            }
+            Some(Change::Remove(quota)) => self.remove_quota(&quota),
             None => {}
         }
         Ok(Answer::Done)
     }
 
-    fn set_quota(&mut self, quota: Quota) {
+    fn remove_quota(&mut self, quota: &Quota) {
+        self.tenants.users.remove(&quota.user);
+        self.tenants.prefixes.remove(&quota.prefix);
+        self.tenants.unfinished.remove(&quota.prefix);
+        self.store(encode::quota(quota).0, None);
+        self.store_counting(&quota.prefix);
+    }
+
+    pub(super) fn set_quota(&mut self, mut quota: Quota) {
+        quota.format_level = if self.level >= TENANTS_LEVEL { TENANTS_LEVEL } else { 0 };
         let before = self.tenants.limits_of(&quota);
         let (key, row) = encode::quota(&quota);
         self.store(key, Some(row));
@@ -239,8 +282,10 @@ impl Machine {
         // would block renewals.
         let is_lowered = |old| self.level >= CEILINGS_LEVEL && prefix.limits.history_bytes.is_some_and(|new| new < old);
         if before.and_then(|limits| limits.history_bytes).is_none_or(is_lowered) {
-            prefix.history_bytes = 0;
-            prefix.counting.history_since = self.state.revision.0;
+            prefix.restart_history(self.state.revision);
+        }
+        if before.and_then(|limits| limits.keys) != prefix.limits.keys {
+            prefix.counting.excess_keys = None;
         }
         self.store_counting(&quota.prefix);
     }
@@ -267,7 +312,7 @@ impl Machine {
     /// Recomputes the usage counters. Call this once all rows are loaded.
     pub(super) fn count_tenants(&mut self) {
         for lease in self.leases.values() {
-            self.tenants.count_lease(&lease.owner, 1);
+            self.tenants.count_lease(&lease.owner, lease.ttl, 1);
         }
         let extra_bytes = self.put_extra_bytes();
         for (name, prefix) in &mut self.tenants.prefixes {
@@ -293,8 +338,7 @@ impl Machine {
                 prefix.limits.history_bytes.is_some() && prefix.counting.history_since <= began.0
             });
         let names = limited.map(|(name, prefix)| {
-            prefix.history_bytes = 0;
-            prefix.counting.history_since = self.state.revision.0;
+            prefix.restart_history(self.state.revision);
             name.clone()
         });
         for name in &names.collect::<Vec<_>>() {
@@ -306,6 +350,12 @@ impl Machine {
         let row = self.tenants.prefixes.get(prefix).map(|it| encode::sealed(it.counting.encode_to_vec()));
         self.store([encode::COUNTING, prefix].concat(), row);
     }
+}
+
+/// Returns what a put adds to the count of a limit on history.
+#[must_use]
+pub fn history_bytes_of_put(key_bytes: usize, value_bytes: usize) -> u64 {
+    (key_bytes + value_bytes) as u64 + PUT_EXTRA_BYTES
 }
 
 /// Returns the error message for a cell that can't be added because this prefix has a quota.

@@ -147,6 +147,7 @@ pub(super) fn fact_out(fact: &Fact) -> wire::Fact {
         Fact::ClusterVersion(version) => Wire::ClusterVersion(version.clone()),
         Fact::Downgrade(target) => Wire::DowngradeTarget(target.clone()),
         Fact::Cells(table) => Wire::Cells(table.message().clone()),
+        Fact::Jumps(jumps) => Wire::Jumps(jumps.0.clone()),
     };
     wire::Fact { fact: Some(fact), reuse }
 }
@@ -168,6 +169,7 @@ pub(super) fn fact_in(fact: wire::Fact) -> Result<Fact, CodecError> {
         }
         Wire::ClusterVersion(version) => Fact::ClusterVersion(version),
         Wire::DowngradeTarget(target) => Fact::Downgrade(target),
+        Wire::Jumps(jumps) => Fact::Jumps(tailwater_model::Jumps(jumps).into()),
         Wire::Cells(table) => {
             Fact::Cells(CellTable::new(table).map_err(|_| CodecError::Missing("a valid table of cells"))?.into())
         }

@@ -117,6 +117,14 @@ fn extensions() -> Vec<Row> {
         Row::new("Tenants/Top", async |run| run.call(tenants::TopRequest {}).await.map(|_| run.forget())),
         Row::call("Tenants/Quotas, list", tenants::QuotasRequest::default()),
         Row::call("Tenants/Quotas, remove", quotas(Change::Remove)).refused("has no quota"),
+        // Each cluster has a history ID of its own.
+        Row::new("Tenants/Export", async |run| {
+            run.call(tenants::ExportRequest { spans: spans() }).await.map(|_| run.forget())
+        }),
+        Row::new("Tenants/Restore", async |run| {
+            let request = tenants::RestoreRequest { spans: spans(), is_check: true, ..Default::default() };
+            run.call(request).await.map(|_| run.forget())
+        }),
         Row::call("Tenants/Report", tenants::NodeActivity::default()).refused("only the nodes"),
         Row::call("Mirror/Move", mirror::MoveRequest::default()),
         Row::call("Cells/Steer", cells::SteerRequest::default()),
@@ -231,6 +239,10 @@ fn quotas(change: fn(tenants::Quota) -> Change) -> tenants::QuotasRequest {
     tenants::QuotasRequest {
         change: Some(change(tenants::Quota { user: "wrong".into(), limits, ..Default::default() })),
     }
+}
+
+fn spans() -> Vec<cells::Span> {
+    vec![cells::Span { start: "tenant/".into(), end: "tenant0".into() }]
 }
 
 fn new_user(name: String) -> pb::AuthUserAddRequest {

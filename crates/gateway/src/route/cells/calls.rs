@@ -5,8 +5,11 @@
 //! | ranges, txns, puts, deletes, watches | the cells that hold their keys; a write may touch only one |
 //! | leases, compactions, users and roles | the home; the other reachable cells then fetch the home state |
 //! | sizes and quotas | the cells that hold their prefix; the quotas of users go to the home |
+//! | exports and restores of some keys | the home, and then the cells that hold the keys |
 //! | alarms, snapshots | all cells |
 //! | members, status and the rest | this node's own cell |
+
+mod tenants;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -168,6 +171,8 @@ impl Call<'_> {
             Snapshot => self.snapshot().await,
             Usage => self.usage(self.request()?).await,
             Quotas => self.quotas(self.request()?).await,
+            Export => self.export(self.request()?).await,
+            Restore => self.restore(self.request()?).await,
             Steer => self.steer(self.request()?).await,
             Repair => self.repair(self.request::<RepairRequest>()?.action()).await,
             Consult => Err(tailwater_service::server::cell::only_for_nodes()),

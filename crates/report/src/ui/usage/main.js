@@ -66,7 +66,7 @@ async function followTop(signal) {
     /** @type {(field: string, format?: (n: number) => string) => Column} */
     const perSecond = (field, format = rate) => [`${field.replace('bytes_', '')}/s`, (row) => format(number(row, field) / top.seconds)];
     const [calls, traffic] = [['calls', 'writes', 'lists'].map((field) => perSecond(field)), ['bytes_in', 'bytes_out'].map((field) => perSecond(field, bytes))];
-    showTable('clients', top?.clients, [['client', (row) => `${readable(nameOf(row))} ${row.address}`.trim()], ...calls,
+    showTable('clients', top?.clients?.slice(0, 50), [['client', (row) => `${readable(nameOf(row))} ${row.address}`.trim()], ...calls,
       perSecond('logins'), perSecond('refused'), ...traffic, ...['watches', 'connections'].map((field) => [field, (row) => count(number(row, field))]),
       ['unread', (row) => bytes(number(row, 'unread_bytes'))]]);
     showTable('prefixes', top?.prefixes?.slice(0, 5), [linked('prefix'), ...calls, ...traffic]);

@@ -114,7 +114,7 @@ pub(crate) struct DiffFlags {
 /// Flags of `tailwater archive restore`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("point").required(true).args(["revision", "time", "latest"]))]
-#[command(mut_group("keys", |keys| keys.conflicts_with_all(["MemberFlags", "snapshot", "bump_revision"])))]
+#[command(mut_group("keys", |keys| keys.conflicts_with_all(["MemberFlags", "bump_revision"])))]
 #[command(mut_arg("endpoints", |it| it.requires("keys")), mut_arg("discovery_srv", |it| it.requires("keys")))]
 pub(crate) struct PointFlags {
     /// Restore this revision
@@ -137,8 +137,9 @@ pub(crate) struct PointFlags {
     pub(crate) bump_revision: Bump,
     #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]
     pub(crate) member: MemberFlags,
-    /// Write a snapshot in etcd's format to this file
-    #[arg(long, value_name = "FILE", conflicts_with = "MemberFlags", help_heading = "To a snapshot")]
+    /// Write a snapshot in etcd's format to this file. With --prefix, it is like one from `snapshot save --prefix`
+    #[arg(long, value_name = "FILE", help_heading = "To a snapshot")]
+    #[arg(conflicts_with_all = ["MemberFlags", "missing", "dry_run", "yes", "with_users_and_quotas", "endpoints"])]
     pub(crate) snapshot: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Into a running cluster")]
     pub(crate) keys: KeysFlags,

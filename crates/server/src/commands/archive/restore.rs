@@ -29,7 +29,10 @@ pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Res
     if !flags.keys.prefix.is_empty() {
         // Reject `--without`, because the keys of the omitted cells would be deleted.
         ensure!(flags.without.is_empty(), prefix::FINDS_CELLS);
-        return prefix::run(archive, point, &flags.keys, &flags.cluster).await;
+        return match &flags.snapshot {
+            Some(file) => prefix::export(archive, point, &flags.keys.prefix, file).await,
+            None => prefix::run(archive, point, &flags.keys, &flags.cluster).await,
+        };
     }
     // The store is built next to its destination, so that a failed restore leaves nothing at the destination.
     let build = async |scratch: &Path| {

@@ -22,6 +22,9 @@ pub(crate) struct KeysFlags {
     /// Only create the keys that are gone, and leave all others as they are
     #[arg(long, requires = "keys")]
     pub(crate) missing: bool,
+    /// Also add the backup's users and roles that have rights only to these keys, and the quotas of those keys and users
+    #[arg(long, requires = "prefix")]
+    pub(crate) with_users_and_quotas: bool,
     /// Only show what would change
     #[arg(long, requires = "keys")]
     pub(crate) dry_run: bool,

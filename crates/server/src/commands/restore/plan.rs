@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_api::tenants::Settings;
 use tailwater_archive::Difference;
 use tailwater_ctl::complain;
 use tailwater_model::{LeaseId, Lock};
@@ -15,8 +16,20 @@ pub(in crate::commands) struct Plan {
     /// Describes the point in the history, such as "revision 7".
     pub(super) name: String,
     pub(super) repairs: BTreeMap<Bytes, Repair>,
-    /// The TTLs of expired or revoked leases, which are granted again with their original IDs.
+    /// Whether the earlier state has any of the selected keys.
+    pub(super) has_keys: bool,
+    /// The first key whose value the plan overwrites or deletes.
+    pub(super) first_lost: Option<Bytes>,
+    /// The known TTLs of the earlier state's leases, by ID.
+    pub(super) ttls: BTreeMap<i64, i64>,
+    /// The leases to grant, by their earlier IDs. Each has the ID to ask for, or 0 if another client has that one.
     pub(super) grants: BTreeMap<i64, i64>,
+    /// The users, roles and quotas that belonged to the keys.
+    pub(super) settings: Settings,
+    /// Whether the earlier state may be that of another cluster.
+    pub(super) is_foreign: bool,
+    /// The revision that this cluster must jump above; 0 if it needn't.
+    pub(super) foreign_revision: i64,
     pub(super) left_out: LeftOut,
     /// Of the cluster's keys that differ from the earlier state, the one that was written first, with its revision.
     pub(super) oldest_difference: Option<(i64, Bytes)>,
@@ -54,6 +67,8 @@ pub(super) struct Repair {
     pub(super) mod_revision: i64,
     /// The key's current lease.
     pub(super) held_by: i64,
+    /// The size of the key's current value.
+    pub(super) held_bytes: usize,
     /// `None` deletes the key.
     pub(super) put: Option<Version>,
 }

@@ -9,24 +9,27 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tailwater_api::grpc::RESTORING;
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_api::tenants::{RestoreResponse, Settings};
 use tailwater_client::{Client, Error, api};
 use tailwater_ctl::complain;
 use tailwater_model::{KeyRange, Scope};
 use tailwater_text::prefix::Doubt;
 
+use super::checks;
 use super::plan::{Plan, Reason, Repair, Version};
+use super::steps::{self, Leader};
 use super::writes::{self, CALLS_MAX};
 use crate::commands::connection::flags::ClusterFlags;
 use crate::commands::connection::{self, Purpose, plain};
+use crate::commands::keys::{check_folders, each_key};
 use crate::commands::prefix;
 use crate::commands::print::{escaped, lease_mark, say, sign};
 use crate::commands::question;
 use crate::commands::restore::flags::KeysFlags;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of keys to fetch per range request.
-const PAGE_KEYS: i64 = 500;
 
 /// The earlier state of the chosen keys.
 #[derive(Default)]
@@ -40,12 +43,17 @@ pub(crate) struct Earlier {
     pub(crate) incomplete: Option<KeyRange>,
     /// The keys without leases that are known to have been deleted before that point, and when.
     pub(crate) deleted: BTreeMap<Bytes, i64>,
+    /// The users, roles and quotas that belonged to the keys.
+    pub(crate) settings: Settings,
 }
 
 /// A connection to a cluster, and the keys to restore in it.
 pub(in crate::commands) struct PutBack<'a> {
-    flags: &'a KeysFlags,
+    pub(super) flags: &'a KeysFlags,
     pub(super) client: Client,
+    leader: Leader,
+    /// `None` if the cluster doesn't tell.
+    limits: Option<RestoreResponse>,
     pub(in crate::commands) scope: Scope,
     pub(in crate::commands) endpoints: String,
     pub(in crate::commands) cluster_id: u64,
@@ -70,26 +78,20 @@ impl<'a> PutBack<'a> {
         let keys = flags.single.iter().map(|key| KeyRange::Key(key.clone().into()));
         let ranges: Vec<_> = prefixes.chain(keys).collect();
         let (key, range_end) = ranges.first().context("specify the keys to restore with --prefix or --key")?.to_etcd();
-        let client = connection.builder(CALL_TIMEOUT).build()?;
+        let client = connection.builder(CALL_TIMEOUT).metadata(RESTORING, "true".parse()?).build()?;
         let endpoints = connection.endpoints().join(",");
         let answer = client.range(api::RangeRequest { key, range_end, count_only: true, ..Default::default() }).await;
         let unread = |error| anyhow!("cannot read from the cluster at {endpoints}: {}", connection::reason(&error));
         let api::ResponseHeader { cluster_id, revision, .. } = answer.map_err(unread)?.header.unwrap_or_default();
-        Ok(Self { flags, client, scope: Scope::new(&ranges), endpoints, cluster_id, revision })
+        let scope = Scope::new(&ranges);
+        let leader = Leader::new(connection, &scope);
+        let limits = leader.limits().await.context("cannot read from the cluster")?;
+        Ok(Self { flags, client, leader, limits, scope, endpoints, cluster_id, revision })
     }
 
-    /// Calls `each` with every selected key as of `revision`. 0 means the current revision.
-    pub(super) async fn each_key(&self, revision: i64, mut each: impl FnMut(&KeyValue)) -> Result<(), Error> {
-        for (key, range_end) in self.scope.spans().iter().map(KeyRange::to_etcd) {
-            let mut request = api::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
-            loop {
-                let page = self.client.range(request.clone()).await?;
-                page.kvs.iter().for_each(&mut each);
-                let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-                request.key = [&last.key[..], &[0]].concat().into();
-            }
-        }
-        Ok(())
+    /// The ID of the cluster's history, or 0 if it doesn't tell.
+    pub(super) fn history_id(&self) -> u64 {
+        self.limits.as_ref().map_or(0, |limits| limits.history_id)
     }
 
     /// Prints what would change. On a terminal, also shows which cluster is affected, and how many keys would be added,
@@ -102,7 +104,10 @@ impl<'a> PutBack<'a> {
         }
         let chosen = earlier.keys.len();
         let absent: Vec<_> = self.absent_prefixes(&earlier.keys).collect();
+        let earlier_keys: Vec<_> = earlier.keys.keys().cloned().collect();
         let mut plan = self.compare(&mut earlier).await.map_err(plain).context("cannot read from the cluster")?;
+        check_folders(&self.flags.prefix, earlier_keys.iter().chain(plan.repairs.keys()))
+            .context("nothing was written")?;
         plan.has_warning = self.flags.prefix.iter().any(|prefix| Doubt::about(prefix).next().is_some());
         // This is no error, because an earlier run may already have deleted the keys.
         if chosen == 0 && plan.repairs.is_empty() {
@@ -110,7 +115,10 @@ impl<'a> PutBack<'a> {
         }
         let is_named = |key: &Bytes| self.flags.single.iter().any(|named| key == named);
         plan.leave_out(Reason::Lock, |key, repair| repair.changes_lock(key) && !is_named(key));
-        self.find_leases(&mut plan, &earlier.ttls).await.map_err(plain).context("cannot read the cluster's leases")?;
+        self.find_leases(&mut plan).await.map_err(plain).context("cannot read the cluster's leases")?;
+        if let Some(limits) = &self.limits {
+            checks::leave_out_large(&mut plan, limits);
+        }
         for (key, repair) in &plan.repairs {
             let lease = if repair.lease() == 0 { repair.held_by } else { repair.lease() };
             say(&format!("{} {}{}", sign(repair.difference()), escaped(key), lease_mark(lease)))?;
@@ -143,19 +151,25 @@ impl<'a> PutBack<'a> {
         Ok(plan)
     }
 
-    /// Applies the plan, if [`question::confirm`] allows it.
-    pub(in crate::commands) async fn finish(&self, plan: &Plan) -> anyhow::Result<()> {
+    /// Checks the plan, and applies it if [`question::confirm`] allows that.
+    pub(in crate::commands) async fn finish(&self, mut plan: Plan) -> anyhow::Result<()> {
+        let must_pass = self.check(&mut plan).await.context("nothing was written")?;
+        let plan = &plan;
         let Plan { name, repairs, .. } = plan;
         if self.flags.dry_run {
             say(&format!("Keys that differ from {name}: {}. Nothing was written.", repairs.len()))?;
             let Some(first) = plan.left_out.keys().next() else { return Ok(()) };
             bail!("the keys that are listed with ! would be left out, such as {}", escaped(first));
         }
-        if !self.flags.yes && !repairs.is_empty() {
+        let changes_anything =
+            !repairs.is_empty() || plan.foreign_revision != 0 || plan.settings != Settings::default();
+        if !self.flags.yes && changes_anything {
             let safe_way = plan.has_warning.then_some("Check the cluster, the backup and the keys that you have named");
             question::confirm("Write these changes?", safe_way).await?;
         }
+        self.leader.begin(plan, must_pass).await?;
         let unwritten = writes::apply(&self.client, plan).await?;
+        self.leader.end(plan).await?;
         unwritten.print()?;
         let restored = repairs.len() - unwritten.keys().count();
         let left_out: Vec<_> = plan.left_out.keys().chain(unwritten.keys()).collect();
@@ -165,6 +179,28 @@ impl<'a> PutBack<'a> {
             restored + left_out.len(),
             escaped(first)
         )
+    }
+
+    /// Completes the plan, and fails if the cluster would refuse a part of it. Returns whether the writes must pass a
+    /// quota.
+    async fn check(&self, plan: &mut Plan) -> anyhow::Result<bool> {
+        if !self.flags.with_users_and_quotas {
+            let names = steps::names(&std::mem::take(&mut plan.settings));
+            if let Some(first) = names.first().filter(|_| plan.is_foreign) {
+                complain(&format!("note: the backup also has {first}. --with-users-and-quotas adds all that it has"));
+            }
+        } else {
+            checks::check_arrival(plan)?;
+        }
+        if plan.is_foreign {
+            self.avoid_others_leases(plan).await.map_err(plain).context("cannot read the cluster's leases")?;
+        }
+        // Without an obstacle, the user is root.
+        if self.limits.as_ref().is_none_or(|limits| !limits.obstacle.is_empty()) {
+            checks::check_rights(&self.client, plan).await?;
+        }
+        let must_pass = self.limits.as_ref().map_or(Ok(false), |limits| checks::check_room(plan, limits))?;
+        self.leader.check(plan).await.map(|()| must_pass)
     }
 
     /// Describes the first prefix or key in the flags that matches none of `keys`, and so may be a typo.
@@ -186,7 +222,13 @@ impl<'a> PutBack<'a> {
     /// Plans the writes that make the cluster's keys match `earlier`. Takes its keys, and keeps only those of its deleted
     /// keys that are still gone.
     async fn compare(&self, earlier: &mut Earlier) -> Result<Plan, Error> {
-        let mut plan = Plan { name: earlier.name.clone(), ..Plan::default() };
+        let mut plan = Plan {
+            name: earlier.name.clone(),
+            has_keys: !earlier.keys.is_empty(),
+            ttls: std::mem::take(&mut earlier.ttls),
+            settings: std::mem::take(&mut earlier.settings),
+            ..Plan::default()
+        };
         let mut wanted = std::mem::take(&mut earlier.keys);
         earlier.deleted.retain(|key, _| !wanted.contains_key(key));
         let compare = |now: &KeyValue| {
@@ -201,27 +243,55 @@ impl<'a> PutBack<'a> {
                 plan.oldest_difference = Some((now.mod_revision, key.clone()));
             }
             if !self.flags.missing {
-                plan.repairs.insert(key, Repair { mod_revision: now.mod_revision, held_by: now.lease, put });
+                if put.as_ref().is_none_or(|version| version.value != now.value) {
+                    plan.first_lost.get_or_insert_with(|| key.clone());
+                }
+                plan.repairs.insert(
+                    key,
+                    Repair { mod_revision: now.mod_revision, held_by: now.lease, held_bytes: now.value.len(), put },
+                );
             }
         };
-        self.each_key(0, compare).await?;
-        let create = |(key, put)| (key, Repair { mod_revision: 0, held_by: 0, put: Some(put) });
+        each_key(&self.client, &self.scope, 0, compare).await?;
+        let create = |(key, put)| (key, Repair { mod_revision: 0, held_by: 0, held_bytes: 0, put: Some(put) });
         plan.repairs.extend(wanted.into_iter().map(create));
         Ok(plan)
     }
 
     /// Adds expired and revoked leases to the plan, to be granted again. If a lease's TTL is unknown, its keys are left
     /// out.
-    async fn find_leases(&self, plan: &mut Plan, ttls: &BTreeMap<i64, i64>) -> Result<(), Error> {
-        let needed: BTreeSet<_> = plan.repairs.values().map(Repair::lease).filter(|id| *id != 0).collect();
-        let find = |id| async move {
-            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: false }).await?;
-            Ok::<_, Error>((lease.ttl < 0).then_some(id))
-        };
-        let found = stream::iter(needed).map(find).buffer_unordered(CALLS_MAX);
-        let ended: BTreeSet<i64> = found.try_filter_map(async |id| Ok(id)).try_collect().await?;
-        plan.grants = ended.iter().filter_map(|id| Some((*id, *ttls.get(id)?))).collect();
-        plan.leave_out(Reason::UnknownTtl, |_, it| ended.contains(&it.lease()) && !ttls.contains_key(&it.lease()));
+    async fn find_leases(&self, plan: &mut Plan) -> Result<(), Error> {
+        let ended = self.leases_where(plan, false, |lease| lease.ttl < 0).await?;
+        plan.grants = ended.iter().filter(|id| plan.ttls.contains_key(id)).map(|id| (*id, *id)).collect();
+        let unknown: BTreeSet<_> = ended.into_iter().filter(|id| !plan.grants.contains_key(id)).collect();
+        plan.leave_out(Reason::UnknownTtl, |_, repair| unknown.contains(&repair.lease()));
         Ok(())
+    }
+
+    /// Plans new IDs for another cluster's leases whose IDs someone here has. That client couldn't use its lease with
+    /// these keys attached.
+    async fn avoid_others_leases(&self, plan: &mut Plan) -> Result<(), Error> {
+        let is_others = |lease: &api::LeaseTimeToLiveResponse| {
+            lease.ttl >= 0 && (lease.keys.is_empty() || lease.keys.iter().any(|key| !self.scope.contains(key)))
+        };
+        let taken = self.leases_where(plan, true, is_others).await?;
+        plan.grants.extend(taken.into_iter().filter(|id| plan.ttls.contains_key(id)).map(|id| (id, 0)));
+        Ok(())
+    }
+
+    /// Returns the leases that the plan's keys need and that it doesn't grant yet, if `is_wanted` selects them.
+    async fn leases_where(
+        &self,
+        plan: &Plan,
+        keys: bool,
+        is_wanted: impl Fn(&api::LeaseTimeToLiveResponse) -> bool,
+    ) -> Result<BTreeSet<i64>, Error> {
+        let needed = plan.repairs.values().map(Repair::lease).filter(|id| *id != 0 && !plan.grants.contains_key(id));
+        let find = async |id| {
+            let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys }).await?;
+            Ok::<_, Error>(is_wanted(&lease).then_some(id))
+        };
+        let found = stream::iter(BTreeSet::from_iter(needed)).map(&find).buffer_unordered(CALLS_MAX);
+        found.try_filter_map(async |id| Ok(id)).try_collect().await
     }
 }

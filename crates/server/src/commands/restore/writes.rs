@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tailwater_api::errors::{LEASE_EXISTS, LEASE_NOT_FOUND, REQUEST_TOO_LARGE};
@@ -12,7 +12,7 @@ use tokio::sync::OnceCell;
 use tonic::Code;
 
 use super::plan::{LeftOut, Plan, Reason, Repair, Version};
-use crate::commands::connection::{plain, reason};
+use crate::commands::connection::reason;
 use crate::commands::print::escaped;
 
 /// Maximum number of calls in flight.
@@ -21,20 +21,15 @@ const PARTLY: &str = "the keys may be only partly restored";
 
 struct Writer<'a> {
     client: &'a Client,
-    /// The TTL of each lease to grant. That is done just before its first key is written, or a short one would end first.
-    grants: BTreeMap<i64, (i64, OnceCell<()>)>,
+    plan: &'a Plan,
+    /// The ID of each lease, once it is granted. That is done just before its first key is written, or a short one would
+    /// end first.
+    granted: BTreeMap<i64, OnceCell<i64>>,
 }
 
 /// Returns the keys that couldn't be written.
 pub(super) async fn apply(client: &Client, plan: &Plan) -> anyhow::Result<LeftOut> {
-    if let Some(key) = plan.repairs.keys().next() {
-        // No key has this revision, so the comparison fails and nothing is deleted. The call only checks the user's
-        // permissions.
-        let checked = client.compare_and_delete(key.clone(), i64::MAX).await.map_err(plain);
-        checked.with_context(|| format!("cannot write {}, so nothing was written", escaped(key)))?;
-    }
-    let writer =
-        Writer { client, grants: plan.grants.iter().map(|(id, ttl)| (*id, (*ttl, OnceCell::new()))).collect() };
+    let writer = Writer { client, plan, granted: plan.grants.keys().map(|id| (*id, OnceCell::new())).collect() };
     let written = tokio::select! {
         written = writer.write_all(plan) => written,
         Ok(()) = tokio::signal::ctrl_c() => return Err(anyhow!("{PARTLY}; run the command again: interrupted")),
@@ -78,23 +73,24 @@ impl Writer<'_> {
 
     /// Returns `false` if a client has modified the key since it was read.
     async fn write(&self, key: &Bytes, repair: &Repair) -> Result<bool, Error> {
-        let id = repair.lease();
-        if let Some((ttl, granted)) = self.grants.get(&id) {
-            granted.get_or_try_init(|| self.grant(id, *ttl)).await?;
-        }
-        let Some(version) = &repair.put else {
+        let Some(mut version) = repair.put.clone() else {
             return Ok(self.client.compare_and_delete(key.clone(), repair.mod_revision).await?.is_some());
         };
+        if let Some(granted) = self.granted.get(&version.lease) {
+            version.lease = *granted.get_or_try_init(|| self.grant(version.lease)).await?;
+        }
+        let version = &version;
         match self.client.compare_and_put(put(key, version), repair.mod_revision).await {
             Err(error) if is_too_large(&error) => self.put_without_txn(key, version, repair.mod_revision).await,
             written => Ok(written?.is_some()),
         }
     }
 
-    async fn grant(&self, id: i64, ttl: i64) -> Result<(), Error> {
+    async fn grant(&self, earlier_id: i64) -> Result<i64, Error> {
+        let (id, ttl) = (self.plan.grants[&earlier_id], self.plan.ttls[&earlier_id]);
         match self.client.lease_grant(api::LeaseGrantRequest { id, ttl }).await {
-            Err(error) if error.reason() == LEASE_EXISTS => Ok(()),
-            granted => granted.map(drop),
+            Err(error) if error.reason() == LEASE_EXISTS => Ok(id),
+            granted => Ok(granted?.id),
         }
     }
 
@@ -112,13 +108,18 @@ impl Writer<'_> {
             return Ok(true);
         }
         let mod_revision = written.header.unwrap_or_default().revision;
-        let undo = Repair { mod_revision, held_by: version.lease, put: replaced.map(Version::from) };
+        let undo = Repair {
+            mod_revision,
+            held_by: version.lease,
+            held_bytes: version.value.len(),
+            put: replaced.map(Version::from),
+        };
         Box::pin(self.write(key, &undo)).await.map(|_| false)
     }
 
     /// Revokes the newly granted leases that have no keys, because they count towards the user's quota.
     async fn revoke_unused(&self) -> Result<(), Error> {
-        for &id in self.grants.keys() {
+        for &id in self.granted.values().filter_map(OnceCell::get) {
             let lease = self.client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
             if lease.ttl >= 0 && lease.keys.is_empty() {
                 self.client.lease_revoke(api::LeaseRevokeRequest { id }).await?;
@@ -128,7 +129,7 @@ impl Writer<'_> {
     }
 }
 
-fn put(key: &Bytes, version: &Version) -> api::PutRequest {
+pub(super) fn put(key: &Bytes, version: &Version) -> api::PutRequest {
     api::PutRequest { key: key.clone(), value: version.value.clone(), lease: version.lease, ..Default::default() }
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use tailwater_config::Config;
 use tailwater_config::flags::{StoreFlags, serve_flags};
@@ -41,6 +42,9 @@ pub(crate) struct ExportFlags {
 pub(crate) struct SaveFlags {
     /// File to write the snapshot to
     pub(crate) file: PathBuf,
+    /// Save only the keys that begin with this text, with their leases, users, roles and quotas; may be repeated
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["without", "state"])]
+    pub(crate) prefix: Vec<String>,
     /// In a cluster of several cells: leave out this one, such as a lost one; may be repeated
     #[arg(long, value_name = "CELL", value_parser = crate::commands::cells::flags::name)]
     pub(crate) without: Vec<String>,

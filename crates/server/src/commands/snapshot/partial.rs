@@ -1,4 +1,4 @@
-//! A snapshot from a fanout with `--prefixes`, which has only some keys.
+//! A snapshot that has only some keys: one of `--prefix`, or from a fanout with `--prefixes`.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file, and reports what the file contains.
 
-mod replaced;
+pub(super) mod replaced;
 
 use std::path::Path;
 use std::pin::pin;
@@ -24,9 +24,9 @@ use tracing::subscriber::NoSubscriber;
 use self::replaced::{read, revision_of};
 use crate::commands::connection::{self, Purpose};
 use crate::commands::print::say;
-use crate::commands::question;
-use crate::commands::snapshot::Partial;
 use crate::commands::snapshot::flags::SaveFlags;
+use crate::commands::snapshot::{Partial, part};
+use crate::commands::{prefix, question};
 
 /// How long a node may take to report its cluster ID, or to confirm that it is up to date.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,6 +56,9 @@ struct Download {
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     replaced::check(flags)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if !flags.prefix.is_empty() {
+        return runtime.block_on(Box::pin(save_prefixes(flags).with_subscriber(NoSubscriber::new())));
+    }
     let (source, version) = runtime.block_on(async {
         // Suppress logging, because the command reports its own failures.
         let (source, download) = Box::pin(open(flags).with_subscriber(NoSubscriber::new())).await?;
@@ -98,6 +101,15 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn save_prefixes(flags: &SaveFlags) -> anyhow::Result<()> {
+    prefix::warn(&flags.prefix);
+    let connection = connect(flags).await?;
+    let (part, cluster_id) = part::read(&connection, &flags.prefix).await?;
+    part::save(part, &flags.prefix, &flags.file).await?;
+    complain(&format!("It was taken from the cluster {cluster_id:x} at {}.", connection.urls().join(",")));
+    Ok(())
+}
+
 /// Writes the file, and returns its format version. A signal or the command timeout aborts the stream, so that no
 /// partial file is left behind.
 async fn store(mut download: Download, connection: &Connection, file: &Path) -> anyhow::Result<String> {
@@ -132,12 +144,17 @@ async fn store(mut download: Download, connection: &Connection, file: &Path) -> 
     }
 }
 
-async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Download)> {
+async fn connect(flags: &SaveFlags) -> anyhow::Result<Connection> {
     // In a script, apply the same strict rules as for a write, because nobody would notice if the wrong cluster were
     // saved.
     let purpose = if question::is_terminal() { Purpose::Read } else { Purpose::Change };
     let connection = connection::open(&flags.cluster, purpose).await?;
     connection::check_one_cluster(&connection).await?;
+    Ok(connection)
+}
+
+async fn open(flags: &SaveFlags) -> anyhow::Result<(Source, Download)> {
+    let connection = connect(flags).await?;
     let mut failures = Vec::new();
     let mut others = Vec::new();
     for url in connection.urls() {

@@ -74,6 +74,7 @@ pub(crate) struct Limits {
 impl Owner {
     fn with(&self, spelling: Spelling, limits: Option<Amounts>) -> anyhow::Result<Quota> {
         Ok(Quota {
+            format_level: 0,
             prefix: spelling.prefix(self.prefix.as_deref().unwrap_or_default())?,
             user: spelling.user(self.for_user.as_deref().unwrap_or_default())?,
             limits,
@@ -116,7 +117,7 @@ pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
 }
 
 fn rows(status: &QuotaStatus, has_auth: bool) -> impl Iterator<Item = Vec<String>> {
-    let Quota { prefix, user, limits } = status.quota.clone().unwrap_or_default();
+    let Quota { prefix, user, limits, .. } = status.quota.clone().unwrap_or_default();
     let name = if user.is_empty() {
         format!("prefix {}", names::shown(&prefix))
     } else {
@@ -138,7 +139,7 @@ fn rows(status: &QuotaStatus, has_auth: bool) -> impl Iterator<Item = Vec<String
 }
 
 fn json(status: &QuotaStatus) -> Value {
-    let Quota { prefix, user, limits } = status.quota.clone().unwrap_or_default();
+    let Quota { prefix, user, limits, .. } = status.quota.clone().unwrap_or_default();
     let [limits, used] = [limits, status.used].map(|amounts| {
         let named = amounts.unwrap_or_default().named().into_iter();
         named.filter_map(|(name, amount)| Some((name.replace('-', "_"), amount?))).collect::<Value>()

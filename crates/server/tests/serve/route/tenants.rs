@@ -216,8 +216,8 @@ fn quotas_and_sizes_cover_all_cells_and_survive_a_snapshot() {
     let peer = tailwater_testkit::own_peer_flags();
     command(&format!("snapshot restore {folder_name}/file --data-dir={folder_name}/data {peer}")).unwrap();
     let mut restored = Server::start_in(folder.path(), &[]);
-    restored.wait_for(r#""format-level":9"#);
-    assert_eq!((restored.command("quota list").unwrap(), home.metric("tailwater_format_level")), (quotas, 9.0));
+    restored.wait_for(r#""format-level":12"#);
+    assert_eq!((restored.command("quota list").unwrap(), home.metric("tailwater_format_level")), (quotas, 12.0));
     for server in [&home, &restored] {
         for line in ["put /t/a/2 v", "put /t/b/2 v"].into_iter() {
             refused(server, line, FULL);

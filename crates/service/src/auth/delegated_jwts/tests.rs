@@ -40,7 +40,7 @@ async fn a_token_lasts_as_long_as_the_member_says_whatever_the_clock() {
         for (step_ms, is_valid) in [(0, true), (59_999, true), (1, false)] {
             advance(Duration::from_millis(step_ms)).await;
             assert!(!fanout.is_unknown(&login.token, clock));
-            let expected = is_valid.then(|| Caller { user: "u".into(), auth_revision: 7 });
+            let expected = is_valid.then(|| Caller { user: "u".into(), auth_revision: 7, is_restoring: false });
             assert_eq!(fanout.caller(&login.token), expected);
         }
     }

@@ -21,7 +21,7 @@ fn relabelled(file: Option<Vec<u8>>, removed: &str) -> Option<Vec<u8>> {
 }
 
 fn caller(user: &str, auth_revision: u64) -> Option<Caller> {
-    Some(Caller { user: user.into(), auth_revision })
+    Some(Caller { user: user.into(), auth_revision, is_restoring: false })
 }
 
 #[test]

@@ -171,19 +171,29 @@ impl Observation {
         }
     }
 
-    pub(crate) fn end(&mut self, fault: Option<Fault>) {
+    /// Ends the call. If it was refused, returns how long its answer should be [held back](super::repeats).
+    pub(crate) fn end(&mut self, fault: Option<Fault>) -> Duration {
         self.is_ended = true;
         let took = self.start.elapsed();
         self.server.calls().ended(self.method, fault.as_ref().map_or(0, |fault| fault.status().0 as i32), took);
         let is_slow = self.method.kind() == Kind::Unary && took > self.server.config().slow_request;
         let is_small = self.record.is_none() && self.sent_bytes <= SMALL_BYTES_MAX as u64 && self.method.is_frequent();
-        let calls = if is_small && !is_slow && fault.is_none() { self.server.tenants().activity.sample() } else { 1 };
+        let calls = if is_small && !is_slow && fault.is_none() {
+            self.server.tenants().activity.sample(&self.credentials)
+        } else {
+            1
+        };
         // Skip successful health checks. Gateways use them to test their connections, and would otherwise count as
         // clients.
         let is_check = self.method == Method::HealthCheck && fault.is_none();
-        if calls > 0 && self.credentials.origin.via != Via::Node && !is_check {
-            self.report(fault, calls, took, is_slow);
+        if calls == 0 || self.credentials.origin.via == Via::Node || is_check {
+            return Duration::ZERO;
         }
+        self.report(fault, calls, took, is_slow)
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.start.elapsed()
     }
 
     pub(crate) fn is_ended(&self) -> bool {
@@ -191,7 +201,7 @@ impl Observation {
     }
 
     #[cold]
-    fn report(&mut self, fault: Option<Fault>, calls: u64, took: Duration, is_slow: bool) {
+    fn report(&mut self, fault: Option<Fault>, calls: u64, took: Duration, is_slow: bool) -> Duration {
         if self.record.is_none() {
             // Only a successful login identifies its user.
             self.conclude((fault.is_none() && self.method == Method::Authenticate).then(Bytes::new), fault.clone());
@@ -205,9 +215,11 @@ impl Observation {
         if is_slow || call.is_refused() {
             tenants.log.write(&call, self.answered.map(|at| at - self.start), took);
         }
+        let pause = if call.is_refused() { tenants.repeats.pause(&call) } else { Duration::ZERO };
         if let Some(Traced(slot)) = self.wanted.take().and_then(|wanted| wanted.traced) {
             slot.get_or_init(|| *call);
         }
+        pause
     }
 
     /// Builds the call's description once its outcome is known, and audits the call.

@@ -91,7 +91,8 @@ impl WatchCount {
         }
     }
 
-    /// Applies the user's quota to a new watcher, and logs the watcher. Returns the reason if it is refused.
+    /// Applies the user's quota to a new watcher, and logs the watcher. If it is refused, returns the reason, and
+    /// how long to [hold that back](super::repeats).
     ///
     /// # Errors
     /// Fails if the watcher's creation can't be written to the audit log.
@@ -100,13 +101,14 @@ impl WatchCount {
         by: &Credentials,
         create: &CreateWatch,
         authorized: Result<&Caller, Fault>,
-    ) -> Result<Option<String>, Fault> {
+    ) -> Result<Option<(String, Duration)>, Fault> {
         // A shared watch or a swapped-in watch serves existing watchers, so it isn't counted or logged as a new one.
         if self.is_shared || by.origin.via == Via::Forwarded && create.watch_id >= FIRST_SWAPPED {
-            return Ok(authorized.err().map(|fault| fault.in_band()));
+            return Ok(authorized.err().map(|fault| (fault.in_band(), Duration::ZERO)));
         }
         let fault = authorized.and_then(|caller| self.check_quota(by, caller)).err();
         let server = &self.server;
+        let mut pause = Duration::ZERO;
         if fault.is_some() || server.is_audited(Some(AuditLevel::All)) {
             let level = Some(AuditLevel::All);
             let keys = vec![create.range.clone()];
@@ -121,10 +123,12 @@ impl WatchCount {
             if call.is_refused() {
                 server.tenants().log.write(&call, None, Duration::ZERO);
                 server.tenants().activity.add(&call, 1, 0);
+                pause = server.tenants().repeats.pause(&call);
             }
         }
-        Ok(fault
-            .map(|fault| if fault == Fault::TooManyRequests { fault.status().1.to_owned() } else { fault.in_band() }))
+        let reason =
+            |fault: Fault| if fault == Fault::TooManyRequests { fault.status().1.to_owned() } else { fault.in_band() };
+        Ok(fault.map(|fault| (reason(fault), pause)))
     }
 
     /// Counts the new watcher if there is room. The check and the update happen under one lock, so that concurrent

@@ -5,13 +5,14 @@
 
 use tailwater_api::cells::{Carry, range_move::Phase};
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_api::tenants::Quota;
 use tailwater_eventlog::KeyMeta;
 use tailwater_model::{AlarmKind, CellTable, Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
 
 use super::moving::{copied_by, outdated};
 use crate::ApplyError;
-use crate::machine::Machine;
 use crate::machine::kv::Step;
+use crate::machine::{Machine, TENANTS_LEVEL};
 
 /// The number of keys that one sweep deletes. This bounds how long it delays the cell's other writes.
 const SWEPT_KEYS: usize = 1000;
@@ -76,14 +77,23 @@ impl Machine {
         self.attach(&kv.key, held.map_or(LeaseId(0), |held| held.lease), lease);
     }
 
-    /// Makes the target's copy final for this freeze, at or above the source's revision `floor`.
-    pub(super) fn seal(&mut self, table: &CellTable, floor: Revision) -> Result<(), ApplyError> {
-        if copied_by(table, table.slot_of(self.cluster_id))?.phase != Phase::Frozen {
+    /// Makes the target's copy final for this freeze, at or above the source's revision `floor`. The range's
+    /// `quotas` stay if the switch follows.
+    pub(super) fn seal(
+        &mut self,
+        table: &CellTable,
+        floor: Revision,
+        mut quotas: Vec<Quota>,
+    ) -> Result<(), ApplyError> {
+        let open = copied_by(table, table.slot_of(self.cluster_id))?;
+        if open.phase != Phase::Frozen {
             return Err(outdated());
         }
         self.raise_to(floor)?;
         self.cells.membership.as_mut().expect("the cell has a table").sealed = table.message().step;
         self.store_cells();
+        quotas.retain(|quota| self.level >= TENANTS_LEVEL && open.range.contains(&quota.prefix));
+        self.take_quotas(quotas);
         Ok(())
     }
 

@@ -12,23 +12,23 @@ use bytes::Bytes;
 use tailwater_api::cells::range_move::Phase;
 use tailwater_api::cells::{CopyReport, RangeMove, Switch, Table, move_step::Change};
 use tailwater_api::errors::MOVE_UNDER_WAY;
-use tailwater_api::tenants::{QuotasRequest, quotas_request};
+use tailwater_api::tenants::{Quota, QuotasRequest, quotas_request};
 use tailwater_model::{CellTable, KeyRange, OpenMove, Revision, Slot};
 
 use super::{checked_table, refused};
 use crate::ApplyError;
-use crate::machine::Machine;
+use crate::machine::{Machine, TENANTS_LEVEL};
 
 /// This many failed switches cancel the move, so that the range isn't paused again and again.
 const THAWS_MAX: u32 = 3;
 
 impl Machine {
-    pub(super) fn move_step(&mut self, step: u64, change: Change) -> Result<(), ApplyError> {
+    pub(super) fn move_step(&mut self, step: u64, change: Change, quotas: Vec<Quota>) -> Result<(), ApplyError> {
         let table = self.table().filter(|table| !table.is_detached()).cloned().ok_or_else(outdated)?;
         let change = match change {
             Change::Carry(carry) => return self.carry(&table, carry),
             _ if step != table.message().step => return Err(outdated()),
-            Change::Seal(floor) => return self.seal(&table, Revision(floor)),
+            Change::Seal(floor) => return self.seal(&table, Revision(floor), quotas),
             Change::Sweep(_) => return self.sweep(&table),
             change if self.is_home() => change,
             _ => return Err(outdated()),
@@ -66,12 +66,18 @@ impl Machine {
         cells.table.open_move().is_some_and(|open| cells.slot == Some(open.other()) && open.range.contains(key))
     }
 
-    /// Fails if one of this cell's quotas covers keys in `range`, which another cell is about to get.
-    pub fn check_no_quota(&self, range: &KeyRange) -> Result<(), ApplyError> {
-        let Some(cells) = &self.cells.membership else { return Ok(()) };
-        let Some(own) = cells.slot else { return Ok(()) };
-        let Some(other) = cells.table.all().without(own).iter().next() else { return Ok(()) };
-        self.check_quotas_stay(&checked_table(cells.table.with_moved(range, other, Revision(0)))?, own)
+    /// Rejects a change to the quota of keys that are moving, because the target might not get it.
+    pub(super) fn check_not_moving(
+        &self,
+        table: &CellTable,
+        prefix: &Bytes,
+        request: &QuotasRequest,
+    ) -> Result<(), ApplyError> {
+        let is_set = matches!(request.change, Some(quotas_request::Change::Set(_)));
+        let is_affected = !prefix.is_empty() && (is_set || self.level >= TENANTS_LEVEL);
+        let (key, range_end) = KeyRange::prefixed(prefix.clone()).to_etcd();
+        let is_moving = table.open_move().is_some_and(|open| !open.is_decided() && open.overlaps(&key, &range_end));
+        if is_affected && is_moving { Err(refused(MOVE_UNDER_WAY)) } else { Ok(()) }
     }
 }
 
@@ -121,14 +127,6 @@ fn advanced(table: &CellTable, open: &OpenMove, change: Change) -> Result<Table,
 /// Whether a report covers the whole range, and was made in the table's current step.
 fn is_current(table: &CellTable, report: &CopyReport) -> bool {
     report.step == table.message().step && report.rest.is_none()
-}
-
-/// Rejects a new quota on keys that are moving, because it would stay behind in the source.
-pub(super) fn check_not_moving(table: &CellTable, prefix: &Bytes, request: &QuotasRequest) -> Result<(), ApplyError> {
-    let is_set = matches!(request.change, Some(quotas_request::Change::Set(_))) && !prefix.is_empty();
-    let (key, range_end) = KeyRange::prefixed(prefix.clone()).to_etcd();
-    let is_moving = table.open_move().is_some_and(|open| !open.is_decided() && open.overlaps(&key, &range_end));
-    if is_set && is_moving { Err(refused(MOVE_UNDER_WAY)) } else { Ok(()) }
 }
 
 /// Returns the open move if this cell, in slot `own`, has a copy of its range that it doesn't own.

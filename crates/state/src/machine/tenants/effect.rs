@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_eventlog::KeyIndex;
-use tailwater_model::KeyRange;
+use tailwater_model::{KeyRange, LeaseId};
 
-use super::{PUT_EXTRA_BYTES, Tenants};
+use super::{Tenants, history_bytes_of_put};
 
 /// A command's effect on the keys under one quota.
 #[derive(Default)]
@@ -19,6 +19,8 @@ pub(super) struct Effect {
     pub(super) value_bytes_max: usize,
     /// The bytes that all puts add to the history, including puts of keys that the same command later deletes.
     pub(super) history_bytes: u64,
+    /// Whether a new key has no short lease.
+    pub(super) adds_lasting_key: bool,
 }
 
 impl Effect {
@@ -42,7 +44,12 @@ impl Tenants {
     /// shrink.
     ///
     /// A new key counts as added even if a later operation deletes it. Changing this would require a new format level.
-    pub(super) fn effects(&self, index: &KeyIndex, operations: &[&Request]) -> BTreeMap<Bytes, Effect> {
+    pub(super) fn effects(
+        &self,
+        index: &KeyIndex,
+        operations: &[&Request],
+        is_short: impl Fn(LeaseId) -> bool,
+    ) -> BTreeMap<Bytes, Effect> {
         let mut effects = BTreeMap::<Bytes, Effect>::new();
         // Maps each written key to its quota's prefix and its value size. `updated` also holds the previous value size.
         let (mut created, mut updated) = (BTreeMap::new(), BTreeMap::<&[u8], _>::new());
@@ -55,10 +62,11 @@ impl Tenants {
                     let before = index.value_bytes(&put.key);
                     let after = before.filter(|_| put.ignore_value).unwrap_or(put.value.len());
                     let effect = effects.entry(prefix.clone()).or_default();
-                    effect.history_bytes += (key.len() + after) as u64 + PUT_EXTRA_BYTES;
+                    effect.history_bytes += history_bytes_of_put(key.len(), after);
                     if let Some(before) = before {
                         updated.insert(key, (prefix, after, before));
                     } else {
+                        effect.adds_lasting_key |= !is_short(LeaseId(put.lease));
                         created.insert(key, (prefix, after));
                     }
                 }

@@ -63,7 +63,7 @@ impl World {
 
     fn by(&mut self, user: &str, command: Command) -> Result<Answer, ApplyError> {
         let auth_revision = self.machine.auth.revision();
-        self.run_as(Some(Caller { user: user.into(), auth_revision }), command)
+        self.run_as(Some(Caller { user: user.into(), auth_revision, is_restoring: false }), command)
     }
 
     /// Auth is enabled, root has the root role, and `u` may read and write keys that start with `a`.
@@ -157,7 +157,7 @@ fn a_grant_of_the_same_range_replaces_the_kind() {
 #[test]
 fn writes_are_checked_where_they_are_applied() {
     let mut world = World::with_auth();
-    let old = Caller { user: "u".into(), auth_revision: world.machine.auth.revision() - 1 };
+    let old = Caller { user: "u".into(), auth_revision: world.machine.auth.revision() - 1, is_restoring: false };
     let own = || Command::Put(put("a1", "1"));
     assert_eq!(world.run_as(Some(old), own()), Err(AuthError::OldRevision.into()));
     assert_eq!(world.run_as(Some(Caller::default()), own()), Err(AuthError::UserEmpty.into()));
@@ -218,7 +218,7 @@ fn using_a_lease_needs_permission_for_all_its_keys() {
     assert_eq!(world.run_as(Some(Caller::default()), grant_lease(2)), Err(AuthError::UserEmpty.into()));
     world.by("u", leased("a1", 1)).unwrap();
     let revision = world.machine.auth.revision();
-    let caller = Caller { user: "u".into(), auth_revision: revision };
+    let caller = Caller { user: "u".into(), auth_revision: revision, is_restoring: false };
     let check = |world: &World, right, id| world.machine.check_lease_caller(&caller, right, id);
     assert_eq!(check(&world, Right::Write, Some(LeaseId(1))), Ok(()));
     assert_eq!(check(&world, Right::Read, None), Ok(()));

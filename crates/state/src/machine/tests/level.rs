@@ -97,7 +97,7 @@ fn state_from_a_newer_release_is_refused_with_a_remedy() {
     world.memory.state.insert(b"alarm/of a later kind".to_vec(), vec![9]);
     let error = load(&world.memory.state).err().unwrap().to_string();
     assert!(
-        error.contains("format level 12, and this program supports levels up to 11: start the newest release"),
+        error.contains("format level 13, and this program supports levels up to 12: start the newest release"),
         "{error}"
     );
 }

@@ -212,3 +212,13 @@ fn users_are_replaced_only_in_order_at_their_level_and_before_a_move() {
     world.step(CLOSE).unwrap();
     assert_eq!(world.step(users(6, 7, "late")), Err(ApplyError::WrongPhase));
 }
+
+/// etcd can't follow a jump of the revision.
+#[test]
+fn a_mirror_and_a_cluster_that_may_go_back_refuse_another_clusters_keys() {
+    for mut world in [World::following(), World::moved()] {
+        let request = tailwater_api::tenants::RestoreRequest { foreign_revision: 5, ..Default::default() };
+        let refusal = world.run(Command::Restore(request.into())).unwrap_err().to_string();
+        assert!(refusal.contains("can't jump") && world.revision() == 1, "{refusal}");
+    }
+}

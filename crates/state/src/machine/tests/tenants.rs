@@ -5,6 +5,8 @@ use tailwater_api::tenants::{Amounts, Quota, QuotasRequest, quotas_request::Chan
 use super::*;
 
 mod ceilings;
+mod reserves;
+mod restores;
 
 fn sized(key: &str, bytes: usize) -> Request {
     Request::RequestPut(pb::PutRequest {
@@ -18,6 +20,14 @@ impl World {
     fn limit(&mut self, prefix: &'static str, limits: Amounts) -> Result<Answer, ApplyError> {
         let quota = Quota { prefix: prefix.into(), limits: Some(limits), ..Quota::default() };
         self.run(Command::Quotas(QuotasRequest { change: Some(Change::Set(quota)) }.into()))
+    }
+
+    fn at_level(level: u32) -> Self {
+        let mut world = Self::new();
+        for level in 2..=level {
+            world.run(Command::RaiseLevel(write::RaiseLevel { level })).unwrap();
+        }
+        world
     }
 
     fn fits<const N: usize>(&mut self, operations: [Request; N]) -> bool {

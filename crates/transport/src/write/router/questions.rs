@@ -99,6 +99,7 @@ impl Question for Request {
             Self::Tenants(request) => match &request.request {
                 // Repeating the request could undo a change that someone else made in the meantime.
                 Some(TenantsRequest::Quotas(quotas)) if quotas.change.is_some() => Repeat::Never,
+                Some(TenantsRequest::Restore(restore)) if !restore.is_check => Repeat::Never,
                 _ => Repeat::Harmless,
             },
             // Safe to repeat: a job has an ID, and a repair plans its steps from the current state.

@@ -10,9 +10,10 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_client::Client;
 use tailwater_ctl::complain;
 use tailwater_model::{HistoryId, KeyRange};
-use tailwater_snapshot::{Change, Limits, Shape, SnapshotReader};
+use tailwater_snapshot::{Change, Facts, Limits, Shape, SnapshotReader};
 
 use crate::commands::connection::reason;
+use crate::commands::keys::scope_of;
 use crate::commands::print::escaped;
 use crate::commands::snapshot::flags::SaveFlags;
 
@@ -23,6 +24,10 @@ const COMPARED_KEYS_MAX: i64 = 1000;
 pub(super) fn check(flags: &SaveFlags) -> anyhow::Result<()> {
     let Some(reader) = earlier(&flags.file) else { return Ok(()) };
     let name = flags.file.display();
+    let saved = reader.facts().ok().filter(Facts::is_of_prefixes).map(|facts| facts.ranges).unwrap_or_default();
+    let scope = scope_of(&flags.prefix);
+    let wanted = scope.ranges().iter().map(KeyRange::to_etcd).map(|(key, end)| (key.into(), end.into()));
+    ensure!(saved.into_iter().eq(wanted), "{name} has a snapshot of other keys than these. Save to another file");
     // The fanout may have restarted since, and have a higher revision without the rescued writes.
     ensure!(
         !flags.from_memory,
@@ -101,7 +106,7 @@ fn first_unknown(reader: &SnapshotReader<File>, listed: pb::RangeResponse) -> an
 
 /// Renames the snapshot `new` to `file`, unless the cluster may have lost what `file` has. A snapshot that isn't current
 /// is expected to be lower.
-pub(super) fn replace(file: &Path, new: &Path, is_current: bool) -> anyhow::Result<()> {
+pub(in crate::commands::snapshot) fn replace(file: &Path, new: &Path, is_current: bool) -> anyhow::Result<()> {
     let name = file.display();
     let saved = revision_of(new)?;
     // A damaged file is no backup.
@@ -143,7 +148,7 @@ fn lower_path(file: &Path) -> PathBuf {
 }
 
 /// Opens the snapshot that a save to `file` would replace, if there is one.
-pub(super) fn earlier(file: &Path) -> Option<SnapshotReader<File>> {
+pub(in crate::commands::snapshot) fn earlier(file: &Path) -> Option<SnapshotReader<File>> {
     file.is_file().then(|| read(file))?.ok()
 }
 

@@ -61,19 +61,26 @@ fn a_lease_lists_a_key_once_while_both_cells_have_it() {
 }
 
 #[test]
-fn a_quota_never_covers_moving_keys() {
-    let (mut home, _cell) = home_and_spare("");
+fn a_quota_moves_with_its_keys_and_holds_throughout() {
+    let (mut home, cell) = home_and_spare("");
     home.ok("quota set --prefix=m1 --keys=1");
-    home.refuses(MOVE, "tailwater quota remove");
-    home.ok("quota remove --prefix=m1");
+    home.refuses("cells move --prefix=m11 --to=x", "would cover keys of two cells");
     let go_on = home.stall_moves();
     let moving = home.begin(MOVE).after("copying");
-    home.refuses("quota set --prefix=m1 --keys=1", "keys are moving");
+    home.refuses("quota set --prefix=m1 --keys=2", "keys are moving");
+    home.refuses("quota remove --prefix=m1", "keys are moving");
     home.ok("quota set --prefix=a --keys=1");
+    home.says("put m11 1", "database space exceeded");
     home.ok(&go_on);
     moving.finish().unwrap();
-    home.ok("quota set --prefix=m1 --keys=1");
-    home.says("put m11 1", "database space exceeded");
+    for _ in 0..2 {
+        cell.says("put m11 1", "database space exceeded");
+        assert_eq!(home.ok("quota list").matches("m1").count(), 1);
+        home.ok(MOVE_BACK);
+    }
+    home.ok("quota remove --prefix=m1");
+    home.ok(MOVE);
+    home.ok("put m11 1");
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl World {
     }
 
     fn advance_at(&mut self, step: u64, change: Move) -> Result<(), ApplyError> {
-        self.steer(Change::Moving(MoveStep { step, change: Some(change) }))
+        self.steer(Change::Moving(MoveStep { step, change: Some(change), quotas: Vec::new() }))
     }
 
     fn moved_keys(&mut self) -> Vec<KeyValue> {
@@ -158,4 +158,28 @@ fn an_updated_report_equals_a_new_one() {
     home.machine.range_copy().update(&mut report, ["a1", "a2", "a3"].map(Bytes::from));
     let without_sizes = |report| CopyReport { bytes: 0, contents: None, ..report };
     assert_eq!(without_sizes(report), without_sizes(home.report()));
+}
+
+#[test]
+fn a_target_keeps_the_quotas_of_a_seal_only_if_the_switch_follows() {
+    use tailwater_api::tenants::{Amounts, Quota};
+
+    for switches in [true, false] {
+        let (mut home, mut target, _) = copied();
+        for level in target.machine.level() + 1..=TENANTS_LEVEL {
+            target.run(Command::RaiseLevel(write::RaiseLevel { level })).unwrap();
+        }
+        let switch = sealed(&mut home, &mut target);
+        let limits = Some(Amounts { keys: Some(1), ..Amounts::default() });
+        let quotas = vec![Quota { prefix: "a1".into(), limits, ..Quota::default() }];
+        let seal = MoveStep { step: target.table_step(), change: Some(Move::Seal(0)), quotas };
+        target.steer(Change::Moving(seal)).unwrap();
+        assert_eq!(target.machine.quotas(), []);
+        home.advance(if switches { switch } else { Move::Thaw("slow".into()) }).unwrap();
+        target.hear_from(&home, &[]);
+        assert_eq!(target.machine.quotas_moving_with(&KeyRange::from(&moved())).unwrap().len(), usize::from(switches));
+        if switches {
+            assert_eq!(target.put_leased("a11", 0), Err(ApplyError::NoSpace));
+        }
+    }
 }
