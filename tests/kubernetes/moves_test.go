@@ -3,15 +3,12 @@ package kubernetes
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-
-	"tailwater/tests/testkit"
 )
 
 // idleObjects is the number of objects of each resource that are never written again. All objects fit into one page of
@@ -37,12 +34,7 @@ type restarts struct {
 // acknowledged write may be lost, and every object must keep its UID. The moved resource's watch cache and informer
 // list once per move, and those of other resources must notice nothing.
 func TestMoves(t *testing.T) {
-	if onEtcd() || os.Getenv("MIRROR") != "" {
-		t.Skip("only on tailwater's own cells")
-	}
-	if short() || os.Getenv("KUBERNETES_DIR") == "" {
-		testkit.LongFormOnly(t, "needs kube-apiserver in KUBERNETES_DIR")
-	}
+	needKubeAPIServer(t)
 	cells := []*cell{{name: "home"}, {name: "second"}}
 	gateway := startCells(t, cells)
 	api := startKubeAPIServer(t, gateway)

@@ -10,7 +10,7 @@
 #   OBJECTS=n ROUNDS=n SECONDS_OF_LOAD=n   how much: 2000, 1 and 15; in full 50000, 20 and 120 (FULL=1)
 #   OLDER=1        with the older minor of Kubernetes (older.mod) instead of the newest
 #   RUN=regexp     only these tests
-#   KUBERNETES_DIR directory with kube-apiserver, for TestMoves; FULL=1 installs it with micromamba
+#   KUBERNETES_DIR directory with kube-apiserver, for TestMoves and TestTenant*; FULL=1 installs it with micromamba
 #   TARGET_DIR     where the compiled tests go (default: target)
 # Where Go is missing it says so by a line "LEFT OUT: …"; with TEST_NO_SKIPS=1 that is a failure.
 set -euo pipefail
@@ -36,7 +36,10 @@ if [[ -n ${KUBERNETES_DIR:-} ]]; then
     KUBERNETES_DIR=$(realpath -e "$KUBERNETES_DIR")
     export KUBERNETES_DIR
 fi
-timeout=$((10 + 2 * ${ROUNDS:-1} + ${OBJECTS:-2000} / 500))m
+minutes=$((10 + 2 * ${ROUNDS:-1} + ${OBJECTS:-2000} / 500))
+if [[ -n ${KUBERNETES_DIR:-} ]]; then
+    minutes=$((minutes + 20))
+fi
 
 mod=$root/tests/go.mod
 tags=
@@ -60,7 +63,7 @@ for store in "${stores[@]}"; do
     started=$SECONDS
     echo "== Kubernetes on $store"
     if STORE=$store TAILWATER_BIN=$tailwater ETCD_BIN=$etcd "$build/kubernetes.test" \
-        -test.v -test.count=1 -test.failfast -test.timeout="$timeout" ${RUN:+-test.run="$RUN"}; then
+        -test.v -test.count=1 -test.failfast -test.timeout="${minutes}m" ${RUN:+-test.run="$RUN"}; then
         summary+=("passed: Kubernetes on $store ($((SECONDS - started)) s)")
     else
         summary+=("FAILED: Kubernetes on $store")
