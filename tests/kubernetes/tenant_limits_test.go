@@ -180,12 +180,13 @@ func testCompactionRefused(t *testing.T, api *tenantServer) {
 	s := api.tenant.store
 	defer api.end(t, syscall.SIGKILL)
 	api.stop(t)
+	before := s.revision(t)
 	startCompacting(t, api)
 	// Such an API server also follows the key in which it would note its compactions, and may not read that either.
 	checkCalm(t, s, 1)
 	_, err := api.create(t, pods, "uncompacted")
 	check(t, err)
-	_, err = s.client.Get(within(t), "any", clientv3.WithRev(1))
+	_, err = s.client.Get(within(t), "any", clientv3.WithRev(before))
 	check(t, err)
 	if status := s.operate(t, "status"); strings.Contains(status, nothingCompacts) {
 		t.Fatalf("the member has a retention, but the status is:\n%s", status)
